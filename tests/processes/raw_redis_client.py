@@ -88,12 +88,13 @@ class RawRedisClient:
         self.close()
 
 
-def require_program(name: str) -> str:
-    """Return the path of a program. If it is missing the test is skipped, but fails in CI."""
+def require_program(name: str, package: str = "redis") -> str:
+    """Return the path of a program of a Debian package. If it is missing the test is skipped, but
+    fails in CI."""
     received = shutil.which(name)
     if received:
         return received
-    advice = f"{name} is missing: apt-get install redis"
+    advice = f"{name} is missing: apt-get install {package}"
     if IN_CI:
         pytest.fail(advice)
     pytest.skip(advice)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
-from raw_redis_client import RawRedisClient, encode_command
+from raw_redis_client import RawRedisClient, encode_command, require_program
 from shards.running_store import move_shard, sharded_store
-from support import engine, eventually, import_or_skip
+from support import engine, eventually, import_or_skip, run
 from test_redis import redis_cli
 
 from engine.kernels.request_frames import slot_of
@@ -290,6 +292,36 @@ def test_cluster_client_covers_all_nodes(cluster: RedisStore) -> None:
     commands = b"set a 1\nset b 2\nget a\nget b\n"
     lines = redis_cli(cluster.addresses[1], "-c", command_args=commands).splitlines()
     assert [line for line in lines if "Redirected" not in line] == ["OK", "OK", "1", "2"]
+
+
+IOREDIS = "ioredis@6.2.0"
+IOREDIS_PROGRAM = """
+const {Cluster} = require("ioredis");
+const [host, port] = process.argv.slice(1);
+const cluster = new Cluster([{host, port}]);
+const keys = Array.from({length: 100}, (_, number) => `key${number}`);
+(async () => {
+    await Promise.all(keys.map(key => cluster.set(key, `value of ${key}`)));
+    const values = await Promise.all(keys.map(key => cluster.get(key)));
+    const pair = await cluster.multi().set("{user}a", 1).incr("{user}a").exec();
+    console.log(JSON.stringify([values, pair, cluster.nodes("master").length]));
+    cluster.disconnect();
+})();
+"""
+
+
+def test_ioredis(cluster: RedisStore, tmp_path: Path) -> None:
+    npm, node = require_program("npm", "npm"), require_program("node", "nodejs")
+    installed = run([npm, "install", "--no-audit", "--no-fund", IOREDIS], cwd=tmp_path)
+    assert installed.code == 0, installed.err
+    host, port = cluster.addresses[1]
+    ran = run([node, "-e", IOREDIS_PROGRAM, host, str(port)], cwd=tmp_path)
+    assert ran.code == 0, ran.err
+    assert json.loads(ran.out) == [
+        [f"value of key{n}" for n in range(100)],
+        [[None, "OK"], [None, 2]],
+        2,
+    ]
 
 
 # --- growth ---------------------------------------------------------------------------------------
