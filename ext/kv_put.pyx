@@ -227,3 +227,17 @@ def discard_events(list events not None, Py_ssize_t first, Py_ssize_t end, tuple
         size += PyBytes_GET_SIZE(<bytes> event[2]) + PyBytes_GET_SIZE(<bytes> event[3])
         events[position] = filler
     return size
+
+
+def remove_expired_rows(order not None, dict rows not None, uint64_t horizon, Py_ssize_t count):
+    cdef Py_ssize_t _, size = 0
+    cdef bytes row
+    for _ in range(min(count, len(order))):
+        session = order.popleft()
+        row = rows[session]
+        if little(<const uint8_t *> PyBytes_AS_STRING(row) + 8, 8) < horizon:
+            del rows[session]
+            size += PyBytes_GET_SIZE(<bytes> session) + PyBytes_GET_SIZE(row)
+        else:
+            order.append(session)
+    return size

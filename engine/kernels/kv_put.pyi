@@ -1,6 +1,7 @@
 """Fast path for frames that contain only plain puts in existing sessions, and removal of old events
-(`ext/kv_put.pyx`)."""
+and sessions (`ext/kv_put.pyx`)."""
 
+from collections import deque
 from collections.abc import Callable
 
 from engine.kernels.key_table import OrderedHashTable
@@ -39,3 +40,9 @@ def discard_events(
 
     IndexError.
     """
+
+def remove_expired_rows(
+    order: deque[bytes], rows: dict[bytes, bytes], horizon: int, count: int
+) -> int:
+    """Examine the first `count` sessions of `order`: remove those that were last used before
+    `horizon`, and move the others to its end. Returns the size of what was removed."""

@@ -215,8 +215,8 @@ class GroupState:
             deadline = served.machine.next_deadline()
             assert deadline is not None
             self._deadlines[shard] = deadline - served.offset
-        else:
-            self._deadlines.pop(shard, None)
+        elif shard in self._deadlines:
+            del self._deadlines[shard]
 
     def _expire_leases(self) -> None:
         """Let leases end in the shards whose next deadline has passed."""

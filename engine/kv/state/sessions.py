@@ -25,6 +25,7 @@ import struct
 from collections import deque
 from collections.abc import Iterable
 
+from engine.kernels.kv_put import remove_expired_rows
 from engine.sansio import SECOND, Nanos
 
 BIRTH_AHEAD_MAX: Nanos = 60 * SECOND
@@ -62,7 +63,8 @@ class SessionTable:
 
     def advance_time(self, time: Nanos, retention: Nanos) -> None:
         """Advance the horizon for a new entry: sessions that are older than `retention` expire."""
-        self.horizon = max(self.horizon, time - retention)
+        if time - retention > self.horizon:
+            self.horizon = time - retention
         if self.sweep_order:
             self._sweep(SWEEP_ROWS)
 
@@ -106,15 +108,7 @@ class SessionTable:
         self.bytes += len(row)
 
     def _sweep(self, count: int) -> None:
-        order, rows, horizon = self.sweep_order, self.rows, self.horizon
-        for _ in range(min(count, len(order))):
-            session = order.popleft()
-            row = rows[session]
-            if ROW_HEAD.unpack_from(row)[1] < horizon:
-                del rows[session]
-                self.bytes -= len(session) + len(row)
-            else:
-                order.append(session)
+        self.bytes -= remove_expired_rows(self.sweep_order, self.rows, self.horizon, count)
 
     def restore(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
         """Replace the rows, in the order of the sweep. The caller sets the horizon."""

@@ -70,9 +70,11 @@ class KvStateMachine(StoreState):
 
     def apply_frames(self, time: Nanos, frames: list[bytes], answers: list[bytes]) -> None:
         """Apply request frames at a replicated time, and append the answer frames."""
-        self.time = max(self.time, time)
+        if time > self.time:
+            self.time = time
         self.sessions.advance_time(self.time, self.limits.session_timeout)
-        self.expire_leases()
+        if self.leases.rows:
+            self.expire_leases()
         self._apply_frames(frames, answers)
         self.trim_history()
 
