@@ -262,10 +262,7 @@ class RaftServer(Server):
                 raise DamagedData(f"snapshot {work.last}", 0, event.error)
             self._restore(work, event.result)
         elif event.error or (self._state_replaced and type(work) is WriteChunk):
-            # No space, or the state was replaced: take another snapshot later.
-            self._writer = self._chunks = None
-            self._snapshot_retry_at = self.environment.now() + SPACE_CHECK_INTERVAL
-            self.failed_snapshots += 1
+            self._abandon_snapshot()
         elif type(work) is WriteChunk:
             now, is_small = self.environment.now(), self._snapshot_bytes <= SMALL_SNAPSHOT_BYTES
             pause = 0 if is_small else self._chunk_pause * (now - self._chunk_started_at)
@@ -407,8 +404,18 @@ class RaftServer(Server):
         return index, self.core.log.term(index), encode_configuration(members)
 
     def _write_chunk_if_due(self) -> None:
-        if self._chunk_due_at is not None and self.environment.now() >= self._chunk_due_at:
+        if self._chunk_due_at is None or self.environment.now() < self._chunk_due_at:
+            return
+        if self._state_replaced:  # during the pause
+            self._abandon_snapshot()
+        else:
             self._write_next_chunk()
+
+    def _abandon_snapshot(self) -> None:
+        """Take another snapshot later, because there is no space or the state was replaced."""
+        self._writer = self._chunks = self._chunk_due_at = None
+        self._snapshot_retry_at = self.environment.now() + SPACE_CHECK_INTERVAL
+        self.failed_snapshots += 1
 
     def _write_next_chunk(self) -> None:
         assert self._chunks is not None

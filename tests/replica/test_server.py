@@ -188,3 +188,29 @@ def test_snapshot_is_read_in_background(monkeypatch: pytest.MonkeyPatch) -> None
     wait(cluster, 3 * SECOND)
     assert states == [before]
     assert follower.server.applied_index == leader(cluster).server.applied_index > 90
+
+
+def test_paused_snapshot_ends_when_the_state_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The rest of its parts no longer exists once the leader's snapshot is loaded."""
+    cluster = staged_group(6, LAB_TIMEOUTS, uncommitted_max=1 << 20, snapshot_every=20)
+    while cluster.leader() is None:
+        assert cluster.queue.step()
+    propose(cluster, 5)
+    wait(cluster, SECOND)
+    follower = next(node for node in cluster.nodes() if node is not leader(cluster))
+    server, others = follower.server, [n.name for n in cluster.nodes() if n is not follower]
+    cluster.block_links([follower.name], others)
+    cluster.block_links(others, [follower.name])
+    chunks = iter([bytes(100), b"outdated"])
+    with monkeypatch.context() as patch:
+        patch.setattr("engine.replica.server.SMALL_SNAPSHOT_BYTES", 0)
+        patch.setattr(server.state, "snapshot_chunks", lambda: chunks)
+        server._begin_snapshot(pause=1 << 40)
+        propose(cluster, 90)
+    cluster.heal()
+    wait(cluster, 3 * SECOND)
+    assert server.applied_index > 90
+    assert server._chunk_due_at is not None
+    server._chunk_due_at = 0  # the pause ends
+    wait(cluster, SECOND)
+    assert (server.failed_snapshots, list(chunks)) == (1, [b"outdated"])
