@@ -3,7 +3,7 @@
 Grammar, with the kinds of `engine.kv.state.snapshot_codec` for the chunks of a store::
 
     snapshot = group (shard store)* end
-    group    = 16 body                       of a `GroupHead` message
+    group    = 16 body                       of a `GroupHead` message, compressed with zlib
     shard    = 17 body                       of a `ShardHead` message
     store    = head leases* … end            a complete snapshot of the shard
     end      = 18
@@ -13,6 +13,7 @@ an arriving shard contains the part that was copied.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
+import zlib
 from collections.abc import Iterator
 
 from engine.errors import DamagedData
@@ -90,7 +91,7 @@ def encode_group(state: GroupState) -> Iterator[bytes]:
         copied = arriving.copy, arriving.position, arriving.loader.last_kind
         fields = ShardHead(shard, _ARRIVING, 0, arriving.since, 0, *copied)
         parts.append((fields, arriving.machine.snapshot_chunks()))
-    return _join_chunks(bytes((GROUP,)) + encode(head)[1], parts)
+    return _join_chunks(bytes((GROUP,)) + zlib.compress(encode(head)[1], 1), parts)
 
 
 def _join_chunks(head: bytes, parts: list[tuple[ShardHead, Iterator[bytes]]]) -> Iterator[bytes]:
@@ -122,10 +123,19 @@ def _chain(first: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
     yield from rest
 
 
-def _read_group(raft_group: int, first: bytes, chunks: Iterator[bytes]) -> GroupState:
-    if first[:1] != bytes((GROUP,)):
+def _read_head(chunk: bytes) -> GroupHead:
+    """Decode the first chunk. Raises DamagedData or DecodeError."""
+    if chunk[:1] != bytes((GROUP,)):
         raise DamagedData("snapshot", 0, "it begins with an unknown chunk")
-    head: GroupHead = decode(_GROUP_KIND, first[1:])
+    try:
+        head: GroupHead = decode(_GROUP_KIND, zlib.decompress(chunk[1:]))
+    except zlib.error as error:
+        raise DecodeError(str(error)) from None
+    return head
+
+
+def _read_group(raft_group: int, first: bytes, chunks: Iterator[bytes]) -> GroupState:
+    head = _read_head(first)
     if (head.version, head.raft_group) != (VERSION, raft_group):
         version = f"version {head.version} of group {head.raft_group}"
         raise DamagedData("snapshot", 0, f"{version} is not supported")
@@ -168,7 +178,7 @@ def read_served_shards(chunks: Iterator[bytes]) -> Iterator[tuple[int, Nanos, It
     """Yield the number of each shard that a group serves in its snapshot, with the shard's time and
     the chunks of its own snapshot. Raises DamagedData."""
     try:
-        head: GroupHead = decode(_GROUP_KIND, next(chunks, b"")[1:])
+        head = _read_head(next(chunks, b""))
         for chunk in chunks:
             if chunk[:1] == bytes((SHARD,)):
                 fields: ShardHead = decode(_SHARD_KIND, chunk[1:])

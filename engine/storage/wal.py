@@ -414,6 +414,9 @@ class WriteAheadLog:
                 recycled = self.preallocate and self._pool.recycle(retired)
             elif self._pool.missing > 0 and self.preallocate:
                 filling = self._pool.next_fill()
+            elif not self._settings.spare_segments and len(self._pool.ready) > 1:
+                # Spares that were too small for a batch would stay as long as the log is idle.
+                self._pool.shrink(self._head_bytes() + self._reserved_bytes + self._reserve)
         if retired is not None:
             if not recycled:  # slow, so without the lock
                 self._pool.remove(retired)

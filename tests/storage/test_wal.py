@@ -535,3 +535,15 @@ def test_deferred_write_is_not_in_file_before_flush() -> None:
     log.flush()
     log.flush()
     assert [o for o, _ in folder.operations[before:]] == ["write"]
+
+
+def test_log_without_spare_segments_removes_unused_ones() -> None:
+    folder = MemoryDirectory()
+    log = opened(folder, WalConfig(segment_bytes=512, spare_segments=0))
+    for size in (600, 1500, 4000):
+        assert log.reserve(size)
+    log.mark_synced(log.append([HardState(1, 1, 1)]))
+    assert sum(name.startswith("spare-") for name in folder.names()) == 3
+    while log.maintain():
+        pass
+    assert sum(name.startswith("spare-") for name in folder.names()) == 1
