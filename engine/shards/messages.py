@@ -4,6 +4,7 @@ Replicas of different groups talk to each other at their endpoints for replicas.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
+from engine.kernels.checksum import crc32c
 from engine.record import Record
 from engine.shards.log_commands import ShardItem
 from engine.wire.codec import register_message
@@ -34,8 +35,9 @@ class FetchShard(Record):
 
 @register_message(185)
 class ShardPart(Record):
-    """Response to `FetchShard`: the next items of a copy, for `LoadShard`. With `NOT_LEADER`,
-    `leader` is the endpoint of the leader, "" if it is unknown."""
+    """Response to `FetchShard`: the next items of a copy, for `LoadShard`, and their
+    `items_checksum`. With `NOT_LEADER`, `leader` is the endpoint of the leader, "" if it is
+    unknown."""
 
     number: int
     shard: int
@@ -45,6 +47,17 @@ class ShardPart(Record):
     items: tuple[ShardItem, ...] = ()
     digest: int | None = None
     leader: str = ""
+    checksum: int = 0
+
+
+def items_checksum(items: tuple[ShardItem, ...]) -> int:
+    """Return the CRC32C of the items of a copy."""
+    checksum = 0
+    for time, parts in items:
+        checksum = crc32c(time.to_bytes(9, "little", signed=True), checksum)
+        for part in parts:
+            checksum = crc32c(part, checksum)
+    return checksum
 
 
 @register_message(186)

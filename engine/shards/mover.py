@@ -41,6 +41,7 @@ from engine.shards.messages import (
     GetTakeovers,
     ShardPart,
     TakeoverStates,
+    items_checksum,
 )
 
 POLL_INTERVAL: Nanos = SECOND // 10
@@ -315,6 +316,8 @@ class ShardMover:
         fetch, arriving = self._fetches.get(part.shard), self._state.arriving.get(part.shard)
         if fetch is None or arriving is None or part.number != fetch.number:
             return
+        if part.checksum != items_checksum(part.items):
+            return  # it is requested again, like a lost one
         fetch.number, fetch.next_at = 0, self._now + RETRY_INTERVAL
         if part.status == PART:
             fetch.loading, fetch.timeouts = True, 0
@@ -386,9 +389,9 @@ class ShardMover:
             self._propose(FreezeShard(0, shard, request.since, request.group))
             return
         digest = machine.digest if is_complete else None
-        part = ShardPart(
-            request.number, shard, PART, copy.number, copy.position, copy.take_items(), digest
-        )
+        items = copy.take_items()
+        content = copy.number, copy.position, items, digest
+        part = ShardPart(request.number, shard, PART, *content, checksum=items_checksum(items))
         copy.position += len(part.items)
         copy.last_part, copy.last_request = part, position
         copy.next_request = copy.number, copy.position

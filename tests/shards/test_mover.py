@@ -28,6 +28,7 @@ from engine.shards.messages import (
     GetTakeovers,
     ShardPart,
     TakeoverStates,
+    items_checksum,
 )
 from engine.shards.mover import (
     COPY_TIMEOUT,
@@ -369,6 +370,7 @@ def receiving_mover() -> tuple[MemoryNetwork, ShardMover, FetchShard]:
 def test_part_for_an_earlier_request_is_ignored() -> None:
     network, mover, request = receiving_mover()
     late = ShardPart(request.number - 1, 0, PART, 1, 0, ((SNAPSHOT_CHUNK, (b"x",)),))
+    late = late._replace(checksum=items_checksum(late.items))
     for part in (late, late._replace(shard=5), late._replace(number=request.number, shard=5)):
         mover.on_message(network.now, peer("1.0"), part)
         assert mover.step(network.now) == []
@@ -439,3 +441,27 @@ def test_request_for_an_unknown_shard_is_ignored() -> None:
     for shard in (-1, 1, 1 << 40):
         mover.on_message(network.now, peer("2.0"), FetchShard(1, 2, shard, 1, 0, 0, None))
     assert not network.messages
+
+
+def test_damaged_part_is_requested_again() -> None:
+    """The changed value is well-formed, so only the checksum reveals it."""
+    network = store_of_one_group(2, 2)
+    expected, damaged = network.values(), set()
+
+    def damage_once(message: Message) -> bool:
+        part = message.content
+        if not isinstance(part, ShardPart) or not part.items or part.position in damaged:
+            return False
+        damaged.add(part.position)
+        items = tuple(
+            (time, tuple(chunk.replace(b"value", b"valve") for chunk in chunks))
+            for time, chunks in part.items
+        )
+        network.messages.append(message._replace(content=part._replace(items=items)))
+        return True
+
+    network.is_lost = damage_once
+    network.join(2)
+    network.settle()
+    assert len(damaged) > 1
+    assert network.values() == expected
