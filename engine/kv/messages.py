@@ -122,12 +122,14 @@ SHARDED_STORE = "the store is sharded, and requests must name their shard: use a
 class WrongShard(Record):
     """Response to request frames and watches of a shard that `sender` does not serve: nothing was
     carried out. `holder` is the group to try next, 0 if unknown, and `configuration` the number of
-    the newest configuration that `sender` follows."""
+    the newest configuration that `sender` follows. If `holder` has left, it is not in that
+    configuration, and `endpoints` are those of its replicas for clients."""
 
     sender: int
     numbers: tuple[int, ...]
     holder: int
     configuration: int
+    endpoints: tuple[str, ...] = ()
 
 
 @register_message(177)

@@ -199,8 +199,10 @@ class ShardRequestHandler(KvRequestHandler):
             if holder == UNSHARDED:
                 self.send(link, Rejected(node_id, tuple(refused), SHARDED_STORE, NO_NODE, False))
             else:
-                number = state.configuration.number
-                self.send(link, WrongShard(node_id, tuple(refused), holder, number))
+                refusal = WrongShard(node_id, tuple(refused), holder, state.configuration.number)
+                if holder in state.endpoints and holder not in state.configuration.groups:
+                    refusal = refusal._replace(endpoints=state.endpoints[holder].clients)
+                self.send(link, refusal)
 
     def _group_shards(self, number: int) -> GroupShards:
         """Return the shards that this replica has stored."""
@@ -238,7 +240,14 @@ class ShardRequestHandler(KvRequestHandler):
         if self.group_state is not None:
             current = self.group_state.configuration
             return current if wanted in (-1, current.number) and current.number >= 0 else None
-        key = configuration_key(wanted) if wanted >= 0 else NEWEST_CONFIGURATION
+        if wanted < 0:
+            return self._stored_configuration(NEWEST_CONFIGURATION)
+        found = self._stored_configuration(configuration_key(wanted))
+        newest = found and self._stored_configuration(NEWEST_CONFIGURATION)
+        # A group that catches up must not turn to replicas of the controller that were replaced.
+        return found._replace(controllers=newest.controllers) if found and newest else None
+
+    def _stored_configuration(self, key: bytes) -> ShardConfiguration | None:
         body = self.state_machine.key_table.value(key)
         try:
             return None if body is None else decode_sharding(body)

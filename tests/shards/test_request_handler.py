@@ -38,7 +38,7 @@ from engine.kv.sharding import (
 )
 from engine.raft.role import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
-from engine.shards.configurations import assign_shard, join_groups
+from engine.shards.configurations import assign_shard, join_groups, leave_groups
 from engine.shards.group_state import GroupState
 from engine.shards.messages import (
     ABANDONED,
@@ -52,6 +52,7 @@ from engine.shards.messages import (
     ShardPart,
     TakeoverStates,
 )
+from engine.shards.mover import ShardMover
 
 pytestmark = pytest.mark.pure
 
@@ -287,3 +288,18 @@ def test_groups_continue_after_a_power_failure(snapshot_every: int) -> None:
     store.settle()
     for key in keys:
         assert client.run(operations.get(key)).value == b"x" * 6
+
+
+def test_new_client_reaches_a_group_that_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The group serves its shards until they are copied, which never ends here."""
+    store = SimulatedStore(SHARDS, groups=2)
+    store.join(2)
+    (shard,) = [shard for shard, group in store.served_shards().items() if group == 2]
+    monkeypatch.setattr(ShardMover, "_on_fetch", lambda *_: None)
+    left = leave_groups(store.controller.known[-1], [2])
+    store.controller.known.append(left)
+    probe, address = Probe(store), store.leader_address(1)
+    while probe.ask(address, GetConfiguration(5, -1)) != [Configuration(1, 5, left)]:
+        pass
+    assert StoreClient(store).run(operations.put(keys_of(shard, SHARDS, 1)[0], b"v")) == 1
+    assert store.served_shards()[shard] == 2

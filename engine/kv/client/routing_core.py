@@ -347,6 +347,13 @@ class RoutingCore:
         """Return the replicas of a group, or None if they are unknown."""
         return self._groups.get(number)
 
+    def _set_endpoints(self, number: int, endpoints: tuple[str, ...]) -> None:
+        """Use these client endpoints for a group, unless there are none."""
+        known = self._groups.get(number)
+        if endpoints and (known is None or known.servers != endpoints):
+            group = self._groups[number] = LeaderCache(endpoints)
+            group.connected = self.plain.leader_cache.connected
+
     def _adopt(self, configuration: ShardConfiguration) -> None:
         """Use a configuration, if it is a newer one, and send requests that get no responses to the
         owners of their shards."""
@@ -354,10 +361,7 @@ class RoutingCore:
         if self.configuration is None or configuration.number > self.configuration.number:
             self.configuration = configuration
             for number, endpoints in configuration.groups.items():
-                known = self._groups.get(number)
-                if endpoints.clients and (known is None or known.servers != endpoints.clients):
-                    group = self._groups[number] = LeaderCache(endpoints.clients)
-                    group.connected = self.plain.leader_cache.connected
+                self._set_endpoints(number, endpoints.clients)
         if was_plain:
             undecided, self._undecided = self._undecided, []
             for request in (*self.plain.take_requests(), *undecided):
@@ -450,6 +454,8 @@ class RoutingCore:
         assert self.configuration is not None
         core = self._cores[shard]
         core.now = self.now
+        if message.holder not in self.configuration.groups:
+            self._set_endpoints(message.holder, message.endpoints)
         holder = self._group(message.holder)
         if holder is core.leader_cache:
             holder = None
