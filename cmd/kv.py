@@ -244,8 +244,10 @@ def watch(argv: list[str]) -> int:
     parser = _key_parser("watch", "Print the changes of a key, one per line, until interrupted.")
     parser.flag("--prefix", "all keys with this prefix")
     help_text = "print events after this revision (default: the current one)"
+    help_text += "; in a sharded store, use the `after` that --json prints"
     parser.option("--after", "REVISION", help_text, type=non_negative_int)
     parser.option("--limit", "N", "stop after N events", type=non_negative_int, default=0)
+    sys.set_int_max_str_digits(0)  # the revisions of thousands of shards are one long number
     flags = _parse(parser, argv)
     with _connect(flags) as store:
         events = store.watch(text_bytes(flags.key), prefix=flags.prefix, after=flags.after)
@@ -253,7 +255,9 @@ def watch(argv: list[str]) -> int:
             kind = "delete" if event.deleted else "put"
             if flags.json:
                 key, value = _json_text(event.key), _json_text(event.value)
-                print_json({"event": kind, "revision": event.revision, "key": key, "value": value})
+                line = {"event": kind, "revision": event.revision, "key": key, "value": value}
+                # As text, because many readers of JSON round large numbers.
+                print_json({**line, "after": str(events.after)} if store.is_sharded else line)
             else:
                 fields = (b"%d" % event.revision, kind.upper().encode(), event.key, event.value)
                 sys.stdout.buffer.write(b"\t".join(fields) + b"\n")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from typing import Any, Self
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError
@@ -162,19 +162,32 @@ class AsyncStore:
         number, seconds = await self.run(request)
         return AsyncLease(self, number, seconds, key)
 
-    async def watch(
+    def watch(
         self,
         start: Text,
         end: Text | None = None,
         *,
         prefix: bool = False,
         after: int | None = None,
-    ) -> AsyncIterator[Event]:
+    ) -> AsyncWatchStream:
         """Yield the events of a key, a range or a `prefix` after a revision: see `Store.watch`."""
+        started: list[StoreWatch] = []
+        return AsyncWatchStream(self._events(start, end, prefix, after, started), after, started)
+
+    async def _events(
+        self,
+        start: Text,
+        end: Text | None,
+        prefix: bool,
+        after: int | None,
+        started: list[StoreWatch],
+    ) -> AsyncGenerator[Event, None]:
+        """Start a watch, append it to `started`, and yield its events."""
         begin, last = operations.watched_range(start, end, prefix)
         if after is None:
             after = (await self.info()).revision
         watch_state = StoreWatch(self._core, begin, last, after)
+        started.append(watch_state)
         try:
             while True:
                 if not watch_state.poll(self._core):
@@ -283,6 +296,29 @@ class AsyncStore:
                     future.set_result(None)
             except EngineError as error:
                 future.set_exception(error)
+
+
+class AsyncWatchStream(AsyncGenerator[Event, None]):
+    """Asynchronous generator of the events of a watch, which `aclose` cancels."""
+
+    def __init__(
+        self, events: AsyncGenerator[Event, None], after: int | None, started: list[StoreWatch]
+    ) -> None:
+        self._events, self._after, self._started = events, after, started
+
+    @property
+    def after(self) -> int | None:
+        """Return the `after` with which a later watch of the same keys continues."""
+        return self._started[0].delivered_revision if self._started else self._after
+
+    async def asend(self, value: None) -> Event:
+        return await self._events.asend(value)
+
+    async def athrow(self, *error: Any) -> Event:
+        return await self._events.athrow(*error)
+
+    async def aclose(self) -> None:
+        await self._events.aclose()
 
 
 class AsyncLease:

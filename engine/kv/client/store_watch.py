@@ -73,7 +73,11 @@ class StoreWatch:
             return self._after
         if self._plain is not None:
             return self._plain.delivered_revision
-        revisions = [part.delivered_revision for part in self._parts.values()]
+        revisions = [
+            # A shard without matching events advances too, or its history would be compacted.
+            part.delivered_revision if part.has_events else part.request.after
+            for part in self._parts.values()
+        ]
         return revisions[0] if self._range[1] is None else pack_revisions(revisions)
 
     def next_event(self) -> Event:
