@@ -265,13 +265,7 @@ def member(argv: list[str]) -> int:
         )
     if flags.what == "lead":
         members.transfer_leadership(endpoints, flags.id, flags.timeout)
-    elif flags.what == "remove":
-        members.remove(folder, flags.id, flags.timeout)
-    elif flags.what != "list":
-        if flags.what == "add":
-            new = members.add(folder, flags.timeout)
-        else:
-            new = members.replace(folder, flags.id, flags.timeout)
+    elif flags.what != "list" and (new := _change_replicas(folder, flags)) is not None:
         print_result(flags, {"id": new.id, "member": new.member}, str(new.id))
         return 0
     statuses = {} if folder else endpoints.statuses()
@@ -282,6 +276,30 @@ def member(argv: list[str]) -> int:
     lines = [f"{replica['id']}\t{replica['client'] or 'no answer'}" for replica in replicas]
     print_result(flags, {"replicas": replicas}, "\n".join(lines) if flags.what == "list" else "")
     return 0
+
+
+def _change_replicas(folder: str, flags: Namespace) -> ReplicaInfo | None:
+    """Add, remove or replace a replica, and return the new one. In a sharded store, clients and
+    other groups learn of the change from the shard controller."""
+    from engine.kv.admin import members
+    from engine.shards import local_store
+
+    whole_store, new = local_store.whole_store_folder(folder), None
+
+    def publish() -> None:
+        if whole_store is not None:
+            local_store.publish_endpoints(whole_store)
+
+    if whole_store is not None:
+        local_store.check_running(whole_store)
+    if flags.what == "add":
+        new = members.add(folder, flags.timeout)
+    elif flags.what == "replace":
+        new = members.replace(folder, flags.id, flags.timeout, publish)
+    else:
+        members.remove(folder, flags.id, flags.timeout)
+    publish()
+    return new
 
 
 def snapshot(argv: list[str]) -> int:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import RefusedError, UsageError
+from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine_cmd import kv_redis
 from engine_cmd.flags import (
     CommandGroup,
@@ -23,6 +23,7 @@ from engine_cmd.shards_backup import backup, restore
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
+    from engine.shards.controller import ShardController
     from engine.shards.local_store import StoreProcess
     from engine.shards.messages import GroupShards
     from engine.shards.shard_map import ShardPlace
@@ -40,7 +41,8 @@ DIR can also be the folder of a store that is up under `engine kv up`: it become
 and keeps serving.
 """
 
-SHARDS = 64
+SHARDS = 16
+"""Default number of shards. More allow more groups, but fewer requests share a frame."""
 GROUPS_MAX = 100
 """Limit of the groups on one machine."""
 REFUSED_AFTERWARDS = """\
@@ -290,8 +292,7 @@ def status(argv: list[str]) -> int:
     from engine.shards.group_client import GroupClient
     from engine.shards.shard_map import locate_shards
 
-    with _controller(flags) as controller:
-        configuration = controller.query()
+    configuration, controller_answers = _current_configuration(flags)
     groups: dict[int, GroupShards | None] = {}
     for group, clients in _known_groups(flags.dir, configuration).items():
         with GroupClient(clients, timeout=2.0) as client:
@@ -304,10 +305,27 @@ def status(argv: list[str]) -> int:
         ]
         rows = [place._asdict() for place in places]
         result = {"configuration": configuration.number, "groups": known, "shards": rows}
-        print_json({**result, "error": None})
+        print_json({**result, "controller_answers": controller_answers, "error": None})
         return 0
+    if not controller_answers:
+        print("the shard controller does not answer: groups serve, but cannot be changed")
     _print_status(configuration, groups, places)
     return 0
+
+
+def _current_configuration(flags: Namespace) -> tuple[ShardConfiguration, bool]:
+    """Return the newest configuration, and whether it comes from the controller; otherwise it is
+    the one that the groups follow. Raises EngineError."""
+    from engine.shards.local_store import adopted_configuration
+
+    try:
+        with _controller(flags) as controller:
+            return controller.query(), True
+    except ConnectionFailed:
+        configuration = adopted_configuration(flags.dir)
+        if configuration is None:
+            raise
+        return configuration, False
 
 
 def _known_groups(folder: str, configuration: ShardConfiguration) -> dict[int, tuple[str, ...]]:
@@ -374,7 +392,7 @@ def _parse(verb: str, description: str, argv: list[str]) -> Namespace:
     return flags
 
 
-def _controller(flags: Namespace) -> Any:
+def _controller(flags: Namespace) -> ShardController:
     """Connect to the shard controller of a folder. Raises RefusedError if there is none."""
     from engine.shards import local_store
     from engine.shards.controller import ShardController

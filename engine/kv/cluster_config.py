@@ -3,6 +3,7 @@
     DIR/            mode 0700, locked while the cluster is up
       cluster.json  the configuration
       sharded       exists if the store is a part of a sharded one
+      shards/       the other parts, if it is the first group (`engine.shards.local_store`)
       1/ 2/ 3/      data folders of the replicas (`engine.storage.member_dir`)
       1.log …       their log files
 
@@ -33,9 +34,17 @@ import json
 import os
 import select
 from collections.abc import Sequence
+from contextlib import suppress
 from time import monotonic
 
-from engine.errors import ConnectionFailed, NotFoundError, RefusedError, UsageError, unreadable_file
+from engine.errors import (
+    ConnectionFailed,
+    EngineError,
+    NotFoundError,
+    RefusedError,
+    UsageError,
+    unreadable_file,
+)
 from engine.kv.socket_directory import SocketDirectory, create_socket_directory
 from engine.record import Record
 from engine.storage.files import DirectoryLock, write_atomically
@@ -242,6 +251,24 @@ def mark_as_sharded(folder: str) -> None:
 def is_marked_as_sharded(folder: str) -> bool:
     """Return whether the store in a folder is a part of a sharded one."""
     return os.path.exists(os.path.join(folder, SHARDED))
+
+
+def further_groups(folder: str) -> dict[int, str]:
+    """Return the folders of the groups after the first, by number, if the store is sharded."""
+    shards = os.path.join(folder, "shards")
+    names = os.listdir(shards) if os.path.isdir(shards) else []
+    numbers = sorted([int(name) for name in names if name.isdecimal()])
+    return {number: os.path.join(shards, str(number)) for number in numbers}
+
+
+def client_endpoints(folder: str) -> list[str]:
+    """Return the client endpoints of all groups of the store in a folder. Raises EngineError."""
+    replicas = load_cluster(folder)
+    for path in further_groups(folder).values():
+        if is_marked_as_sharded(path):  # until then it would answer as an empty store of its own
+            with suppress(EngineError):  # the other groups know its endpoints
+                replicas += load_cluster(path)
+    return [replica.client for replica in replicas]
 
 
 def check_copy(folder: str) -> None:

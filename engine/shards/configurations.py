@@ -25,6 +25,15 @@ def join_groups(
     return _follow(now, owners, known)
 
 
+def change_endpoints(
+    now: ShardConfiguration, groups: Mapping[int, GroupEndpoints], controllers: tuple[str, ...]
+) -> ShardConfiguration:
+    """Replace the endpoints of the controller, and of those groups that have joined."""
+    current = {group: groups.get(group, endpoints) for group, endpoints in now.groups.items()}
+    changed = now._replace(groups=current, controllers=controllers or now.controllers)
+    return now if changed == now else changed._replace(number=now.number + 1)
+
+
 def leave_groups(now: ShardConfiguration, groups: Collection[int]) -> ShardConfiguration:
     """Remove groups and distribute their shards over the others. Raises NotFoundError."""
     for group in groups:

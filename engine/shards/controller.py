@@ -34,6 +34,7 @@ from engine.kv.sharding import (
 from engine.runtime.blocking_client import ClientOptions
 from engine.shards.configurations import (
     assign_shard,
+    change_endpoints,
     join_groups,
     leave_groups,
     rebalance_shards,
@@ -105,6 +106,13 @@ class ShardController(Closeable):
     def rebalance(self) -> ShardConfiguration:
         """Distribute the shards evenly again, after `move`, and return the configuration."""
         return self._change(rebalance_shards)
+
+    def set_endpoints(
+        self, groups: Mapping[int, GroupEndpoints], controllers: Sequence[str] = ()
+    ) -> ShardConfiguration:
+        """Publish the endpoints of groups or of the controller after their replicas have changed,
+        and return the configuration. No shard moves, and groups that have left are ignored."""
+        return self._change(lambda now: change_endpoints(now, groups, tuple(controllers)))
 
     # --- storage ----------------------------------------------------------------------------------
 

@@ -10,6 +10,8 @@ from typing import Any, Unpack
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.admin.endpoints import ClusterEndpoints
+from engine.kv.messages import Configuration, GetConfiguration
+from engine.kv.sharding import ShardConfiguration
 from engine.raft.role import NOT_LEADER
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import AdminReply
@@ -19,19 +21,25 @@ from engine.sansio import Link, Nanos
 from engine.shards.messages import GetShards, GroupShards, RequestSharding
 
 POLL_MS = 50
-ENABLE_SECONDS = 30.0
+WAIT_SECONDS = 30.0
 
 
 class _GroupCall(RetryingCall):
-    """Request for the shards of a group, sent to all of its replicas until the leader answers."""
+    """Request to all replicas of a group: for its shards until the leader answers, or for its
+    configuration until any replica does."""
 
     def __init__(
-        self, servers: Sequence[str], number: int, connected: set[str], timeout: Nanos | None
+        self,
+        servers: Sequence[str],
+        request: GetShards | GetConfiguration,
+        connected: set[str],
+        timeout: Nanos | None,
     ) -> None:
         super().__init__(timeout, connected)
         self.answers: dict[int, GroupShards] = {}
         """Last answer of each replica."""
-        self._servers, self._request = servers, GetShards(number)
+        self.configuration: ShardConfiguration | None = None
+        self._servers, self._request = servers, request
 
     def send_request(self, now: Nanos) -> None:
         for server in self._servers:
@@ -42,6 +50,9 @@ class _GroupCall(RetryingCall):
             self.answers[message.member] = message
             if message.leads or len(self.answers) == len(self._servers):
                 self.finish(message)
+        elif type(message) is Configuration and message.number == self._request.number:
+            self.configuration = message.configuration
+            self.finish(message)
 
     def on_link_change(self, now: Nanos, link: Link, up: bool) -> None:
         if up:
@@ -63,12 +74,29 @@ class GroupClient(Client):
     def shards(self) -> GroupShards | None:
         """Return the shards of the group as its leader knows them; without a leader, as the replica
         with the latest term does. Returns None if no replica answers."""
+        answers = self._call(GetShards(0)).answers.values()
+        return max(answers, key=lambda answer: (answer.leads, answer.term), default=None)
+
+    def configuration(self) -> ShardConfiguration | None:
+        """Return the configuration that a replica follows; None if no replica answers."""
+        return self._call(GetConfiguration(0, -1)).configuration
+
+    def wait_for_configuration(self, number: int) -> None:
+        """Wait until the group follows this configuration or has no leader, for at most
+        `WAIT_SECONDS`."""
+        deadline = monotonic() + WAIT_SECONDS
+        while (answer := self.shards()) and answer.leads and answer.configuration < number:
+            if monotonic() > deadline:
+                return
+            select.poll().poll(POLL_MS)
+
+    def _call(self, request: GetShards | GetConfiguration) -> _GroupCall:
         self._number += 1
-        call = _GroupCall(self._servers, self._number, self._connected, self._runner.timeout_ns)
+        request = request._replace(number=self._number)
+        call = _GroupCall(self._servers, request, self._connected, self._runner.timeout_ns)
         with suppress(ConnectionFailed, RefusedError):
             self._runner.run(call)
-        answers = call.answers.values()
-        return max(answers, key=lambda answer: (answer.leads, answer.term), default=None)
+        return call
 
 
 class _ShardingClient(AdminClient):
@@ -96,7 +124,7 @@ def enable_sharding(
     With `holds_all` it keeps its keys and has all shards; otherwise it must be empty. `controllers`
     are the controller's endpoints for replicas. Raises RefusedError or ConnectionFailed.
     """
-    deadline = monotonic() + ENABLE_SECONDS
+    deadline = monotonic() + WAIT_SECONDS
     while True:
         leader, _ = store.wait_for_leader()
         with _ShardingClient(leader.admin, **store.connection_options) as client:

@@ -21,7 +21,14 @@ from engine.errors import ConnectionFailed, NotFoundError, RefusedError
 from engine.kv.admin.cluster_control import stop_cluster, supervisor_pid
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.admin.supervisor import replica_environment
-from engine.kv.cluster_config import check_copy, create_directory, load_cluster, mark_as_sharded
+from engine.kv.cluster_config import (
+    check_copy,
+    create_directory,
+    further_groups,
+    is_marked_as_sharded,
+    load_cluster,
+    mark_as_sharded,
+)
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.shards.controller import ShardController
 from engine.shards.group_client import GroupClient, enable_sharding
@@ -47,9 +54,14 @@ def group_numbers(folder: str) -> list[int]:
         raise NotFoundError(
             f"{folder} has no store: create one with `engine shards up --dir {folder}`."
         )
-    shards = os.path.join(folder, "shards")
-    names = os.listdir(shards) if os.path.isdir(shards) else []
-    return [1, *sorted([int(name) for name in names if name.isdecimal()])]
+    return [1, *further_groups(folder)]
+
+
+def whole_store_folder(part: str) -> str | None:
+    """Return the folder of the sharded store of which a folder is a group or the controller."""
+    if not is_marked_as_sharded(part):
+        return None
+    return part if is_sharded(part) else os.path.dirname(os.path.dirname(os.path.abspath(part)))
 
 
 def is_sharded(folder: str) -> bool:
@@ -166,11 +178,27 @@ def stop_groups_after(folder: str, last_group: int) -> None:
             stop_cluster(path)
 
 
+def running_groups(folder: str) -> list[str]:
+    """Return the folders of the groups that are up."""
+    paths = [group_folder(folder, group) for group in group_numbers(folder)]
+    return [path for path in paths if supervisor_pid(path)]
+
+
+def adopted_configuration(folder: str) -> ShardConfiguration | None:
+    """Return the newest configuration that a group follows; None if no group answers."""
+    found = []
+    for path in running_groups(folder):
+        with GroupClient(endpoints_of(path).clients) as client:
+            found.append(client.configuration())
+    return max(filter(None, found), key=lambda one: one.number, default=None)
+
+
 def check_running(folder: str) -> None:
     """Raise ConnectionFailed if the shard controller in a folder is down."""
     if not supervisor_pid(controllers_folder(folder)):
+        part = "shard controller" if running_groups(folder) else "store"
         raise ConnectionFailed(
-            f"The store in {folder} is down: start it with `engine shards up --dir {folder}`."
+            f"The {part} in {folder} is down: start it with `engine shards up --dir {folder}`."
         )
 
 
@@ -194,13 +222,24 @@ def set_up_sharding(folder: str, shard_count: int | None, default_count: int) ->
         count = len(configuration.owners)
         for group in group_numbers(folder):
             path = group_folder(folder, group)
-            mark_as_sharded(path)
-            is_new = not _is_group(path)
-            if is_new:
+            if not is_marked_as_sharded(path):
                 store, holds_all = resolve_cluster(path), group == 1
                 enable_sharding(store, group, count, controllers.peers, holds_all=holds_all)
-            if is_new or group in configuration.groups:  # its endpoints may have changed
-                configuration = controller.join({group: endpoints_of(path)})
+                controller.join({group: endpoints_of(path)})
+                mark_as_sharded(path)
+    return publish_endpoints(folder)
+
+
+def publish_endpoints(folder: str) -> ShardConfiguration:
+    """Write the current endpoints of all replicas to the configuration, and return it once the
+    groups that have a leader follow it. Raises EngineError."""
+    groups = {group: endpoints_of(group_folder(folder, group)) for group in group_numbers(folder)}
+    controllers = endpoints_of(controllers_folder(folder))
+    with ShardController(controllers.clients) as controller:
+        configuration = controller.set_endpoints(groups, controllers.peers)
+    for path in running_groups(folder):
+        with GroupClient(endpoints_of(path).clients) as client:
+            client.wait_for_configuration(configuration.number)
     return configuration
 
 
@@ -212,26 +251,18 @@ def _count_shards(controller: ShardController) -> int:
         return 0
 
 
-def _is_group(folder: str) -> bool:
-    """Return whether the store in a folder is a group of a sharded store already."""
-    with GroupClient(endpoints_of(folder).clients) as client:
-        answer = client.shards()
-    if answer is None:
-        raise ConnectionFailed(f"The replicas in {folder} do not answer.")
-    return answer.group > 0
-
-
 def add_group(folder: str, replica_count: int, flags: Sequence[str] = ()) -> int:
     """Create another group in a folder, start it, and return its number. It owns no shards until it
     joins. Raises EngineError."""
     if not is_sharded(folder):
         raise RefusedError(f"{folder} is not sharded yet: use `engine shards up --groups 2`.")
+    check_running(folder)
     group = group_numbers(folder)[-1] + 1
     path = group_folder(folder, group)
     start_stores({path: replica_count}, {path: flags})
-    mark_as_sharded(path)
     controllers = endpoints_of(controllers_folder(folder))
     with ShardController(controllers.clients) as controller:
         count = len(controller.query().owners)
     enable_sharding(resolve_cluster(path), group, count, controllers.peers)
+    mark_as_sharded(path)
     return group

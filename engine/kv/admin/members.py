@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import re
 import select
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from time import monotonic
 from typing import Any, TypeVar
 
@@ -56,10 +56,17 @@ def remove(folder: str, number: int, timeout: float | None = CHANGE_SECONDS) -> 
     return replica
 
 
-def replace(folder: str, number: int, timeout: float | None = CHANGE_SECONDS) -> ReplicaInfo:
-    """Add a replica, then remove another one, which may be dead. Raises EngineError."""
+def replace(
+    folder: str,
+    number: int,
+    timeout: float | None = CHANGE_SECONDS,
+    on_added: Callable[[], object] = lambda: None,
+) -> ReplicaInfo:
+    """Add a replica, call `on_added`, then remove another replica, which may be dead. Raises
+    EngineError."""
     _find_replica(load_cluster(folder), number)
     replica = add(folder, timeout)
+    on_added()
     remove(folder, number, timeout)
     return replica
 

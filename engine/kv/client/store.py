@@ -220,21 +220,22 @@ class Lease:
         self, store: Store, number: int, ttl: float, until: float, key: Text | None = None
     ) -> None:
         self.store, self.id, self.ttl = store, number, ttl
-        self._key = key
+        self.key = key
+        """Key in whose shard the lease is renewed and revoked; None for all shards."""
         self.expires_at = until
         """Earliest end of the lease by the local clock; the store counts from a later moment."""
 
     def keep_alive(self, timeout: float | None = None) -> float:
         """Renew the lease for `ttl` seconds. Raises NotFoundError if it has ended."""
         now = monotonic()
-        request = operations.in_shard_of(self._key, operations.lease_keep_alive(self.id))
+        request = operations.in_shard_of(self.key, operations.lease_keep_alive(self.id))
         left = float(self.store.run(request, timeout))
         self.expires_at = now + left
         return left
 
     def revoke(self, timeout: float | None = None) -> None:
         """End the lease and delete its keys."""
-        request = operations.in_shard_of(self._key, operations.lease_revoke(self.id))
+        request = operations.in_shard_of(self.key, operations.lease_revoke(self.id))
         self.store.run(request, timeout)
 
     def __enter__(self) -> Self:
@@ -285,6 +286,6 @@ def resolve_endpoints(cluster: str | Sequence[str]) -> list[str]:
         return cluster.split(",")
     if not cluster:
         raise UsageError("No store given: name the folder of `engine kv up`, or the endpoints.")
-    from engine.kv.cluster_config import load_cluster
+    from engine.kv.cluster_config import client_endpoints
 
-    return [replica.client for replica in load_cluster(cluster)]
+    return client_endpoints(cluster)
