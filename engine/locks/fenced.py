@@ -38,7 +38,8 @@ def tagged_prefix(name: str) -> bytes:
     contains one."""
     begin = name.find("{")
     has_tag = begin >= 0 and name.find("}", begin) > begin + 1
-    return (f"{name}/" if has_tag else f"{{{name}}}/").encode()
+    tag = f"/{name}" if name[:1] in ("", "}") else name  # an empty tag would not count
+    return (f"{name}/" if has_tag else f"{{{tag}}}/").encode()
 
 
 class LockLost(EngineError):
@@ -74,10 +75,12 @@ class FencedLock:
             raise RefusedError(f"The lock {self.name} is held here already: release it first.")
         deadline = None if timeout is None else monotonic() + timeout
         while True:
-            self._lease = self.store.lease(self.ttl, key=self._tagged_prefix)
+            granted = self.store.lease(self.ttl, key=self._tagged_prefix)
             sharded = self.store.is_sharded
             prefix = self._tagged_prefix if sharded else self._plain_prefix
-            key = prefix + b"%016x" % self._lease.id
+            key = prefix + b"%016x" % granted.id
+            # If the store is sharded later, the lease must be renewed in the shard of this key.
+            self._lease, granted.key = granted, key
             try:
                 self._join_queue(key, self._lease)
                 token = self._wait_for_lock(prefix, key, self._lease, deadline)

@@ -137,12 +137,14 @@ def merge(command: Command, answers: Sequence[Answer]) -> Answer:
 
 
 def _merge_lease(command: Command, answers: Sequence[Answer]) -> Answer:
-    """Merge answers about a lease. One that was granted in all shards must still exist in all."""
+    """Merge answers about a lease. One that was granted in all shards, or before the store was
+    sharded, must still exist in all."""
     found = [answer for answer in answers if answer[0] == commands.OK]
     rejected = [a for a in answers if a[0] not in (commands.OK, commands.NOT_FOUND)]
     if rejected:
         return rejected[0]
-    everywhere = command[1] >= ALL_SHARDS_LEASE and command[0] != commands.LEASE_REVOKE
+    is_shared = command[1] >= ALL_SHARDS_LEASE or len(found) > 1
+    everywhere = is_shared and command[0] != commands.LEASE_REVOKE
     if not found or (everywhere and len(found) < len(answers)):
         return next(answer for answer in answers if answer[0] != commands.OK)
     revision = pack_revisions([answer[1] for answer in answers])
