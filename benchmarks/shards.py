@@ -5,12 +5,14 @@ group has joined and after one has left. The store has the largest number of sha
 groups. Each figure is the median of its rounds, on one core.
 
 *groups*: puts and gets per second of a store that is not sharded, and of two groups with as many
-shards as `engine shards up` makes. `load.c` sends them, over as many connections to
-each store. The stores are started in turns.
+shards as `engine shards up` makes. `load.c` sends them, over as many connections to each store;
+the clients of a connection use one shard. The tasks of one `AsyncStore` use all shards. Both stores
+are up, and each load goes to them in turns.
 
-*move*: a shard of 100 MB moves to another group at half of the largest rate of puts. The table has
-its duration, the longest time without any response for a key of that shard, and the 99th percentile
-of the latency of all other shards, relative to the same load without a move::
+*move*: a shard of 100 MiB moves back and forth while 64 tasks of an `AsyncStore` write at half of
+their largest rate. The table has the duration of a move, the longest request to that shard, and the
+99th percentile of the latency of all other shards during the move, relative to the seconds before
+it::
 
     python benchmarks/shards.py [placement] [groups] [move] [--rounds 100]
 """
@@ -24,7 +26,7 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import count, islice, product
@@ -41,6 +43,7 @@ from engine.shards import local_store
 from engine.shards.controller import ShardController
 from engine.shards.group_client import GroupClient
 from engine.shards.placement import place_shards
+from engine_cmd.shards import SHARDS
 
 GROUPS = 1000
 PLACEMENT_GOAL = 0.010
@@ -74,30 +77,26 @@ def placement(rounds: int) -> None:
 # --- stores ---------------------------------------------------------------------------------------
 
 CLIENTS = 64
-SHARDS = 64
-LOAD_SECONDS = 3.0
+LOAD_SECONDS = 2.0
 WARM_UP_SECONDS = 8.0
 """New replicas write their first log segments in the background."""
-LOAD_KEYS = 10_000
+LOAD_KEYS = [f"key-{n:012}" for n in range(10_000)]
+"""The keys of `load.c`."""
 GROUPS_CLIENTS = (64, 256, 1000, 4000)
-GROUPS_ROUNDS = 5
+ASYNC_CLIENTS = (1, 64, 1000)
+STORE_ROUNDS = 5
 GROUPS_GOAL = 0.85
 
 
 @contextmanager
-def running_stores(*replicas: int) -> Iterator[list[str]]:
-    """Start stores with these numbers of replicas in new folders, and stop them at the end."""
+def plain_store() -> Iterator[str]:
+    """Start a store of three replicas, and stop it at the end."""
     with tempfile.TemporaryDirectory(dir=".", prefix="shards-") as folder:
-        folders = {f"{folder}/{number}": size for number, size in enumerate(replicas)}
-        processes = local_store.start_stores(folders, parent=0)
+        (process,) = local_store.start_stores({folder: 3})
         try:
-            yield list(folders)
+            yield folder
         finally:
-            for path in folders:
-                if local_store.is_sharded(path):
-                    local_store.stop_stores(path)
-            for process in processes:
-                process.stop()
+            process.stop()
 
 
 @contextmanager
@@ -131,52 +130,57 @@ def wait_until_settled(folder: str) -> None:
                 states = {(one.shard, one.state) for one in answer.shards} if answer else set()
                 if states == {(n, "serving") for n, owner in enumerate(owners) if owner == group}:
                     break
-                time.sleep(0.01)
+                time.sleep(0.1)
 
 
-Latencies = list[tuple[float, float, str]]
-"""(start, duration, key) of each request, in seconds."""
+Latencies = list[tuple[float, str]]
+"""Duration in seconds and key of each request."""
 
 
 async def load(
     store: AsyncStore,
     keys: Sequence[str],
-    seconds: float,
-    kind: str,
+    until: Awaitable[object],
+    clients: int = CLIENTS,
     rate: float = 0.0,
 ) -> Latencies:
-    """Let clients send requests one after the other; `rate` limits all of them together."""
+    """Let clients send puts one after the other; `rate` limits all of them together."""
     latencies: Latencies = []
-    end = time.perf_counter() + seconds
+    end = asyncio.ensure_future(until)
 
     async def run_client(number: int) -> None:
         due = time.perf_counter() + number / rate if rate else 0.0
-        for n in count(number, CLIENTS):
+        for n in count(number, clients):
             if rate:
                 await asyncio.sleep(max(0.0, due - time.perf_counter()))
-                due += CLIENTS / rate
-            begin, key = time.perf_counter(), keys[n * 7919 % len(keys)]
-            if begin >= end:
+                due += clients / rate
+            if end.done():
                 return
-            await (store.put(key, "x" * 100) if kind == "put" else store.get(key))
-            latencies.append((begin, time.perf_counter() - begin, key))
+            begin, key = time.perf_counter(), keys[n * 7919 % len(keys)]
+            await store.put(key, "x" * VALUE_BYTES)
+            latencies.append((time.perf_counter() - begin, key))
 
-    await asyncio.gather(*map(run_client, range(CLIENTS)))
+    await asyncio.gather(end, *map(run_client, range(clients)))
     return latencies
 
 
-@contextmanager
-def plain_store() -> Iterator[str]:
-    with running_stores(3) as (folder,):
-        yield folder
-
-
-async def write_keys(folder: str) -> None:
-    """Write every key of `load.c` once."""
+async def write_keys(folder: str, keys: Sequence[str], value: str) -> None:
     async with AsyncStore(folder) as store:
-        keys = [f"key-{n:012}" for n in range(LOAD_KEYS)]
-        for first in range(0, LOAD_KEYS, 1000):
-            await asyncio.gather(*[store.put(key, "") for key in keys[first:][:1000]])
+        for first in range(0, len(keys), 1000):
+            await asyncio.gather(*[store.put(key, value) for key in keys[first : first + 1000]])
+
+
+def measure_async_rate(keys: Sequence[str], clients: int, folder: str) -> float:
+    """Return the puts per second of the tasks of one `AsyncStore`, once they have sessions."""
+
+    async def measure() -> float:
+        async with AsyncStore(folder) as store:
+            await load(store, keys, asyncio.sleep(0.5), clients)
+            begin = time.perf_counter()
+            done = await load(store, keys, asyncio.sleep(LOAD_SECONDS), clients)
+            return len(done) / (time.perf_counter() - begin)
+
+    return asyncio.run(measure())
 
 
 def start_load(
@@ -203,23 +207,28 @@ def measure_rate(program: Path, kind: str, clients: int, seconds: float, folder:
 
 def groups(rounds: int) -> None:
     """Compare two groups with a store that is not sharded."""
-    stores = {"one": plain_store, "two": partial(sharded_store, SHARDS)}
-    rates: dict[tuple[str, int, str], list[float]] = {}
-    with tempfile.TemporaryDirectory() as work:
+    with tempfile.TemporaryDirectory() as work, plain_store() as one, sharded_store(SHARDS) as two:
         program = build_c(Path(work) / "load", HERE / "load.c")
-        for turn in range(min(rounds, GROUPS_ROUNDS)):
-            for name in stores if turn % 2 else reversed(stores):
-                with stores[name]() as folder:
-                    asyncio.run(write_keys(folder))
-                    measure_rate(program, "put", 1000, WARM_UP_SECONDS, folder)
-                    for kind, clients in product(("put", "get"), GROUPS_CLIENTS):
-                        rate = measure_rate(program, kind, clients, LOAD_SECONDS, folder)
-                        rates.setdefault((kind, clients, name), []).append(rate)
-    print(f"\nTwo groups with {SHARDS} shards, requests per second:\n")
-    print("| load | clients | one group | two groups | ratio | goal |\n|---|---|---|---|---|---|")
-    for kind, clients in product(("put", "get"), GROUPS_CLIENTS):
-        one, two = [statistics.median(rates[kind, clients, name]) for name in stores]
-        print(f"| {kind} | {clients} | {one:,.0f} | {two:,.0f} | {two / one:.2f} | {GROUPS_GOAL} |")
+        for folder in (one, two):
+            asyncio.run(write_keys(folder, LOAD_KEYS, "x" * VALUE_BYTES))
+            measure_rate(program, "put", 1000, WARM_UP_SECONDS, folder)
+        loads: dict[str, Callable[[str], float]] = {
+            f"{kind} | {clients}": partial(measure_rate, program, kind, clients, LOAD_SECONDS)
+            for kind, clients in product(("put", "get"), GROUPS_CLIENTS)
+        }
+        for clients in ASYNC_CLIENTS:
+            loads[f"put, `AsyncStore` | {clients}"] = partial(
+                measure_async_rate, LOAD_KEYS, clients
+            )
+        print(f"\nTwo groups with {SHARDS} shards, requests per second (goal: {GROUPS_GOAL}):\n")
+        print("| load | clients | one group | two groups | ratio |\n|---|---|---|---|---|")
+        for name, measure in loads.items():
+            rates: dict[str, list[float]] = {one: [], two: []}
+            for turn in range(min(rounds, STORE_ROUNDS)):
+                for folder in rates if turn % 2 else reversed(rates):
+                    rates[folder].append(measure(folder))
+            plain, sharded = map(statistics.median, rates.values())
+            print(f"| {name} | {plain:,.0f} | {sharded:,.0f} | {sharded / plain:.2f} |", flush=True)
 
 
 # --- a move under load ----------------------------------------------------------------------------
@@ -227,7 +236,16 @@ def groups(rounds: int) -> None:
 MOVED_BYTES = 100 << 20
 MOVED_VALUE_BYTES = 1000
 MOVE_SHARDS = 8
+MOVED_SHARD = 0
+SETTLE_SECONDS = 5.0
+"""Time in which the snapshots that the last move has caused are completed."""
 BASE_SECONDS = 10.0
+MOVE_FIGURES = {
+    "duration of the move, s": "30",
+    "longest request to the shard, ms": "200",
+    "p99 of the other shards without a move, ms": "",
+    "their p99 during the move, relative to that": "1.5",
+}
 
 
 def keys_of(shard: int, number: int) -> list[str]:
@@ -238,50 +256,55 @@ def keys_of(shard: int, number: int) -> list[str]:
     )
 
 
-def percentile(latencies: Latencies, share: float) -> float:
-    durations = sorted([duration for _, duration, _ in latencies])
-    return durations[int(share * (len(durations) - 1))]
+def durations(latencies: Latencies, *, moved: bool) -> list[float]:
+    """Return the sorted durations of the requests to the moved shard, or to all others."""
+    return sorted(
+        [
+            seconds
+            for seconds, key in latencies
+            if (shard_of(key.encode(), MOVE_SHARDS) == MOVED_SHARD) == moved
+        ]
+    )
 
 
-def move(_: int) -> None:
+def p99_of_others(latencies: Latencies) -> float:
+    others = durations(latencies, moved=False)
+    return others[int(0.99 * (len(others) - 1))]
+
+
+def move_to_other_group(folder: str) -> None:
+    with ShardController(local_store.controllers_folder(folder)) as controller:
+        controller.move(MOVED_SHARD, 3 - controller.query().owners[MOVED_SHARD])
+    wait_until_settled(folder)
+
+
+async def measure_move(folder: str, keys: Sequence[str], rate: float) -> tuple[float, ...]:
+    """Return the figures of one move, in the order of `MOVE_FIGURES`."""
+    async with AsyncStore(folder) as store:
+        await load(store, keys, asyncio.sleep(SETTLE_SECONDS), rate=rate)
+        before = await load(store, keys, asyncio.sleep(BASE_SECONDS), rate=rate)
+        begin = time.perf_counter()
+        during = await load(store, keys, asyncio.to_thread(move_to_other_group, folder), rate=rate)
+        seconds = time.perf_counter() - begin
+    base, p99 = p99_of_others(before), p99_of_others(during)
+    return seconds, 1000 * durations(during, moved=True)[-1], 1000 * base, p99 / base
+
+
+def move(rounds: int) -> None:
     """Move a large shard while clients write."""
-    moved, filler = 0, "x" * MOVED_VALUE_BYTES
+    large = keys_of(MOVED_SHARD, 1000 + MOVED_BYTES // MOVED_VALUE_BYTES)
+    keys = [key for shard in range(MOVE_SHARDS) for key in keys_of(shard, 1000)]
     with sharded_store(MOVE_SHARDS) as folder:
-        controllers = local_store.endpoints_of(local_store.controllers_folder(folder))
-        large = keys_of(moved, MOVED_BYTES // MOVED_VALUE_BYTES)
-        others = [key for shard in range(1, MOVE_SHARDS) for key in keys_of(shard, 1000)]
-        mixed = [*others, *large[:1000]]
-
-        async def measure() -> tuple[Latencies, Latencies, float, float]:
-            async with AsyncStore(folder) as store:
-                for first in range(0, len(large), 1000):
-                    await asyncio.gather(*[store.put(key, filler) for key in large[first:][:1000]])
-                peak = len(await load(store, mixed, LOAD_SECONDS, "put")) / LOAD_SECONDS
-                base = await load(store, mixed, BASE_SECONDS, "put", peak / 2)
-                running = asyncio.create_task(load(store, mixed, 35.0, "put", peak / 2))
-                await asyncio.sleep(1.0)
-                seconds = await asyncio.to_thread(move_shard)
-                return base, await running, seconds, peak
-
-        def move_shard() -> float:
-            with ShardController(controllers.clients) as controller:
-                owner = controller.query().owners[moved]
-                begin = time.perf_counter()
-                controller.move(moved, 3 - owner)
-            wait_until_settled(folder)
-            return time.perf_counter() - begin
-
-        base, during, seconds, peak = asyncio.run(measure())
-    own = [row for row in during if shard_of(row[2].encode(), MOVE_SHARDS) == moved]
-    rest = [row for row in during if shard_of(row[2].encode(), MOVE_SHARDS) != moved]
-    calm = [row for row in base if shard_of(row[2].encode(), MOVE_SHARDS) != moved]
-    stall = max([duration for _, duration, _ in own])
-    ratio = percentile(rest, 0.99) / percentile(calm, 0.99)
-    print(f"\nA shard of {MOVED_BYTES >> 20} MiB moves at {peak / 2:,.0f} puts per second:\n")
-    print("| figure | value | goal |\n|---|---|---|")
-    print(f"| duration of the move | {seconds:.1f} s | 30 s |")
-    print(f"| longest request to the shard | {1000 * stall:.0f} ms | 200 ms |")
-    print(f"| p99 of the other shards, relative to no move | {ratio:.2f} | 1.5 |")
+        asyncio.run(write_keys(folder, large, "x" * MOVED_VALUE_BYTES))
+        rate = max([measure_async_rate(keys, CLIENTS, folder) for _ in range(4)]) / 2
+        moves = [
+            asyncio.run(measure_move(folder, keys, rate)) for _ in range(min(rounds, STORE_ROUNDS))
+        ]
+    print(f"\nA shard of {MOVED_BYTES >> 20} MiB moves at {rate:,.0f} puts per second:\n")
+    print("| figure | median | each | goal |\n|---|---|---|---|")
+    for (name, goal), values in zip(MOVE_FIGURES.items(), zip(*moves, strict=True), strict=True):
+        each = ", ".join([f"{value:.3g}" for value in values])
+        print(f"| {name} | {statistics.median(values):.3g} | {each} | {goal} |")
 
 
 MEASUREMENTS: dict[str, Callable[[int], None]] = {
