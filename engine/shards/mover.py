@@ -54,8 +54,13 @@ DOUBLINGS_MAX = 3
 """Number of times that the timeout doubles."""
 FETCHES_MAX = 4
 """Number of shards that are copied at the same time."""
-PART_BYTES = 1 << 18
+PART_BYTES = 1 << 17
 """Size from which on a part of a copy is sent. Each part becomes a log entry of the new owner."""
+CATCH_UP_BYTES_MAX = 2 << 20
+"""Limit of what is added to a part so that the copy catches up with the writes to its shard."""
+OVERRUNS_MAX = 8
+"""Number of times that more than this may be written between two parts. Then the shard is frozen,
+since its copy would never be complete."""
 COPY_TIMEOUT: Nanos = 10 * SECOND
 """Time after which a copy that its receiver does not continue is dropped."""
 MOVES_MAX = 1024
@@ -106,11 +111,20 @@ class ShardCopy:
         self.waiting: tuple[Link, FetchShard] | None = None
         """Request that is answered when the shard is frozen."""
         self.used_at: Nanos = 0
+        self.overruns = 0
+        """Number of times that the writes were faster than the copy of their entries."""
+        self._backlog = 0
+        """Length of `tap` after the last part."""
         self._unsent: list[ShardItem] = []
         self._chunks: Iterator[bytes] | None = machine.export_chunks()
 
     def read(self, size: int) -> bool:
-        """Collect more items, up to this size; return whether there are no others."""
+        """Collect more items, up to this size; return whether there are no others. After the
+        snapshot, twice the size of the latest writes is added."""
+        if self._chunks is None:
+            written = sum([sum(map(len, frames)) for _, frames in self.tap[self._backlog :]])
+            self.overruns += written > CATCH_UP_BYTES_MAX
+            size += min(2 * written, CATCH_UP_BYTES_MAX)
         while size > 0 and self._chunks is not None:
             chunk = next(self._chunks, None)
             if chunk is None:
@@ -124,6 +138,7 @@ class ShardCopy:
             taken += 1
         self._unsent += self.tap[:taken]
         del self.tap[:taken]
+        self._backlog = len(self.tap)
         return self._chunks is None and not self.tap
 
     def take_items(self) -> tuple[ShardItem, ...]:
@@ -383,8 +398,9 @@ class ShardMover:
             self._send(link, copy.last_part._replace(number=request.number))
             return
         is_frozen = shard in self._state.frozen
-        is_complete = copy.read(self._part_bytes)
-        if is_complete and not is_frozen:
+        cannot_catch_up = not is_frozen and copy.overruns >= OVERRUNS_MAX
+        is_complete = not cannot_catch_up and copy.read(self._part_bytes)
+        if cannot_catch_up or (is_complete and not is_frozen):
             copy.waiting = link, request
             self._propose(FreezeShard(0, shard, request.since, request.group))
             return

@@ -465,3 +465,32 @@ def test_damaged_part_is_requested_again() -> None:
     network.settle()
     assert len(damaged) > 1
     assert network.values() == expected
+
+
+@pytest.mark.parametrize(("catch_up_bytes", "freezes_early"), [(1 << 20, False), (200, True)])
+def test_move_ends_although_more_than_a_part_is_written_for_each(
+    monkeypatch: pytest.MonkeyPatch, catch_up_bytes: int, freezes_early: bool
+) -> None:
+    """Larger parts catch up with the writes. Beyond their limit, the shard is frozen."""
+    monkeypatch.setattr("engine.shards.mover.CATCH_UP_BYTES_MAX", catch_up_bytes)
+    network = store_of_one_group(1, 2)
+    expected, frozen_parts = dict(network.values()), []
+
+    def write_more(message: Message) -> None:
+        if not isinstance(message.content, ShardPart):
+            return
+        if not network.holders():
+            frozen_parts.append(message)
+            return
+        for _ in range(10):
+            key = b"new %d" % len(expected)
+            expected[key] = bytes(100)
+            network.write(key, expected[key])
+        assert len(expected) < 1000, "the copy does not catch up"
+
+    network.on_delivery = write_more
+    network.join(2)
+    network.change(assign_shard, 0, 2)
+    network.settle()
+    assert network.values() == expected
+    assert (len(frozen_parts) > 1) == freezes_early
