@@ -114,6 +114,7 @@ SHARDS = {
     "lease_ids_repeated": 5003,
     "lease_time_of_other_group": 5032,
     "leases_of_idle_shards_stay": 5002,
+    "lock_with_two_holders": 5002,
     "lost_shard_dropped": 5000,
     "ownership_checked_on_arrival": 5004,
     "refused_request_gets_new_session": 5015,
@@ -122,6 +123,7 @@ SHARDS = {
     "shard_served_before_it_arrives": 5000,
     "snapshot_without_frozen_shards": 5006,
     "snapshot_without_shard_time": 5003,
+    "watch_misses_changes": 5003,
     "watch_restarts_when_store_is_sharded": 5029,
 }
 

@@ -19,8 +19,6 @@ FIXED_SEEDS = range(2)
 FRESH_SEEDS = ci_or_full(ci=6, full=5_000)
 CAUGHT_WITHIN = 200
 """Maximum number of seeds to find a mutant."""
-MUTANTS = ci_or_full(ci=[*SHARDS], full=[*SIMULATION.mutants])
-"""Planted bugs to find. One that takes more than a hundred seeds is left to a soak test."""
 REACHED = {
     "configurations": 15_000,
     "shards frozen": 2_000,
@@ -55,7 +53,7 @@ def test_seeds_violate_no_invariant() -> None:
     assert not too_rare, f"too rare: {too_rare}"
 
 
-@pytest.mark.parametrize("mutant", MUTANTS)
+@pytest.mark.parametrize("mutant", SIMULATION.mutants)
 def test_mutant_is_found(mutant: str) -> None:
     if not known_seed_finds(SIMULATION, mutant, SHARDS):
         first = ci_or_full(ci=5000, full=first_seed())

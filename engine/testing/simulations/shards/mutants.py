@@ -10,6 +10,7 @@ from engine.kv.client.routing_core import ShardCore
 from engine.kv.client.store_watch import StoreWatch
 from engine.kv.sharding import ShardConfiguration
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.store_state import EXPIRE_KEYS_MAX
 from engine.sansio import SECOND, Nanos
 from engine.shards.group_state import (
     FrozenShard,
@@ -215,6 +216,16 @@ def lease_time_of_other_group(
     original(self, machine, max(0, offset))
 
 
+@MUTANTS.patch(GroupState, "_serve")
+def lock_with_two_holders(
+    original: Any, self: GroupState, shard: int, machine: KvStateMachine, since: int
+) -> None:
+    """End the leases of a shard when it moves, so that locks are free while they are held."""
+    while shard in self.arriving and (lease := machine.leases.next_to_expire()) is not None:
+        machine.end_lease(lease, EXPIRE_KEYS_MAX)
+    original(self, shard, machine, since)
+
+
 @MUTANTS.patch(GroupState, "new_machine")
 def lease_ids_repeated(original: Any, self: GroupState, shard: int) -> Any:
     """Let each shard choose lease ids from 1 on."""
@@ -277,5 +288,5 @@ def watch_restarts_when_store_is_sharded(
 
 @MUTANTS.patch(ShardWatchers, "on_changed")
 def watch_misses_changes(original: Any, self: ShardWatchers, shards: set[int]) -> None:
-    """Notify the watches of one changed shard only."""
-    original(self, sorted(shards)[:1])
+    """Notify the watches of the first shard only."""
+    original(self, shards & {0})
