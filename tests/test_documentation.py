@@ -233,7 +233,7 @@ def test_paths_in_the_source_exist() -> None:
 
 def test_documented_program_connects_groups_on_several_hosts(tmp_path: Path) -> None:
     """Each host is a process here, with sockets in its folder instead of ports."""
-    (code,) = code_blocks("docs/sharding.md", "Groups on several hosts")
+    (code,) = code_blocks("docs/operations.md", "Groups on several hosts")
     sockets = {7001: "peers", 7002: "clients", 7003: "admin"}
     code = re.sub(r"tcp://\{host\}:\{port\}", f"ipc://{tmp_path}/{{host}}/{{port}}", code)
     for port, name in sockets.items():
@@ -254,4 +254,4 @@ def test_documented_program_connects_groups_on_several_hosts(tmp_path: Path) -> 
         with GroupClient(clients.split(",")) as group:
             answer = group.shards()
         assert answer is not None
-        assert (answer.group, len(answer.shards)) == (1, 64)
+        assert (answer.group, len(answer.shards)) == (1, 16)
