@@ -8,6 +8,7 @@ last line.
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import signal
@@ -79,6 +80,12 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark tests that start no processes and do not wait as `pure`."""
     if str(item.path).removeprefix(f"{Path(__file__).parent}/").startswith(PURE):
         item.add_marker("pure")
+
+
+def pytest_collection_finish() -> None:
+    """Exclude the collected tests from garbage collections, which would visit all of them."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -48,12 +48,13 @@ def eventually(condition: Callable[[], T], seconds: float = 60.0, description: s
 
     The test fails after `scaled_timeout(seconds)`.
     """
-    deadline = time.monotonic() + scaled_timeout(seconds)
+    deadline, pause = time.monotonic() + scaled_timeout(seconds), 0.005
     while not (result := condition()):
         if time.monotonic() > deadline:
             waited = f"{scaled_timeout(seconds):.0f} s"
             pytest.fail(f"timed out after {waited}, waiting for {description or condition}")
-        time.sleep(0.005)
+        time.sleep(pause)
+        pause = min(1.1 * pause, 0.03)  # many conditions send requests, which cost processor time
     return result
 
 

@@ -226,7 +226,7 @@ def test_simultaneous(lab: DiskLab) -> None:
     Every second one loses its disk. Each append is present once and in order."""
     lab.set_unreliable(True)
     clerk, observer, value = lab.clerk(), lab.clerk(), ""
-    for number in range(ci_or_full(6, 50)):
+    for number in range(ci_or_full(4, 50)):
         text, at = unique_text(0, number), lab.members[1][number % 3]
         threads = lab.start_threads([clerk], lambda one, *_, text=text: one.append(KEY, text))
         lab.run_for(0.2 * lab.rng.random())

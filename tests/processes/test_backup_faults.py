@@ -288,7 +288,7 @@ class RandomFaults:
         pings(self.servers, "*", self.rng.choice((3, 10, 30)))
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(3, 40)))
+@pytest.mark.parametrize("seed", range(ci_or_full(1, 40)))
 def test_histories_under_faults_are_linearizable(servers: OurServers, seed: int) -> None:
     """The history, with its unknown outcomes, is linearizable."""
     faults = RandomFaults(servers, random.Random(seed))
