@@ -106,8 +106,8 @@ SHARDS = {
     "configuration_skipped": 5001,
     "deleted_before_stored": 5001,
     "duplicate_requests_lost_in_move": 5005,
-    "frozen_shard_answers_reads": 5012,
-    "groups_wait_for_each_other": 5001,
+    "frozen_shard_answers_reads": 5057,
+    "groups_wait_for_each_other": 5003,
     "keys_of_other_groups_missing": 5003,
     "last_entries_not_copied": 5004,
     "late_install": 5000,
@@ -119,12 +119,12 @@ SHARDS = {
     "ownership_checked_on_arrival": 5004,
     "refused_request_gets_new_session": 5015,
     "resumed_while_copied": 5001,
-    "revision_starts_again": 5001,
+    "revision_starts_again": 5002,
     "shard_served_before_it_arrives": 5000,
     "snapshot_without_frozen_shards": 5006,
     "snapshot_without_shard_time": 5003,
     "watch_misses_changes": 5003,
-    "watch_restarts_when_store_is_sharded": 5029,
+    "watch_restarts_when_store_is_sharded": 5002,
 }
 
 

@@ -15,8 +15,8 @@ from testing.simulations.test_kv import first_seed
 
 from engine.testing.simulations.shards.simulation import SIMULATION
 
-FIXED_SEEDS = range(2)
-FRESH_SEEDS = ci_or_full(ci=6, full=5_000)
+FIXED_SEEDS = range(8)
+FRESH_SEEDS = ci_or_full(ci=4, full=5_000)
 CAUGHT_WITHIN = 200
 """Maximum number of seeds to find a mutant."""
 REACHED = {
@@ -33,24 +33,25 @@ REACHED = {
 """Expected number of events in a thousand seeds: an event that never happens is not tested."""
 
 
-def test_seeds_violate_no_invariant() -> None:
+def run_seeds(seeds: range) -> Counter[str]:
+    """Check that no seed violates an invariant, and return the numbers of events."""
     counters: Counter[str] = Counter()
-    failures = []
-    seeds = [*FIXED_SEEDS, *range(first_seed(), first_seed() + FRESH_SEEDS)]
     for seed in seeds:
         report = SIMULATION.run_seed(seed)
+        assert not report.problem, f"seed {seed}: {report.problem}"
         counters.update(report.counters)
-        if report.problem:
-            failures.append(f"seed {seed}: {report.problem}")
-    assert not failures, f"{len(failures)} of {len(seeds)}:\n" + "\n".join(failures[:10])
-    # Accept a quarter of the expected number, and skip rare events: a few seeds are no sample.
-    expected_counts = {kind: expected * len(seeds) / 1000 for kind, expected in REACHED.items()}
-    too_rare = {
-        kind: counters[kind]
-        for kind, expected in expected_counts.items()
-        if expected >= 10 and counters[kind] < expected / 4
-    }
-    assert not too_rare, f"too rare: {too_rare}"
+    return counters
+
+
+def test_fresh_seeds_violate_no_invariant() -> None:
+    assert run_seeds(range(first_seed(), first_seed() + FRESH_SEEDS))["configurations"]
+
+
+def test_fixed_seeds_reach_all_events() -> None:
+    """A quarter of the expected number is accepted. Fresh seeds would miss even that by chance."""
+    counters = run_seeds(FIXED_SEEDS)
+    for kind, expected in REACHED.items():
+        assert counters[kind] >= expected * len(FIXED_SEEDS) / 1000 / 4, kind
 
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)

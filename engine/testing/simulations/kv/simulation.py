@@ -15,13 +15,13 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from engine.kv.client import operations
-from engine.kv.messages import ClientRequest, GetWatchStatus, Watch, WatchEvents, WatchStatus
 from engine.kv.state.limits import Limits
 from engine.raft.config import LAN_TIMEOUTS
-from engine.sansio import SECOND, Link, Nanos
+from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.kv.invariants import StoreInvariantChecker
 from engine.testing.simulations.kv.model import KeyModel
 from engine.testing.simulations.kv.mutants import MUTANTS, OLD_NAMES
+from engine.testing.simulations.kv.network import StoreNetwork
 from engine.testing.simulations.kv.simulated_replica import CheckedCluster, KvNode, UptimeClock
 from engine.testing.simulations.kv.workload import (
     VERSIONED_KEY,
@@ -32,7 +32,6 @@ from engine.testing.simulations.kv.workload import (
 from engine.testing.simulations.raft.simulation import FAULTS as RAFT_FAULTS
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
-from engine.testing.simulator.network import PipeFaults
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
 from engine.verify.history import History
 from engine.verify.linearizable import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED, check
@@ -98,7 +97,7 @@ FAULTS: Mapping[str, Sequence[Any]] = {
 """Faults of the Raft simulation, some of them with other rates, and two of the store."""
 
 
-class KvCluster(CheckedCluster):
+class KvCluster(CheckedCluster, StoreNetwork):
     """Simulated replicas, clients and watchers."""
 
     fault_probability = 0.25
@@ -181,18 +180,6 @@ class KvCluster(CheckedCluster):
         clock = self.clocks.get(process.name)
         if was_alive and power and isinstance(clock, UptimeClock):
             clock.reboot()
-
-    def send(self, source: Process, link: Link, message: Any) -> None:
-        """Send a message, without duplicating client requests: a client that is notified of a
-        failure relies on there being no other copy. Watch messages use one connection, which is
-        ordered."""
-        faults = self.network.faults
-        if type(message) is ClientRequest:
-            self.network.faults = faults._replace(duplicate=0.0)
-        elif type(message) in (Watch, WatchEvents, GetWatchStatus, WatchStatus):
-            self.network.faults = PipeFaults(delay=faults.delay, loss=faults.loss)
-        super().send(source, link, message)
-        self.network.faults = faults
 
     # --- checks ----------------------------------------------------------------------------------
 

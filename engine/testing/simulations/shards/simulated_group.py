@@ -15,6 +15,7 @@ from engine.sansio import SECOND, Event, Link, Nanos, Ready, Received, Send
 from engine.shards.request_handler import ShardRequestHandler
 from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore
+from engine.testing.simulations.kv.network import StoreNetwork
 from engine.testing.simulations.kv.simulated_replica import (
     DIGEST_INTERVAL,
     KvNode,
@@ -24,10 +25,10 @@ from engine.testing.simulations.kv.simulated_replica import (
 )
 from engine.testing.simulations.raft.simulated_node import GROUP
 from engine.testing.simulations.shards.invariants import ShardInvariantChecker, fingerprint
-from engine.testing.simulator.cluster import PlannedCluster, Process
+from engine.testing.simulator.cluster import Process
 
 
-class ShardHost(PlannedCluster):
+class ShardHost(StoreNetwork):
     """Base class of the simulation: the cluster whose network the groups share."""
 
     invariants: ShardInvariantChecker
