@@ -117,6 +117,8 @@ def _choose_groups(folder: str, flags: Namespace) -> list[int]:
         )
     if not local_store.is_sharded(folder) and not flags.yes:
         raise RefusedError(REFUSED_AFTERWARDS.format(folder=folder))
+    if not local_store.is_sharded(folder) and local_store.running_groups(folder):
+        local_store.check_release(folder)
     return [*existing, *range(existing[-1] + 1, existing[-1] + 1 + count - len(existing))]
 
 

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     import subprocess
 
 CONTROLLERS = "controllers"
+STATUS_SECONDS = 10.0
 
 
 def controllers_folder(folder: str) -> str:
@@ -176,6 +177,20 @@ def stop_groups_after(folder: str, last_group: int) -> None:
         path = group_folder(folder, group)
         if group > last_group and supervisor_pid(path):
             stop_cluster(path)
+
+
+def check_release(folder: str) -> None:
+    """Raise RefusedError if a replica runs a release without shards. It would ignore the change to
+    a sharded store, and diverge from the others."""
+    running = resolve_cluster(folder).statuses(STATUS_SECONDS)
+    for replica in load_cluster(folder):
+        if replica.id in running:
+            with GroupClient([replica.client]) as client:
+                if client.shards() is None:
+                    raise RefusedError(
+                        f"Replica {replica.id} in {folder} runs a release without shards: restart "
+                        "the store with this release first."
+                    )
 
 
 def running_groups(folder: str) -> list[str]:
