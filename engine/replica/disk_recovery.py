@@ -47,9 +47,12 @@ class DiskRecovery:
         """New member by address, and when it was last announced."""
         self._announce_at: Nanos = 0
         self._change_at: Nanos = 0
+        self.is_needed = bool(address)
+        """False as long as there is nothing to announce and no announcement has arrived."""
 
     def on_announced(self, message: AnnounceMember, now: Nanos) -> None:
         self._announced[message.address] = message.member, now
+        self.is_needed = True
 
     def announcements(self, raft: "Raft", now: Nanos) -> list[tuple[Link, AnnounceMember]]:
         """Return the messages that are due now."""

@@ -209,7 +209,9 @@ class RaftServer(Server):
         """Run one iteration; return the current time while there are entries to apply."""
         wake_at = super().run_once()
         may_apply = self.applier.has_backlog and not self.applier.awaits_snapshot
-        return self.environment.now() if may_apply else earliest(wake_at, self._chunk_due_at)
+        if may_apply:
+            return self.environment.now()
+        return wake_at if self._chunk_due_at is None else earliest(wake_at, self._chunk_due_at)
 
     # --- input -----------------------------------------------------------------------------------
 

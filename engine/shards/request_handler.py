@@ -168,7 +168,7 @@ class ShardRequestHandler(KvRequestHandler):
         self._sharding_requests = [row for row in self._sharding_requests if row[0] != link]
 
     def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> None:
-        if REFUSED in answers:
+        if self.is_sharded and REFUSED in answers:
             by_client: dict[Link, list[int]] = {}
             for (link, frame), answer in zip(frames, answers, strict=True):
                 if answer == REFUSED:
@@ -428,9 +428,9 @@ class ShardRequestHandler(KvRequestHandler):
 
     @property
     def next_wakeup(self) -> Nanos | None:
-        times = [super().next_wakeup]
+        wakeup = super().next_wakeup
         if self._mover is not None:
-            times.append(self._mover.next_wakeup)
-        elif self._identity is not None and self.group_state is None and self._is_leader:
-            times.append(self._controller_asked_at + POLL_INTERVAL)
-        return earliest(*times)
+            return earliest(wakeup, self._mover.next_wakeup)
+        if self._identity is not None and self.group_state is None and self._is_leader:
+            return earliest(wakeup, self._controller_asked_at + POLL_INTERVAL)
+        return wakeup

@@ -180,7 +180,8 @@ class KvRequestHandler(RequestHandler):
         raft_events: list[Any] = []
         for link, answer in self.maintenance.pop_answers():
             self.send(link, answer)
-        raft_events += self._recover_disks(now)
+        if self.disk_recovery.is_needed:
+            raft_events += self._recover_disks(now)
         if self._confirmed_reads:
             self._answer_reads()
         if self._reads_ready(now):
@@ -214,7 +215,9 @@ class KvRequestHandler(RequestHandler):
 
     @property
     def next_wakeup(self) -> Nanos | None:
-        times = [super().next_wakeup, self.disk_recovery.next_wakeup(self.replica.raft)]
+        times = [super().next_wakeup]
+        if self.disk_recovery.is_needed:
+            times.append(self.disk_recovery.next_wakeup(self.replica.raft))
         if self._pending_reads and not self._read_round_active:
             times.append(self.read_batching.deadline)
         if self._confirmed_reads:
