@@ -197,7 +197,7 @@ def open_backup(path: str) -> tuple[LocalFile, Snapshot]:
     try:
         backup = read_header(file, path, GROUP)
         if backup is None:
-            raise DamagedData(path, 0, "it is not a backup of a store")
+            raise DamagedData(path, 0, "it is not a backup of a store, or it is still compressed")
         return file, backup
     except OSError as error:
         file.close()
