@@ -18,6 +18,7 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
 
+import _pytest.runner
 import psutil
 import pytest
 from support import REPORT_LINES, power_or_skip, scaled_timeout
@@ -116,6 +117,18 @@ def pytest_configure(config: pytest.Config) -> None:
     folder = tempfile.mkdtemp(prefix="et-")
     os.environ["TMPDIR"] = tempfile.tempdir = folder
     config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
+    stop_environment_updates(config)
+
+
+def stop_environment_updates(config: pytest.Config) -> None:
+    """Keep pytest from setting and removing PYTEST_CURRENT_TEST around every test.
+
+    Concurrent cases start processes in threads meanwhile. Such a child shares the memory of this
+    process until it calls `execv`, which fails with "Bad address" if the environment changes.
+    """
+    patch = pytest.MonkeyPatch()
+    patch.setattr(_pytest.runner, "_update_current_test_var", lambda item, when: None)
+    config.add_cleanup(patch.undo)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -1,4 +1,4 @@
-"""Tests of the check for leaked processes and files at the end of a test run (`conftest.py`)."""
+"""Tests of `conftest.py`: the check for leaked processes and files, and a constant environment."""
 
 from __future__ import annotations
 
@@ -59,3 +59,8 @@ def test_leftovers_fail_the_run(planted: str, message: str, tmp_path: Path) -> N
     pids = [int(pid) for pid in re.findall(r"^E +(\d+) \(", ran.out, re.MULTILINE)]
     assert bool(pids) == ("processes" in message)
     assert not any(map(is_running, pids)), "found, but left alive"
+
+
+def test_environment_does_not_change_between_tests(request: pytest.FixtureRequest) -> None:
+    """A process that another thread starts during such a change fails with "Bad address"."""
+    assert not [name for name, value in os.environ.items() if request.node.nodeid in value]
