@@ -275,8 +275,9 @@ class AsyncStore:
 
     def _complete_futures(self) -> None:
         still_pending = []
+        has_errors = bool(self._environment.connection_errors)
         for pending, future in self._pending_requests:
-            if not pending.done:
+            if has_errors and not pending.done:
                 maybe_executed = pending.send_count > 0
                 pending.error = connection_error(
                     self._environment, self._core.contacted, maybe_executed=maybe_executed

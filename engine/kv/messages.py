@@ -150,6 +150,15 @@ class Configuration(Record):
     configuration: ShardConfiguration | None
 
 
+@register_message(179)
+class ClientRequests(Record):
+    """Frames for several shards of one group, each as in a `ClientRequest`. They arrive together,
+    so the group appends them to its log as one entry."""
+
+    mode: int
+    frames: tuple[bytes, ...]
+
+
 # --- operators ------------------------------------------------------------------------------------
 
 

@@ -14,6 +14,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kv.messages import (
     SHARDED_STORE,
+    ClientRequests,
     Configuration,
     GetConfiguration,
     GetTime,
@@ -130,6 +131,10 @@ class ShardRequestHandler(KvRequestHandler):
 
     def handle_request(self, link: Link, request: Any) -> list[Any]:
         state, kind, node_id = self.group_state, type(request), self.replica.raft.node_id
+        if kind is ClientRequests:
+            pack = msgpack.Packer().pack
+            self.add_requests([(link, pack((request.mode, frame))) for frame in request.frames])
+            return []
         if kind is GetConfiguration:
             self._send_configuration(link, request)
             return []

@@ -17,6 +17,7 @@ from engine.kv.messages import (
     SHARDED_STORE,
     WRITE,
     ClientRequest,
+    ClientRequests,
     ClientResponse,
     Configuration,
     GetConfiguration,
@@ -71,7 +72,8 @@ def in_order(answers: list[Any]) -> list[Any]:
 # --- requests -------------------------------------------------------------------------------------
 
 
-def test_frames_are_answered_or_refused_by_their_shard() -> None:
+@pytest.mark.parametrize("combined", [False, True], ids=["single", "combined"])
+def test_frames_are_answered_or_refused_by_their_shard(combined: bool) -> None:
     """One batch has frames for a served shard, a moved one, one that does not exist, and none."""
     store = SimulatedStore(SHARDS, groups=2)
     store.join(2)
@@ -81,6 +83,8 @@ def test_frames_are_answered_or_refused_by_their_shard() -> None:
     for mode in (WRITE, READ, LOCAL):
         make = put_frame if mode == WRITE else lambda number: c.pack_frame(number, c.get(b"k"))
         requests = [ClientRequest(mode, make(number)) for number in numbers]
+        if combined:
+            requests = [ClientRequests(mode, tuple(request.frame for request in requests))]
         answers = in_order(Probe(store).ask(store.leader_address(1), *requests, count=3))
         (response, *rejected, wrong_shard) = answers
         assert isinstance(response, ClientResponse)

@@ -18,12 +18,14 @@ from typing import Any
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
-from engine.kv.client.core import ClientCore
+from engine.kv.client.core import FRAME_BYTES, ClientCore
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.shard_operations import divide, find_shard, merge
 from engine.kv.messages import (
     READ,
     WRITE,
+    ClientRequest,
+    ClientRequests,
     ClientResponse,
     Configuration,
     GetConfiguration,
@@ -65,6 +67,22 @@ def _has_packed_revision(command: commands.Command) -> bool:
     return bool(command[0] == commands.COMPACT and command[1] > commands.INTEGER_MAX)
 
 
+def _combine_requests(sends: list[Send]) -> list[Send]:
+    """Combine the request frames for each server and mode in one message, so that the first does
+    not become a log entry before the others arrive. Frames beyond `FRAME_BYTES` follow singly."""
+    frames: dict[tuple[Link, int], list[bytes]] = {}
+    combined, rest, size = [], [], 0
+    for link, message in sends:
+        if type(message) is ClientRequest and (size := size + len(message.frame)) <= FRAME_BYTES:
+            frames.setdefault((link, message.mode), []).append(message.frame)
+        else:
+            rest.append(Send(link, message))
+    for (link, mode), batch in frames.items():
+        message = ClientRequests(mode, tuple(batch)) if batch[1:] else ClientRequest(mode, batch[0])
+        combined.append(Send(link, message))
+    return combined + rest
+
+
 class ShardCore(ClientCore):
     """Core for the requests and watches of one shard, which it sends to one group."""
 
@@ -88,9 +106,8 @@ class ShardCore(ClientCore):
         watch."""
         if self._watch_unserved:
             return True
-        waiting = self._waiting_requests()
-        return any(self.now - request.submitted_at > STUCK_AFTER for request in waiting) and (
-            self.now - self.responded_at > STUCK_AFTER
+        return self.now - self.responded_at > STUCK_AFTER and any(
+            self.now - request.submitted_at > STUCK_AFTER for request in self._waiting_requests()
         )
 
     @property
@@ -487,7 +504,10 @@ class RoutingCore:
         if self._fan_outs:
             self._collect_fan_outs()  # a part may be refused before it is sent
         wake_at = self.now if self._touched else min(self._wake_at.values(), default=None)
-        return Ready(sends=tuple(self._take_sends()), wake_at=wake_at)
+        sends = self._take_sends()
+        if len(touched) > 1:
+            sends = _combine_requests(sends)
+        return Ready(sends=tuple(sends), wake_at=wake_at)
 
     def _take_sends(self) -> list[Send]:
         sends, self._sends = self._sends, []

@@ -17,6 +17,7 @@ from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageEr
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands as c
 from engine.kv.client import operations
+from engine.kv.client.core import FRAME_BYTES
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import (
     CONFIGURATION_INTERVAL,
@@ -30,6 +31,7 @@ from engine.kv.messages import (
     SHARDED_STORE,
     WRITE,
     ClientRequest,
+    ClientRequests,
     ClientResponse,
     Configuration,
     GetConfiguration,
@@ -121,8 +123,8 @@ class RoutingHarness:
         """Return the request frames of the last step: (address, number, requests)."""
         found = []
         for address, message in self.sent:
-            if isinstance(message, ClientRequest):
-                number, *requests = msgpack.unpackb(message.frame, use_list=False)
+            for frame in frames_in(message):
+                number, *requests = msgpack.unpackb(frame, use_list=False)
                 found.append((address, number, tuple(requests)))
         return found
 
@@ -139,6 +141,13 @@ class RoutingHarness:
             refusal = WrongShard(MEMBERS[address], (number,), holder, configuration)
             sent += self.receive(address, refusal)
         self.sent = sent
+
+
+def frames_in(message: Any) -> tuple[bytes, ...]:
+    """Return the request frames of any message."""
+    if isinstance(message, ClientRequests):
+        return message.frames
+    return (message.frame,) if isinstance(message, ClientRequest) else ()
 
 
 def key_in(shard: int) -> bytes:
@@ -499,9 +508,39 @@ def test_requests_name_their_shard() -> None:
         client.submit(put(shard))
         client.submit(c.get(key_in(shard)), READ)
     client.step()
-    frames = [message.frame for _, message in client.sent if isinstance(message, ClientRequest)]
+    frames = [frame for _, message in client.sent for frame in frames_in(message)]
     assert len(frames) == 2 * SHARDS
     for frame in frames:
         _, request = msgpack.unpackb(frame, use_list=False)
         key = request[3] if len(request) > 2 else request[1]
         assert shard_of_frame(frame) == shard_of(key, SHARDS)
+
+
+def client_of_one_group() -> RoutingHarness:
+    """Return a client whose shards belong to one group, and have a session each."""
+    client = RoutingHarness()
+    client.learn(leave_groups(two_groups(), [2]))
+    for shard in range(SHARDS):
+        client.submit(put(shard))
+    client.step()
+    client.answer_all()
+    return client
+
+
+def test_frames_for_one_group_share_a_message() -> None:
+    client = client_of_one_group()
+    pending = [client.submit(put(shard)) for shard in range(SHARDS)]
+    pending += [client.submit(c.get(key_in(shard)), READ) for shard in range(SHARDS)]
+    sent = [(address, message.mode, len(message.frames)) for address, message in client.step()]
+    assert sent == [("a", WRITE, SHARDS), ("a", READ, SHARDS)]
+    client.answer_all()
+    assert all(request.done for request in pending)
+
+
+def test_large_frames_are_sent_singly_and_in_order() -> None:
+    client = client_of_one_group()
+    values = [(0, b"first"), (1, b"second"), (1, bytes(FRAME_BYTES)), (1, b"last")]
+    for shard, value in values:
+        client.submit(c.put(key_in(shard), value))
+    assert [len(frames_in(message)) for _, message in client.step()] == [2, 1, 1]
+    assert [request[4] for *_, (request,) in client.frames()] == [value for _, value in values]

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from engine.kv.messages import ClientRequest, GetWatchStatus, Watch, WatchEvents, WatchStatus
+from engine.kv.messages import (
+    ClientRequest,
+    ClientRequests,
+    GetWatchStatus,
+    Watch,
+    WatchEvents,
+    WatchStatus,
+)
 from engine.sansio import Link
 from engine.testing.simulator.cluster import PlannedCluster, Process
 from engine.testing.simulator.network import PipeFaults
@@ -18,7 +25,7 @@ class StoreNetwork(PlannedCluster):
         failure relies on there being no other copy. Watch messages use one connection, which is
         ordered."""
         faults = self.network.faults
-        if type(message) is ClientRequest:
+        if type(message) in (ClientRequest, ClientRequests):
             self.network.faults = faults._replace(duplicate=0.0)
         elif type(message) in (Watch, WatchEvents, GetWatchStatus, WatchStatus):
             self.network.faults = PipeFaults(delay=faults.delay, loss=faults.loss)
