@@ -4,6 +4,10 @@ A member without its disk does not know how it has voted, so it must not vote ag
 a new ID and announces it to the other replicas. The leader then replaces the old member by the new
 one, which gets all data from the others before it votes. If a majority has lost its disks, no
 leader can do that, and the group stays unavailable: what was committed may be lost.
+
+A disk may be found again after its member was replaced, and that member does not know of the
+replacement. So every member without a leader announces itself, and gets its address back in the
+same way.
 """
 
 # No `annotations` import: the codec reads the annotations as types.
@@ -29,44 +33,50 @@ MAJORITY_LOST = (
 
 @register_message(158)
 class AnnounceMember(Record):
-    """Announcement of a member that has lost its disk: it has this new ID, at this address."""
+    """Announcement of the member that runs at an address. `is_new` is set if it is not in its own
+    configuration, which means that it has lost its disk."""
 
     member: int
     address: str
+    is_new: bool = True
 
 
 class DiskRecovery:
-    """Announces this member if it has lost its disk, and replaces others that have.
+    """Announces this member while it may not be part of the group, and replaces others that have
+    lost their disks.
 
-    `address` is that of this replica for the others if it has lost its disk, else "".
+    `address` is that of this replica for the others; with "" it is never announced.
     """
 
     def __init__(self, address: str = "", others: Sequence[str] = ()) -> None:
         self._address, self._others = address, tuple(others)
-        self._announced: dict[str, tuple[int, Nanos]] = {}
-        """New member by address, and when it was last announced."""
+        self._announced: dict[str, tuple[AnnounceMember, Nanos]] = {}
+        """Last announcement by address, and when it arrived."""
         self._announce_at: Nanos = 0
         self._change_at: Nanos = 0
         self.is_needed = bool(address)
         """False as long as there is nothing to announce and no announcement has arrived."""
 
     def on_announced(self, message: AnnounceMember, now: Nanos) -> None:
-        self._announced[message.address] = message.member, now
+        self._announced[message.address] = message, now
         self.is_needed = True
 
     def announcements(self, raft: "Raft", now: Nanos) -> list[tuple[Link, AnnounceMember]]:
         """Return the messages that are due now."""
-        if not self._is_waiting(raft) or now < self._announce_at:
+        if not self._must_announce(raft) or now < self._announce_at:
             return []
         self._announce_at = now + ANNOUNCE_INTERVAL
-        message = AnnounceMember(raft.node_id, self._address)
+        message = AnnounceMember(raft.node_id, self._address, self._is_new(raft))
         return [(peer(address), message) for address in self._others]
 
     def next_wakeup(self, raft: "Raft") -> Nanos | None:
         """Return the time of the next announcement."""
-        return self._announce_at if self._is_waiting(raft) else None
+        return self._announce_at if self._must_announce(raft) else None
 
-    def _is_waiting(self, raft: "Raft") -> bool:
+    def _must_announce(self, raft: "Raft") -> bool:
+        return bool(self._address) and (not raft.leader or self._is_new(raft))
+
+    def _is_new(self, raft: "Raft") -> bool:
         """Return whether this member has lost its disk and is not part of the group yet."""
         return bool(self._address) and raft.membership.current.member(raft.node_id) is None
 
@@ -77,7 +87,7 @@ class DiskRecovery:
         leader, current = raft.role, raft.membership.current
         if type(leader) is not Leader or now < self._change_at:
             return None
-        for address, (member, announced_at) in list(self._announced.items()):
+        for address, ((member, _, _), announced_at) in list(self._announced.items()):
             lost = [one for one in current.members if one.address == address and one.id != member]
             if now - announced_at > FORGET_AFTER or current.member(member) is not None:
                 del self._announced[address]
@@ -90,13 +100,13 @@ class DiskRecovery:
 
     def majority_is_lost(self, raft: "Raft", now: Nanos) -> bool:
         """Return whether so many replicas have lost their disks that no leader can be elected."""
-        recent = {
-            address for address, (_, at) in self._announced.items() if now - at <= FORGET_AFTER
-        }
-        if self._is_waiting(raft):
-            recent.add(self._address)
-            return 2 * len(recent) > len(self._others) + 1
+        recent = [message for message, at in self._announced.values() if now - at <= FORGET_AFTER]
+        if self._is_new(raft):
+            new = {self._address, *[message.address for message in recent if message.is_new]}
+            return 2 * len(new) > len(self._others) + 1
         if not recent:
             return False
+        running = {message.address: message.member for message in recent}
         voters = [one for one in raft.membership.current.members if one.role == VOTER]
-        return 2 * len([one for one in voters if one.address in recent]) >= len(voters) > 1
+        lost = [one for one in voters if running.get(one.address, one.id) != one.id]
+        return 2 * len(lost) >= len(voters) > 1

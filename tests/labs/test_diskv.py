@@ -241,7 +241,7 @@ def test_simultaneous(lab: DiskLab) -> None:
 
 
 def await_requests(
-    lab: DiskLab, links: Sequence[tuple[int, int]], threads: ClientThreads, number: int = 5
+    lab: DiskLab, links: Sequence[tuple[int, int]], threads: ClientThreads, number: int = 15
 ) -> None:
     """Wait until so many more requests were sent on each of these links between replicas, or until
     a client has a response."""
@@ -321,6 +321,19 @@ def test_majority_lost(lab: DiskLab) -> None:
 
     eventually(is_refused, SECONDS, "the reason")
     lab.return_disk(*lost)
+    values.check()
+
+
+def test_disk_found_after_replacement(lab: DiskLab) -> None:
+    """A replica starts without its disk and is replaced. Then it starts with that disk again, as
+    after a failed mount. It becomes a member again, so the group tolerates another failure."""
+    values = Values(lab)
+    at, other, _ = lab.members[1]
+    lose_each_disk(lab, values, [at])
+    lab.return_disk(at)
+    lab.wait_until_recovered()
+    lab.kill(other)
+    values.append(KEY)
     values.check()
 
 
