@@ -140,6 +140,8 @@ def reference_crc32c(data: bytes) -> int:
 
 
 def reference_partition(key: bytes, partitions: int) -> int:
+    if partitions == 1:  # hashing long words in Python takes seconds
+        return 0
     value = 2166136261
     for byte in key:
         value = (value ^ byte) * 16777619 % (1 << 32)

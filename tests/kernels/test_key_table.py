@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import subprocess
 import sys
@@ -392,6 +393,7 @@ def test_failed_allocation_changes_nothing() -> None:
     tracemalloc.start()  # makes any allocation fail, including those of the table
     try:
         _play_without_memory(testing)
+        gc.collect()  # empties the interpreter's free lists
         left, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -412,7 +414,7 @@ def _play_without_memory(testing: Any) -> None:
             except MemoryError:
                 testing.remove_mem_hooks()
                 failed += 1
-                assert there in (None, dict(table))
+                assert there is None or there == dict(table)
                 continue
             testing.remove_mem_hooks()
             break

@@ -205,7 +205,7 @@ def test_figure8_unreliable(make: Make) -> None:
 @lab_2c
 @seeds(1, 60)
 def test_reliable_churn(make: Make) -> None:
-    scenes.reliable_churn(make)
+    scenes.reliable_churn(make, rounds=ci_or_full(10, 20))
 
 
 @lab_2c

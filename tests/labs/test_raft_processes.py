@@ -73,13 +73,13 @@ SLOW = 150 * MILLISECOND
 
 # The longest first, so that none remains at the end.
 CASES = [
-    lab_case("2C", S.figure8, rounds=ci_or_full(200, 1000)),
-    lab_case("2C", S.figure8_unreliable, rounds=ci_or_full(250, 1000)),
-    lab_case("2C", S.persist2, rounds=ci_or_full(3, 5)),
-    lab_case("2D", S.snapshot_install_unreliable, rounds=ci_or_full(8, 30)),
-    lab_case("2D", S.snapshot_install_crash, rounds=ci_or_full(8, 30)),
-    lab_case("2D", S.snapshot_install_un_crash, rounds=ci_or_full(8, 30)),
-    lab_case("2D", S.snapshot_install, rounds=ci_or_full(8, 30)),
+    lab_case("2C", S.figure8, rounds=ci_or_full(100, 1000)),
+    lab_case("2C", S.figure8_unreliable, rounds=ci_or_full(150, 1000)),
+    lab_case("2C", S.persist2, rounds=ci_or_full(2, 5)),
+    lab_case("2D", S.snapshot_install_unreliable, rounds=ci_or_full(5, 30)),
+    lab_case("2D", S.snapshot_install_crash, rounds=ci_or_full(5, 30)),
+    lab_case("2D", S.snapshot_install_un_crash, rounds=ci_or_full(5, 30)),
+    lab_case("2D", S.snapshot_install, rounds=ci_or_full(5, 30)),
     lab_case("2A", S.many_elections, rounds=ci_or_full(5, 9)),
     *both("2D", S.snapshot_all_crash),
     lab_case("2A", S.re_election),

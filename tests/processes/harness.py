@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
@@ -139,13 +140,13 @@ def _books(size: int, seed: int) -> list[str]:
     rng = random.Random(seed)
     letters = "abcdefghijklmnopqrstuvwxyzABCDEFGéüßЖяλ"
     words = ["".join(rng.choices(letters, k=rng.randint(1, 11))) for _ in range(3000)]
-    weights = [1 / (rank + 2.7) for rank in range(len(words))]
+    cumulative = list(accumulate(1 / (rank + 2.7) for rank in range(len(words))))
     texts = []
     for _ in BOOKS:
         lines = []
         total = 0
         while total < size:
-            line = " ".join(rng.choices(words, weights, k=rng.randint(3, 14)))
+            line = " ".join(rng.choices(words, cum_weights=cumulative, k=rng.randint(3, 14)))
             lines.append(line + rng.choice(["", ".", ",", "!", "'s", " 1881"]))
             total += len(line.encode()) + 1
         texts.append("\n".join(lines) + "\n")

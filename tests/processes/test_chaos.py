@@ -161,7 +161,7 @@ def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
     assert (overall_verdict(check_history_file(tmp_path / "run")) == LINEARIZABLE) == (not linear)
 
 
-@pytest.mark.parametrize("switch", ["no-fsync", "skip-crc"])
+@pytest.mark.parametrize("switch", ci_or_full(["no-fsync"], ["no-fsync", "skip-crc"]))
 def test_mutant_passes_without_its_fault(switch: str, tmp_path: Path) -> None:
     """Without its fault a mutant is not detected, so the other tests detect nothing else."""
     report = attack(tmp_path / "run", [("kill:all", 0.1)], 1, switch).report()

@@ -10,15 +10,21 @@ from pathlib import Path
 
 import pytest
 from kv.running_cluster import Cluster, cluster
-from support import engine, eventually, scaled_timeout
+from support import ci_or_full, engine, eventually, scaled_timeout
 
 from engine.kv.client.store import Store
 from engine.kv.server.corruption_check import DIGEST_INTERVAL
 
 pytestmark = pytest.mark.processes
 
+INTERVAL = ci_or_full(128, DIGEST_INTERVAL)
 BROKEN = """
 import sys
+
+if "serve" in sys.argv:
+    from engine.kv.server.request_handler import KvRequestHandler
+
+    KvRequestHandler.digest_interval = {interval}
 
 if "--dir" in sys.argv and sys.argv[sys.argv.index("--dir") + 1].endswith("/store/{number}"):
     from engine.kv.state.state_machine import KvStateMachine
@@ -36,7 +42,7 @@ if "--dir" in sys.argv and sys.argv[sys.argv.index("--dir") + 1].endswith("/stor
 
 def _break(monkeypatch: pytest.MonkeyPatch, folder: Path, number: int, revision: int) -> None:
     (folder / "site").mkdir()
-    code = BROKEN.format(number=number, revision=revision)
+    code = BROKEN.format(number=number, revision=revision, interval=INTERVAL)
     (folder / "site" / "sitecustomize.py").write_text(code)
     monkeypatch.setenv("PYTHONPATH", str(folder / "site"))
 
@@ -55,13 +61,13 @@ def test_diverged_replica_is_quarantined(
         ran = engine("kv", "member", "lead", "2" if leads else "1", "--cluster", made.dir)
         assert ran.code == 0, ran
         written = 0
-        while not _process_exited(made) and written < 3 * DIGEST_INTERVAL:
+        while not _process_exited(made) and written < 3 * INTERVAL:
             written += 1
             store.put("k", str(written))
         eventually(lambda: _process_exited(made), description="it to be found out")
         assert written >= 100
         log = Path(made.dir, "2.log").read_text()
-        assert f"{made.dir}/2 is in quarantine: the state after entry {DIGEST_INTERVAL}" in log
+        assert f"{made.dir}/2 is in quarantine: the state after entry {INTERVAL}" in log
         assert Path(made.dir, "2", "quarantine").exists()
         found = store.get("k")
         assert found is not None

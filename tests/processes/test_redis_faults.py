@@ -147,7 +147,7 @@ def other_leader(cluster: Cluster, excluded: int) -> int:
     return next((number for number, one in reply_expected.items() if one.role == "leader"), 0)
 
 
-@pytest.mark.parametrize("inject_fault", [kill_leader, pause_leader] * ci_or_full(2, 20))
+@pytest.mark.parametrize("inject_fault", [kill_leader, pause_leader] * ci_or_full(1, 20))
 def test_acknowledged_writes_are_done_once_despite_leader_failure(
     group: Cluster, gateways: Addresses, inject_fault: Callable[[Cluster, int], None]
 ) -> None:

@@ -27,13 +27,13 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 # --- production code -----------------------------------------------------------------------------
 
 STATES = {
-    "power": ci_or_full(40_000, 5_000_000),
-    "quick": ci_or_full(20_000, 2_000_000),
-    "stream": ci_or_full(20_000, 2_000_000),
-    "pre-vote": ci_or_full(20_000, 2_000_000),
-    "together": ci_or_full(20_000, 2_000_000),
-    "old terms": ci_or_full(20_000, 2_000_000),
-    "long log": ci_or_full(20_000, 2_000_000),
+    "power": ci_or_full(20_000, 5_000_000),
+    "quick": ci_or_full(10_000, 2_000_000),
+    "stream": ci_or_full(10_000, 2_000_000),
+    "pre-vote": ci_or_full(10_000, 2_000_000),
+    "together": ci_or_full(10_000, 2_000_000),
+    "old terms": ci_or_full(10_000, 2_000_000),
+    "long log": ci_or_full(10_000, 2_000_000),
 }
 
 

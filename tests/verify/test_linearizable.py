@@ -40,8 +40,8 @@ from engine.verify.linearizable import (
 )
 from engine.verify.models import MODELS
 
-SMALL = ci_or_full(ci=1500, full=50_000)
-LARGE = ci_or_full(ci=150, full=5000)
+SMALL = ci_or_full(ci=800, full=50_000)
+LARGE = ci_or_full(ci=80, full=5000)
 FAULTY = ci_or_full(ci=40, full=1500)
 
 

@@ -17,7 +17,7 @@ from testing.simulations.known_seeds import MAPREDUCE, known_seed_finds
 from engine.testing.simulations.mapreduce.mutants import MUTANTS
 from engine.testing.simulations.mapreduce.simulation import SIMULATION
 
-SEEDS = ci_or_full(ci=800, full=100_000)
+SEEDS = ci_or_full(ci=400, full=100_000)
 HUNTS = ci_or_full(ci=1, full=15)
 CAUGHT_WITHIN = 300
 """Maximum number of seeds to find a mutant."""

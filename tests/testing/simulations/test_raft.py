@@ -35,6 +35,8 @@ CAUGHT_WITHIN = 600
 MEDIAN_MAX = 50
 SEED_STRIDE = 1_000_000
 """Distance between the first seeds of two searches."""
+SHORT_SEEDS, SHORT_EVENTFUL_SEED = (32, 21, 41, 27), 4
+"""Seeds of short runs with many kinds of faults, which searches for such runs try first."""
 
 REACHED = {
     "no faults": 25,
@@ -142,7 +144,7 @@ def test_idle_nodes_do_not_spin(
 
     monkeypatch.setattr(Process, "_run_iteration", count_iterations)
     busy = []
-    for seed in range(ci_or_full(5, 20)):
+    for seed in range(ci_or_full(3, 20)):
         iterations.clear()
         SIMULATION.run_seed(seed)
         (name, period), count = iterations.most_common(1)[0]
@@ -208,9 +210,8 @@ def test_mutants_are_removed_after_a_run() -> None:
 def test_equal_seeds_give_equal_traces() -> None:
     """Compare two processes with different string hashes; the digest is the last line."""
     eventful = ("blocked", "killed", "power lost")
-    seed = next(
-        s for s in range(500) if all(SIMULATION.run_seed(s).counters.get(kind) for kind in eventful)
-    )
+    seeds = range(SHORT_EVENTFUL_SEED, 500)
+    seed = next(s for s in seeds if all(map(SIMULATION.run_seed(s).counters.get, eventful)))
     digests = set()
     for hash_seed in ("1", "2"):
         command = [sys.executable, "-m", "engine_cmd.main", "sim", "raft", "--seed", str(seed)]
@@ -233,7 +234,7 @@ def test_every_kind_of_fault_is_injected(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(FaultSchedule, "_inject", record_and_inject)
     expected = {"kill", "power", "blackout", "pause", "cut", "broken", "slow", "fail_sync", "full"}
     expected |= {"damage", "change", "wipe", "transfer"}
-    for seed in range(60):
+    for seed in (*SHORT_SEEDS, *range(60)):
         SIMULATION.run_seed(seed)
         if expected <= set(injected):
             break

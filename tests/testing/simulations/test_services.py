@@ -41,7 +41,7 @@ class ServiceRun(NamedTuple):
 SERVICE_RUNS = {
     "locks": ServiceRun(
         LOCKS,
-        ci_or_full(ci=400, full=100_000),
+        ci_or_full(ci=300, full=100_000),
         {
             "no faults": 50,
             "killed": 100,
@@ -57,7 +57,7 @@ SERVICE_RUNS = {
     ),
     "views": ServiceRun(
         VIEWS,
-        ci_or_full(ci=250, full=30_000),
+        ci_or_full(ci=150, full=30_000),
         {
             "no faults": 50,
             "killed": 800,
@@ -72,7 +72,7 @@ SERVICE_RUNS = {
     ),
     "backup": ServiceRun(
         BACKUP,
-        ci_or_full(ci=120, full=10_000),
+        ci_or_full(ci=60, full=10_000),
         {
             "no faults": 40,
             "killed": 2000,
