@@ -80,7 +80,6 @@ class WriteAheadLog:
         self._lock = threading.Lock()
         self._dirty: set[int] = set()
         self._names_changed = False
-        self._removed_at = -1
         self._failed: OSError | None = None
         self.preallocate = True
         """True if spare segments are prepared: not while other files, such as a snapshot, need the
@@ -331,6 +330,11 @@ class WriteAheadLog:
         """Sync everything appended before the call and return its mark. After an OSError the
         process must end."""
         mark, files, names = self.begin_sync()
+        self._sync_files(files, names=names)
+        return mark
+
+    def _sync_files(self, files: Sequence[File], *, names: bool) -> None:
+        """Sync files, and with `names` the directory. After an OSError the log is unusable."""
         try:
             for file in files:
                 file.sync()
@@ -339,7 +343,6 @@ class WriteAheadLog:
         except OSError as error:
             self._failed = error
             raise
-        return mark
 
     def mark_synced(self, mark: int, *, write_watermark: bool = True) -> None:
         """Record that everything up to `mark` is durable, after a finished sync. Raises OSError.
@@ -420,11 +423,9 @@ class WriteAheadLog:
         if retired is not None:
             if not recycled:  # slow, so without the lock
                 self._pool.remove(retired)
-            if not self._settings.spare_segments:  # free the space of an idle log too
-                self._directory.sync()
-                return True
-            with self._lock:
-                self._names_changed, self._removed_at = True, self._end
+            # A power loss must never restore an old segment without its successors. The next
+            # append would sync the removal too, but an idle log has none.
+            self._sync_files([], names=True)
             return True
         if filling is None:
             return not self._settings.spare_segments and self._awaits_removal()
@@ -445,14 +446,10 @@ class WriteAheadLog:
             self._pool.shrink(0 if in_active else self._head_bytes() + needed)
 
     def _retire(self) -> Segment | None:
-        """Remove and return the oldest segment, if no group needs it.
-
-        One at a time: the next only when the removal of this one's name is durable, so that a power
-        loss never restores an old segment without its successors.
-        """
+        """Remove and return the oldest segment, if no group needs it."""
         oldest = min(self._segments)
         durable = self._durable
-        if oldest >= segment_of(durable) or self._removed_at >= durable:
+        if oldest >= segment_of(durable):
             return None
         if any(group.needs_segment(oldest, durable) for group in self._groups.values()):
             return None

@@ -9,7 +9,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from memory_directory import MemoryDirectory
+from memory_directory import MemoryDirectory, crash_states, fail_at
 from reference_log import TINY, LogWriter, entry, log_contents, run_random_writes, salts
 from support import ci_or_full
 
@@ -225,8 +225,39 @@ def test_unneeded_segments_are_recycled() -> None:
     assert most < 7
     operations = [operation for operation, _ in folder.operations]
     assert operations.count("rename") > 40
-    assert operations.count("create") < 20, "they are used again"
+    assert operations.count("create") < operations.count("rename") / 4, "they are used again"
     assert log_contents(opened(folder)) == writer.reference.snapshot()
+
+
+def compacted_log(folder: MemoryDirectory) -> LogWriter:
+    """Return a log of many segments, of which only the last ones are needed."""
+    writer = LogWriter(opened(folder))
+    for index in range(1, 100):
+        writer.append_and_sync(Append(1, index, (entry(1, b"." * 60),)))
+    writer.append_and_sync(SnapshotMarker(1, 98, 1, b""))
+    assert sum(name.startswith("log-") for name in folder.names()) > 6
+    return writer
+
+
+def test_idle_log_frees_its_unneeded_segments() -> None:
+    """A power loss after any step leaves a complete log."""
+    folder = MemoryDirectory()
+    writer = compacted_log(folder)
+    while writer.log.maintain():
+        for left in crash_states(folder, 4, random.Random(1)):
+            log = opened(left)
+            assert not log.findings
+            assert log_contents(log) == writer.reference.snapshot()
+    assert sum(name.startswith("log-") for name in folder.names()) <= 2
+
+
+def test_log_fails_if_a_removal_cannot_be_synced() -> None:
+    folder = MemoryDirectory()
+    log = compacted_log(folder).log
+    fail_at(folder, 2, lambda: OSError(errno.EIO, "sync failed"))  # after the first rename
+    for operation in (log.maintain, log.maintain, log.sync):
+        with pytest.raises(OSError, match="sync failed"):
+            operation()
 
 
 def test_oldest_segment_stays_while_a_group_needs_it() -> None:
