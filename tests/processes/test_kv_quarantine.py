@@ -17,7 +17,9 @@ from engine.kv.server.corruption_check import DIGEST_INTERVAL
 
 pytestmark = pytest.mark.processes
 
-INTERVAL = ci_or_full(128, DIGEST_INTERVAL)
+INTERVAL = ci_or_full(256, DIGEST_INTERVAL)
+DIVERGES_AT = 10
+"""Revision far below the first comparison, because retries and elections add entries too."""
 BROKEN = """
 import sys
 
@@ -56,7 +58,7 @@ def test_diverged_replica_is_quarantined(
     leads: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Any replica is detected at the next digest comparison, and can be replaced then."""
-    _break(monkeypatch, tmp_path, 2, revision=100)
+    _break(monkeypatch, tmp_path, 2, revision=DIVERGES_AT)
     with cluster(tmp_path) as made, Store(made.dir, timeout=scaled_timeout(20)) as store:
         ran = engine("kv", "member", "lead", "2" if leads else "1", "--cluster", made.dir)
         assert ran.code == 0, ran
@@ -65,7 +67,7 @@ def test_diverged_replica_is_quarantined(
             written += 1
             store.put("k", str(written))
         eventually(lambda: _process_exited(made), description="it to be found out")
-        assert written >= 100
+        assert written >= DIVERGES_AT
         log = Path(made.dir, "2.log").read_text()
         assert f"{made.dir}/2 is in quarantine: the state after entry {INTERVAL}" in log
         assert Path(made.dir, "2", "quarantine").exists()
