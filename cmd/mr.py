@@ -144,9 +144,11 @@ main = MR.main
 def _run_arguments(parser: Parser, *, app: bool = True) -> None:
     """Add the flags of `run`."""
     _job_arguments(parser, app=app)
-    parser.add_argument(
-        "--on", choices=("inline", "local"), default="", help="one process, or worker processes"
-    )
+    help_text = "inline (one process), local (worker processes) or spark://HOST:PORT"
+    places = _Places(("inline", "local", "spark://HOST:PORT"))
+    parser.option("--on", "WHERE", help_text, choices=places, default="")
+    help_text = "setting of the Spark session"
+    parser.repeatable("--conf", "NAME=VALUE", help_text, type=_name_and_value)
     parser.option(
         "--workers", "N", "worker processes (default: number of cores)", type=_positive_int
     )
@@ -162,6 +164,9 @@ def _job_arguments(parser: Parser, *, parallel: bool = True, app: bool = True) -
     if parallel:
         help_text = "output files (default 10)"
         parser.option("--reducers", "R", help_text, type=_positive_int, default=10)
+    help_text = "of the output: text (default), csv, jsonl, parquet or pairs"
+    parser.option("--format", "NAME", help_text, dest="output_format", default="")
+    parser.option("--compress", "NAME", "compress the output: gzip, bz2, xz or zstd", default="")
     parser.option("--top", "K", "print the K largest values", type=_positive_int)
     parser.option("--scratch", "DIR", "directory for temporary run files (default: in --out)")
     parser.option("--memory", "MB", "memory per worker: 512, 512M or 1G", type=_memory_bytes)
@@ -177,6 +182,13 @@ def _job_arguments(parser: Parser, *, parallel: bool = True, app: bool = True) -
     parser.add_argument("--isa", default="", help=SUPPRESS)
     if parallel:
         parser.option("--record-timeout", "S", "time limit for one record", type=_positive_seconds)
+
+
+class _Places(tuple[str, ...]):
+    """Choices of `--on`, to which the address of any Spark master belongs."""
+
+    def __contains__(self, place: object) -> bool:
+        return super().__contains__(place) or str(place).startswith("spark://")
 
 
 def _positive_int(text: str) -> int:
@@ -225,6 +237,7 @@ def _make_request(flags: Namespace) -> Request:
     fields = {name: value for name, value in vars(flags).items() if name in Request._fields}
     fields["inputs"], fields["progress"] = tuple(flags.inputs), sys.stderr.isatty()
     fields["options"] = (*flags.set, *([("fold_case", "yes")] if flags.fold_case else []))
+    fields["spark_settings"] = tuple(getattr(flags, "conf", ()))
     return Request(**fields)
 
 
@@ -252,6 +265,8 @@ def _run_job(flags: Namespace) -> int:
         print(f"engine: skipped: {sample}", file=sys.stderr)
     app = os.path.basename(request.app) if request.job else request.app
     print(_summary_line(app, summary))
+    for name, value in summary.counters.items():
+        print(f"  {name}: {value:,}")
     width = max((len(f"{value:,}") for _, value in table), default=0)
     for key, value in table:
         print(f"{value:>{width},}  {key}")
@@ -305,6 +320,8 @@ def _summary_json(summary: Summary) -> dict[str, Any]:
         "skipped": summary.skipped,
         "deaths": summary.deaths,
         "notes": summary.notes,
+        **({"counters": dict(summary.counters)} if summary.counters else {}),
+        **({"samples": summary.samples} if summary.samples else {}),
         **({"warnings": summary.warnings} if summary.warnings else {}),
         "version": __version__,
         "error": None,

@@ -28,9 +28,9 @@ import importlib
 import sys
 from collections.abc import Sequence
 
-from engine.mapreduce.job import Job
+from engine.mapreduce.job import Job, Pipeline
 
-__all__ = ["Job", "main"]
+__all__ = ["Job", "Pipeline", "main"]
 
 
 def main(job: type[Job], argv: Sequence[object] | None = None) -> int:

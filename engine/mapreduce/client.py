@@ -11,22 +11,20 @@ Where a job runs (`engine.mapreduce.runners`):
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from time import monotonic
 from typing import Any
 
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce import splits
-from engine.mapreduce.job_loader import absolute_job_name, find_job_class, is_native
+from engine.mapreduce.apps import BUILT_IN
+from engine.mapreduce.job import Pipeline
+from engine.mapreduce.job_loader import absolute_job_name, find_job_class
 from engine.mapreduce.output_committer import OutputDirectory, read_manifest
 from engine.mapreduce.planner import MEMORY_BYTES_MIN, inputs_for_manifest
 from engine.mapreduce.request import Request, Summary
 from engine.runtime.termination import Terminated, termination
 
 __all__ = ["Request", "Summary", "Terminated", "run"]
-
-INLINE_BYTES_MAX = 16 << 20
-Runner = Callable[[Request, OutputDirectory, bool, float], Summary]
 
 
 def run(request: Request) -> Summary:
@@ -36,24 +34,39 @@ def run(request: Request) -> Summary:
     RefusedError before the job starts, and JobFailed if it cannot finish (then the output directory
     is as it was before). If this process is killed, the journal stays, and the job can be resumed.
     """
-    started_at = monotonic()
     _validate(request)
-    output = OutputDirectory(request.out)
     try:
         with termination():
-            return _run(request, output, started_at)
+            return _run_steps(request)
     except OSError as error:
-        where = error.filename or output.path
+        where = error.filename or os.path.abspath(request.out)
         raise JobFailed(f"{where}: {error.strerror or error}.") from error
 
 
-def _run(request: Request, output: OutputDirectory, started_at: float) -> Summary:
+def _run_steps(request: Request) -> Summary:
+    """Run a job, or each step of a pipeline."""
+    if request.app in BUILT_IN:
+        return _run_job(request)
+    cls = request.job or find_job_class(request.app)
+    request = request._replace(loaded=cls)
+    if not issubclass(cls, Pipeline):
+        return _run_job(request)
+    from engine.mapreduce.pipeline import run_pipeline
+
+    return run_pipeline(request, cls, _run_job)
+
+
+def _run_job(request: Request) -> Summary:
+    started_at = monotonic()
+    output = OutputDirectory(request.out)
     state = output.acquire(force=request.force, resume=request.resume)
     if state == "complete":
         return _finished_summary(request, output)
     keep = state == "resume"  # a correct command can still resume it, unless the job itself fails
     try:
-        runner, request = _choose_runner(request)
+        from engine.mapreduce.runners import choose_runner
+
+        runner, request = choose_runner(request)
         summary = runner(request, output, state == "resume", started_at)
         keep = False
         return summary
@@ -78,38 +91,12 @@ def _validate(request: Request) -> None:
         raise UsageError("--workers 0 without --listen: there would be no worker.")
     if request.memory is not None and request.memory < MEMORY_BYTES_MIN:
         raise UsageError("--memory: at least 1 MB.")
-    if request.on not in ("", "inline", "local"):
-        raise UsageError(f"--on {request.on}: runs on inline or local.")
+    if request.on not in ("", "inline", "local") and not request.on.startswith("spark://"):
+        raise UsageError(f"--on {request.on}: runs on inline, local or spark://HOST:PORT.")
     if request.on == "inline" and request.listen is not None:
         raise UsageError("--on inline runs in one process, which workers cannot join.")
     if request.scratch is not None and not os.path.isdir(request.scratch):
         raise UsageError(f"--scratch {request.scratch}: no such directory; make it first.")
-
-
-# --- choice of the runner ------------------------------------------------------------------------
-
-
-def _choose_runner(request: Request) -> tuple[Runner, Request]:
-    """Return the function that runs the job, and the request with the job's class if loaded."""
-    from engine.mapreduce import runners
-
-    if request.on == "inline":
-        return runners.run_inline, request
-    if request.on or request.workers is not None or request.listen is not None:
-        return runners.run_local, request
-    if sum(entry.size for entry in splits.find_inputs(request.inputs)) >= INLINE_BYTES_MAX:
-        return runners.run_local, request
-    cls = request.job or find_job_class(request.app)
-    request = request._replace(job=cls)
-    if is_native(cls):
-        return runners.run_inline, request
-    from engine.mapreduce.forked_environment import can_fork
-
-    if can_fork():
-        return runners.run_forked, request
-    if runners.import_obstacle(cls):
-        return runners.run_inline, request
-    return runners.run_local, request._replace(workers=1)
 
 
 # --- finished jobs -------------------------------------------------------------------------------
@@ -123,7 +110,8 @@ def _finished_summary(request: Request, output: OutputDirectory) -> Summary:
     read, records, skipped = manifest["bytes"], manifest["records"], manifest["skipped"]
     keys = sum(file["keys"] for file in manifest["files"])
     notes = {"complete": True}
-    return Summary(0.0, read, records, keys, 0, {}, 0, output.path, skipped, (), 0, notes)
+    summary = Summary(0.0, read, records, keys, 0, {}, 0, output.path, skipped, (), 0, notes)
+    return summary._replace(counters=manifest.get("counters", {}))
 
 
 def _check_finished(request: Request, output: OutputDirectory, manifest: dict[str, Any]) -> None:

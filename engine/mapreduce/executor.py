@@ -21,11 +21,12 @@ from typing import Any, NoReturn
 
 from engine.errors import JobFailed
 from engine.mapreduce import progress
-from engine.mapreduce.job import Job
+from engine.mapreduce.job import Job, job_counters
 from engine.mapreduce.messages import Committed, JobConfig, Map, Reduce, Reduced
+from engine.mapreduce.output_formats import OutputFormat
 from engine.mapreduce.shuffle_reader import DamagedRun, ShuffleReader
 from engine.mapreduce.splits import check_unchanged
-from engine.storage.files import is_disk_full
+from engine.storage.files import is_disk_full, unlink_if_exists
 from engine.storage.sorted_runs import RunWriter, SegmentRange
 
 COMMIT_COST_FACTOR = 30
@@ -69,6 +70,9 @@ class Executor:
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         self.config, self.job, self.page = config, job, page
+        self.output_format = OutputFormat(*config.output_format)
+        self._job_counters = job_counters(job)
+        self._job_counters.clear()  # of `__init__`, which runs once in each worker
         self._shuffle_reader = ShuffleReader(config)
         self._pid = os.getpid()
         self._writer: RunWriter | None = None
@@ -122,7 +126,9 @@ class Executor:
             self.key_cost_ns = (monotonic_ns() - started_at) / keys
         attempts, samples = tuple(self._attempts), tuple(self._samples)
         counters = (self._bytes, self._records, self._skipped, self._malformed)
-        done = Committed(attempts, info.path, info.size, info.digest, counters, samples)
+        own = tuple(self._job_counters.items())
+        sizes = self._writer.partition_bytes()
+        done = Committed(attempts, info.path, info.size, info.digest, counters, samples, own, sizes)
         self._reset()
         self._update_progress(done.attempts[-1], progress.IDLE, 0)
         return done
@@ -138,6 +144,7 @@ class Executor:
         self._writer = None
         self._attempts = []
         self._samples = []
+        self._job_counters.clear()
         self._bytes = self._records = self._skipped = self._malformed = 0
         self._keys_written = self._uncommitted_ns = 0
         self._last_task = -2
@@ -164,19 +171,32 @@ class Executor:
         self._free_table_memory()
         arguments = self._merge_arguments(task)
         merge = partial(self.merge_to_section, task=0, attempt=task.attempt, **arguments)
-        with self._wrap_errors(path), self._shuffle_reader.merged_segments(task, merge) as segments:
-            # The file becomes an output, so the umask decides its mode; its directory is private.
-            out = os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, 0o666)
-            try:
-                with self._exit_forked_copies():
-                    keys, total, size, digest = self._merge_partition(segments, out, task)
-            except BaseException:
-                os.unlink(path)
-                raise
-            finally:
-                os.close(out)
+        # The table may hold uncommitted splits, whose counters belong to their own report.
+        uncommitted = dict(self._job_counters)
+        self._job_counters.clear()
+        try:
+            with self._wrap_errors(path):
+                with self._shuffle_reader.merged_segments(task, merge) as segments:
+                    keys, total, size, digest = self._write_part(segments, path, task)
+                size, digest = self.output_format.convert(self.job, path) or (size, digest)
+            own = tuple(self._job_counters.items())
+        except BaseException:
+            unlink_if_exists(path)
+            raise
+        finally:
+            self._job_counters.clear()
+            self._job_counters.update(uncommitted)
         self._update_progress(task.attempt, progress.IDLE, task.partition)
-        return Reduced(task.attempt, path, size, digest, keys, total)
+        return Reduced(task.attempt, path, size, digest, keys, total, job_counters=own)
+
+    def _write_part(self, segments: list[SegmentRange], path: str, task: Reduce) -> MergedPart:
+        # The file becomes an output, so the umask decides its mode; its directory is private.
+        out = os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, 0o666)
+        try:
+            with self._exit_forked_copies():
+                return self._merge_partition(segments, out, task)
+        finally:
+            os.close(out)
 
     def _merge_arguments(self, task: Reduce) -> dict[str, Any]:
         """Return the arguments that all merges of this reduce have in common."""

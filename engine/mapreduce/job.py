@@ -8,10 +8,16 @@ same class runs in one process and on workers, with identical output. The manual
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+import os
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar
 
 Pair = tuple[Any, Any]
+MapFunction = Callable[[str, Any], Iterable[Pair]]
+
+COUNTERS_MAX = 1000
+"""Maximum number of counters of one task; they are sent with each report and journaled."""
 
 
 class _InputAttribute:
@@ -33,16 +39,29 @@ class Job:
     options."""
 
     records: ClassVar[str] = "lines"
-    """Type of the records for `map`: "lines" (a str without its line end) or "files" (a whole
-    text)."""
+    """Type of the records for `map`: "lines" (a str without its line end), "files" (a whole text),
+    "csv", "jsonl", "parquet", "auto" (by the name of each file), "fixed" (`record_bytes` bytes) or
+    "pairs" (of another job, for `map(key, value)`). See `docs/inputs.md`."""
+    record_bytes: ClassVar[int] = 0
+    """Size of a record if `records` is "fixed"."""
+    csv_delimiter: ClassVar[str] = ""
+    """Separator of the fields of CSV inputs; "": the one that the header shows."""
     keys: ClassVar[str] = "text"
-    """Type of the keys of `map`: "text" (str), "bytes", "integer" (64 bits with sign) or "tuple" of
-    these and None."""
+    """Type of the keys of `map`: "any", or only "text" (str), "bytes", "integer" (64 bits with
+    sign) or "tuple"."""
     split_bytes: ClassVar[int] = 2 << 20
     """Input bytes per task; files are never split when `records` is "files"."""
     options: ClassVar[dict[str, Any]] = {}
     """Options and their defaults. `--set name=value` sets one, converted to the type of its default
     (str, int, float or bool); `self.settings[name]` reads it."""
+    total_order: ClassVar[bool] = False
+    """Give each output file a range of keys, so that the files in their order are sorted."""
+    shipped_files: ClassVar[Sequence[str]] = ()
+    """Files and folders that the job reads, relative to its own file; see `shipped_path`."""
+    output_format: ClassVar[str] = "text"
+    """Format of the output unless `--format` names one. See `docs/outputs.md`."""
+    output_columns: ClassVar[Sequence[str] | Mapping[str, type]] = ()
+    """Names of the columns of CSV, JSON lines and Parquet outputs, optionally with their types."""
     native: ClassVar[str] = ""
     """Name of the kernel that replaces `map` and `reduce`, or "". If a subclass has methods of its
     own, these are used."""
@@ -55,6 +74,14 @@ class Job:
     combine: Callable[[Any, list[Any]], Iterable[Pair]] | None = None
     """Optional: (key, values) -> pairs of the same key. It combines the values in a worker's memory
     before they are written, and may be called any number of times or not at all."""
+
+    partition: Callable[[bytes, int], int] | None = None
+    """Optional: (encoded key, partitions) -> partition, which is the number of the output file.
+    None: a hash of the key, (fnv1a32(key) & 0x7fffffff) % partitions."""
+
+    secondary_sort: Callable[[Any], Any] | bool = False
+    """Optional: True sorts the values of each key for `reduce`. A method, value -> sort key, sorts
+    them by its result. Equal values keep the order of the input."""
 
     def __init__(self, **settings: Any) -> None:
         self.settings: dict[str, Any] = {**type(self).options, **settings}
@@ -76,6 +103,82 @@ class Job:
         """Return the output line of one pair, without its line end."""
         return f"{key} {value}"
 
-    partition: Callable[[bytes, int], int] | None = None
-    """Optional: (encoded key, partitions) -> partition, which is the number of the output file.
-    None: a hash of the key, (fnv1a32(key) & 0x7fffffff) % partitions."""
+    def increment(self, counter: str, amount: int = 1) -> None:
+        """Add to a counter. Calls in `map` and `reduce` count once, even if a task is repeated."""
+        counters = vars(self).setdefault("_engine_counters", {})
+        if type(amount) is not int or counter not in counters:
+            _check_counter(counters, counter, amount)
+            amount = int(amount)
+        counters[counter] = counters.get(counter, 0) + amount
+
+    @classmethod
+    def shipped_path(cls, name: str) -> str:
+        """Return the path of one of `shipped_files`, or of a file below one, in this process."""
+        owner = next(base for base in cls.__mro__ if "shipped_files" in vars(base))
+        file = getattr(sys.modules.get(owner.__module__), "__file__", None)
+        folder = os.path.dirname(os.path.abspath(file)) if file else os.getcwd()
+        wanted = os.path.join(os.path.normpath(name), "")
+        if not any(wanted.startswith(os.path.join(os.path.normpath(one), "")) for one in
+                   cls.shipped_files):  # fmt: skip
+            raise ValueError(f"{name!r} is not shipped; add it to `shipped_files` of the job")
+        return os.path.join(folder, name)
+
+    def native_pairs(self, path: str) -> Iterator[Pair]:
+        """Yield the pairs in a file that the kernel of a native job has written."""
+        raise NotImplementedError  # pragma: no cover
+
+
+class Pipeline(Job):
+    """Several jobs in a row. Each step but the first gets the pairs of the one before, with
+    `map(self, key, value)`; a step without `map` groups them as they are."""
+
+    steps: ClassVar[Sequence[type[Job]]] = ()
+    own_options: ClassVar[dict[str, Any]] = {}
+    """The `options` that the pipeline itself declares, whose defaults hold for all steps."""
+
+    def __init_subclass__(cls) -> None:
+        """Make the options of all steps options of the pipeline."""
+        cls.own_options = vars(cls).get("options", cls.own_options)
+        steps = cls.steps if isinstance(cls.steps, list | tuple) else ()
+        inherited = [getattr(step, "options", {}) for step in reversed(steps)]
+        cls.options = {name: value for one in inherited for name, value in one.items()}
+        cls.options |= cls.own_options
+
+
+def _check_counter(counters: dict[str, int], name: Any, amount: Any) -> None:
+    if not isinstance(name, str) or not hasattr(amount, "__index__"):
+        raise TypeError(f"increment takes a str and an int, not {name!r:.80} and {amount!r:.80}")
+    if name not in counters and len(counters) >= COUNTERS_MAX:
+        raise ValueError(f"a job has at most {COUNTERS_MAX} counters; yield pairs to count keys")
+
+
+# --- interface for the engine --------------------------------------------------------------------
+
+
+def job_counters(job: Job) -> dict[str, int]:
+    """Return the counters that a job has incremented in this process, not a copy."""
+    counters: dict[str, int] = vars(job).setdefault("_engine_counters", {})
+    return counters
+
+
+def bind_input(job: Job, path: str, display_name: str = "") -> tuple[MapFunction, str]:
+    """Set the input that a job reads; return the function for its records, and its base name."""
+    document = path_to_text(os.path.basename(path))
+    vars(job)["_engine_input_path"] = path_to_text(path)
+    vars(job)["_engine_input_name"] = path_to_text(display_name) or document
+    if job.records != "pairs":
+        return job.map, document
+    if getattr(job.map, "__func__", None) is Job.map:
+        return lambda _, pair: [pair], document
+    function = job.map
+    return lambda _, pair: function(*pair), document
+
+
+def path_to_text(path: str) -> str:
+    """Return a path as valid text for keys and values: bytes that are not UTF-8 are replaced."""
+    return os.fsencode(path).decode("utf-8", "replace")
+
+
+def shipped_paths(cls: type[Job]) -> dict[str, str]:
+    """Return the paths of a job's `shipped_files` in this process, by their names."""
+    return {name: Job.shipped_path.__func__(cls, name) for name in cls.shipped_files}  # type: ignore[attr-defined]

@@ -31,8 +31,8 @@ METHOD_SIGNATURES = {
 def check_job(job: Job) -> None:
     """Raise `UsageError` if a job that is not native lacks a method or has an invalid attribute."""
     where = f"{_relative_path(_job_file(job))}, class {type(job).__name__}"
-    for method, base in (("map", Job.map), ("reduce", Job.reduce)):
-        if getattr(getattr(job, method), "__func__", None) is base:
+    for method in ("reduce",) if job.records == "pairs" else ("map", "reduce"):
+        if getattr(getattr(job, method), "__func__", None) is getattr(Job, method):
             advice = f"write `{METHOD_SIGNATURES[method]}`, which yields (key, value) pairs"
             raise UsageError(f"{where}: it has no {method}; {advice}.")
     if job.keys not in CODECS:

@@ -14,13 +14,15 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
-from engine.mapreduce.job import Job
+from engine.mapreduce.job import Job, Pipeline
 
 if TYPE_CHECKING:
     from types import ModuleType
 
 JOB_PREFIX = "engine_job_"
 """Prefix of the module name under which a job file is imported."""
+STEP_MARK = "#"
+"""Separates the name of a pipeline from the number of one of its steps."""
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
 
@@ -52,8 +54,6 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
     if unknown:
         known = ", ".join(sorted(cls.options)) or "none"
         raise UsageError(f"{app} has no option {unknown[0]!r}; its options: {known}.")
-    if cls.records not in ("lines", "files"):
-        raise UsageError(f'{app}: records must be "lines" or "files", not {cls.records!r}.')
     settings = {name: _convert_option(app, name, text, cls.options[name]) for name, text in options}
     try:
         job = cls(**settings)
@@ -61,6 +61,10 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
         raise
     except (Exception, SystemExit) as error:
         raise _constructor_failed(error, app) from error
+    if job.records != "lines":
+        from engine.mapreduce.record_reader import check_record_type
+
+        check_record_type(job, app)
     if job.native and not is_native(cls):
         vars(job)["native"] = ""
     return job
@@ -121,17 +125,20 @@ def preload(app: str) -> None:
 
 def absolute_job_name(app: str) -> str:
     """Return a name of the job that is valid in any working directory."""
-    path, name = _split_name(app)
+    whole, step = _split_step(app)
+    path, name = _split_name(whole)
     if not path:
         return app
-    return os.path.abspath(path) + (f":{name}" if name else "")
+    return os.path.abspath(path) + (f":{name}" if name else "") + (f"#{step}" if step else "")
 
 
 def find_job_class(app: str) -> type[Job]:
     """Return the class with the name `app`, after importing its module if necessary."""
     from engine.mapreduce.apps import BUILT_IN
 
-    app = BUILT_IN.get(app, app)
+    app, step = _split_step(BUILT_IN.get(app, app))
+    if step:
+        return step_classes(find_job_class(app), app)[step - 1]
     path, name = _split_name(app)
     if path:
         return _select_job_class(_import_file(path), name, app)
@@ -141,6 +148,35 @@ def find_job_class(app: str) -> type[Job]:
             f"No job is called {app!r}: give a built-in ({known}), module:Class, or a .py file."
         )
     return _import_named(app.partition(":")[0], app)
+
+
+def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
+    """Return a subclass of each step of a pipeline, with its records and options as a step."""
+    assert issubclass(pipeline, Pipeline), pipeline
+    steps = pipeline.steps if isinstance(pipeline.steps, list | tuple) else ()
+    valid = [s for s in steps if isinstance(s, type) and issubclass(s, Job)]
+    if not steps or len(valid) < len(steps) or any(issubclass(s, Pipeline) for s in valid):
+        raise UsageError(
+            f"{app}: steps must be a list of Job classes, such as [First, Second], "
+            f"not {pipeline.steps!r:.80}."
+        )
+    found = []
+    for number, step in enumerate(steps, 1):
+        attributes: dict[str, Any] = {
+            "__module__": pipeline.__module__,
+            "__qualname__": f"{pipeline.__qualname__}{STEP_MARK}{number}",
+            "options": {**pipeline.options, **step.options, **pipeline.own_options},
+        }
+        if number > 1:
+            attributes |= {"records": "pairs", "native": ""}
+        found.append(type(step.__name__, (step,), attributes))
+    return found
+
+
+def _split_step(app: str) -> tuple[str, int]:
+    """Return the name of a job without the number of a step, and that number or 0."""
+    whole, _, step = app.rpartition(STEP_MARK)
+    return (whole, int(step)) if whole and step.isdecimal() else (app, 0)
 
 
 def _split_name(app: str) -> tuple[str, str]:
@@ -172,7 +208,9 @@ def job_name_of(job: type[Job]) -> str:
 
 def _import_named(module: str, app: str) -> type[Job]:
     """Return the class of `app` from `module`."""
-    return _select_job_class(_import_module(module, app), _split_name(app)[1], app)
+    app, step = _split_step(app)
+    cls = _select_job_class(_import_module(module, app), _split_name(app)[1], app)
+    return step_classes(cls, app)[step - 1] if step else cls
 
 
 def _import_module(module: str, app: str) -> ModuleType:
@@ -267,6 +305,7 @@ def _select_job_class(module: ModuleType, name: str, app: str) -> type[Job]:
         return found
     classes = [value for value in vars(module).values() if isinstance(value, type)]
     jobs = [c for c in classes if issubclass(c, Job) and c.__module__ == module.__name__]
+    jobs = [job for job in jobs if issubclass(job, Pipeline)] or jobs
     if len(jobs) != 1:
         names = ", ".join(job.__name__ for job in jobs) or "none"
         raise UsageError(f"{app} must hold one Job, or name it as FILE.py:Class; found: {names}.")

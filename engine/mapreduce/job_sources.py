@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from types import ModuleType
 from zipimport import zipimporter
 
 import engine
+from engine.errors import NotFoundError
 
 _STANDARD_LIBRARY = os.path.dirname(os.path.abspath(os.__file__)) + os.sep
 ENGINE_FOLDER = os.path.dirname(os.path.abspath(engine.__file__)) + os.sep
@@ -108,6 +109,29 @@ def source_checksums(module: ModuleType) -> tuple[tuple[str, str], ...]:
         if other is not module:
             others = crc32c(name.encode() + b"\0" + _read_source(other), others)
     return ("source", f"{own:08x}"), ("modules", f"{others:08x}")
+
+
+def shipped_checksum(paths: Iterable[str]) -> str:
+    """Return a checksum of shipped files and folders. Raises NotFoundError."""
+    from engine.kernels.checksum import crc32c
+
+    digest = 0
+    for top in paths:
+        below = [os.path.join(folder, name) for folder, _, names in os.walk(top) for name in names]
+        for path in sorted(below) if os.path.isdir(top) else [top]:
+            if "__pycache__" in path:
+                continue
+            digest = crc32c(os.fsencode(path.removeprefix(top)) + b"\0", digest)
+            try:
+                with open(path, "rb") as file:
+                    while chunk := file.read(1 << 20):
+                        digest = crc32c(chunk, digest)
+            except OSError as error:
+                raise NotFoundError(
+                    f"{path}: this shipped file cannot be read ({error.strerror}); "
+                    "names in shipped_files are relative to the job's file."
+                ) from error
+    return f"{digest:08x}"
 
 
 def uses_hash(module: ModuleType) -> bool:

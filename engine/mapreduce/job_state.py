@@ -29,6 +29,8 @@ class JobState:
         self.outputs: dict[int, OutputAccepted] = {}
         self.skipped_keys: dict[str, KeysSkipped] = {}
         """Skipped keys by path of the output without them, whether or not that was accepted."""
+        self._job_counters: dict[str, tuple[tuple[str, int], ...]] = {}
+        """Counters of the job's code by path of a run or output, whether or not it was accepted."""
         self.accepted_paths: set[str] = set()
         """Paths of accepted files, which must not be deleted before publication."""
         self.last_run = 0
@@ -56,6 +58,8 @@ class JobState:
             self.accepted_paths.add(record.path)
         elif isinstance(record, KeysSkipped):
             self.skipped_keys[record.path] = record
+        elif isinstance(record, messages.JobCounted):
+            self._job_counters[record.path] = record.counters
         elif isinstance(record, messages.OutputDropped):
             self.accepted_paths.discard(self.outputs.pop(record.partition).path)
             self.publishing = False
@@ -87,6 +91,14 @@ class JobState:
         # A journal of an earlier version has fewer counters.
         rows = [Counters(*run.counters) for run in self.runs.values()]
         return Counters(*(sum(column) for column in zip(*rows, strict=True)))
+
+    def job_counters(self) -> dict[str, int]:
+        """Return the sums of the job's own counters over all accepted files, sorted by name."""
+        sums: dict[str, int] = {}
+        for path in self.accepted_paths & self._job_counters.keys():
+            for name, amount in self._job_counters[path]:
+                sums[name] = sums.get(name, 0) + amount
+        return dict(sorted(sums.items()))
 
     def accepted_skipped_keys(self) -> list[KeysSkipped]:
         """Return the skipped keys of each accepted output."""

@@ -59,6 +59,10 @@ class Committed(Record):
     counters: tuple[int, ...]
     samples: tuple[str, ...]
     """Some of the skipped records, each as one sentence with file, offset and error."""
+    job_counters: tuple[tuple[str, int], ...] = ()
+    """What the job has added with `Job.increment` for these splits."""
+    partition_bytes: tuple[int, ...] = ()
+    """Size of each partition in the run."""
 
 
 @register_message(19)
@@ -76,6 +80,8 @@ class Reduced(Record):
     """Keys that were skipped because `reduce` failed for them."""
     samples: tuple[str, ...] = ()
     """Same as in `Committed`."""
+    job_counters: tuple[tuple[str, int], ...] = ()
+    """What the job has added with `Job.increment` for this partition."""
 
 
 NO_RUN = -1
@@ -124,6 +130,10 @@ class JobConfig(Record):
     state_path: str = ""
     """Path of the values that the job's program has set, or "": `engine.mapreduce.program_state`.
     """
+    ranges: tuple[bytes, ...] = ()
+    """With `Job.total_order`: the first encoded key of each partition but the first."""
+    output_format: tuple[str, str] = ("text", "")
+    """Fields of an `engine.mapreduce.output_formats.OutputFormat`."""
 
 
 @register_message(33)
@@ -275,6 +285,18 @@ class KeysSkipped(Record):
     keys: int
     samples: tuple[str, ...]
     """Same as in `Reduced`."""
+
+
+@register_message(73)
+class JobCounted(Record):
+    """Counters of the job's own code for the run or output at `path`.
+
+    It is written before the record that accepts this path, in the same group; without that record
+    it has no effect.
+    """
+
+    path: str
+    counters: tuple[tuple[str, int], ...]
 
 
 EPOCH_BITS = 22

@@ -71,3 +71,8 @@ class NativeExecutor(Executor):
 
     def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
         return count_merge.merge_to_text(segments, out, **self._merge_arguments(task))
+
+
+def make_native_executor(config: JobConfig, job: Job, page: memoryview) -> Executor:
+    """Return the executor of the kernel that a job names."""
+    return NativeExecutor(config, job, page)

@@ -40,6 +40,8 @@ MANIFEST = "manifest.json"
 FORMAT = "engine.mapreduce/1"
 SCRATCH_PREFIX = ".engine-mr-"
 """Begins with a dot, so that no job reads the directory as a part of its input."""
+STEPS = ".steps"
+"""Directory with the outputs of the earlier steps of a pipeline, until the last one is complete."""
 _CHUNK = 1 << 20
 _HEAD_BYTES = 4096
 """The format is the first entry of a manifest."""
@@ -96,7 +98,7 @@ class OutputDirectory:
         journal = os.path.exists(self.journal_path)
         if not manifest and not journal:
             names = os.listdir(self.path) if os.path.isdir(self.path) else []
-            if set(names) - {".job"}:  # else it is empty, or a job died before it wrote its journal
+            if set(names) - {".job", STEPS}:  # else no job has written its journal here
                 raise RefusedError(
                     f"{self.path} is not empty and is not the output of a job, so it is not "
                     "changed; name another --out."

@@ -17,9 +17,11 @@ from typing import TYPE_CHECKING, Any
 from engine.errors import RefusedError, UsageError
 from engine.mapreduce import splits
 from engine.mapreduce.apps import BUILT_IN
+from engine.mapreduce.job import shipped_paths
 from engine.mapreduce.job_loader import JOB_PREFIX, absolute_job_name, create_job, find_job_class
-from engine.mapreduce.messages import JobPlanned, Publish
-from engine.mapreduce.output_committer import SCRATCH_PREFIX, OutputDirectory
+from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
+from engine.mapreduce.output_committer import SCRATCH_PREFIX, STEPS, OutputDirectory
+from engine.mapreduce.output_formats import OutputFormat
 from engine.mapreduce.request import Request
 from engine.mapreduce.scheduler_types import RecoveredJob
 from engine.record import Record
@@ -56,6 +58,43 @@ class Plan(Record):
     display_names: Mapping[str, str]
     """Names of the inputs that have the same base name as another one, by path."""
 
+    @property
+    def output_format(self) -> OutputFormat:
+        """Return the format of the output files."""
+        return output_format_of(self.request, self.job)
+
+    @property
+    def ranges(self) -> tuple[bytes, ...]:
+        """Return the sampled ranges of a job with `total_order`; see `JobConfig.ranges`."""
+        text = dict(self.planned.extra).get("ranges", "")
+        return tuple(bytes.fromhex(key) for key in text.split(",")[1:])
+
+
+def output_format_of(request: Request, job: Job | type[Job]) -> OutputFormat:
+    """Return the format that the request names, or else that of the job."""
+    return OutputFormat(request.output_format or job.output_format, request.compress)
+
+
+def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
+    """Return the configuration of the job's workers."""
+    planned, request = plan.planned, plan.request
+    return JobConfig(
+        planned.job,
+        planned.app,
+        plan.options,
+        planned.partitions,
+        plan.memory,
+        planned.scratch,
+        output.parts_path,
+        output.pages_path,
+        0,
+        request.skip_bad,
+        request.isa,
+        output.state_path if plan.program_state is not None else "",
+        plan.ranges,
+        (plan.output_format.name, plan.output_format.compression),
+    )
+
 
 def make_plan(
     request: Request,
@@ -78,7 +117,7 @@ def make_plan(
     from_e89d710 = bool(records) and "encoding" not in journaled  # version e89d710 started the job
     if from_e89d710:
         inputs = _add_hidden_files(inputs, records[0], request.inputs)
-    cls = request.job or find_job_class(app)
+    cls = request.job or request.loaded or find_job_class(app)
     options = request.options
     if from_e89d710 and cls.options.get("words") == "marks":
         options = (("words", "letters"), *options)  # the only rule at that time
@@ -87,6 +126,7 @@ def make_plan(
         from engine.mapreduce.job_errors import check_job
 
         check_job(job)
+    output_format_of(request, job).check(job)
     extra = _job_fingerprint(job, request, seeded, state)
     if records:
         _check_fingerprint(app, job, journaled, dict(extra))
@@ -111,6 +151,12 @@ def make_plan(
         names = splits.distinct_names(inputs)
         extra += (("given", _input_arguments(request)),) if names else ()
         cut = splits.make_splits(inputs, job, workers, copies)
+        if job.total_order is True:
+            from engine.mapreduce.total_order import sample_ranges
+
+            timeout = request.record_timeout
+            ranges = sample_ranges(job, inputs, copies, names, request.reducers, timeout)
+            extra += (("ranges", "".join(f",{key.hex()}" for key in ranges)),)
         planned = JobPlanned(number, app, request.options, request.reducers, scratch, cut, extra)
     recovered = RecoveredJob(records[1:], resumed=bool(records))
     memory = request.memory or default_memory(workers)
@@ -144,8 +190,10 @@ def _make_decoded_copies(
 
 def _check_inputs_outside_output(inputs: list[splits.InputFile], output: OutputDirectory) -> None:
     inside = os.path.realpath(output.path) + os.sep
+    own = (inside + STEPS + os.sep, inside + ".job" + os.sep)
     for entry in inputs:
-        if os.path.realpath(entry.path).startswith(inside):
+        path = os.path.realpath(entry.path)
+        if path.startswith(inside) and not path.startswith(own):
             raise UsageError(
                 f"{entry.path} is inside --out {output.path}: the job would read its own output; "
                 "name an --out outside the inputs."
@@ -239,6 +287,8 @@ def _check_same_job(
 _CHANGE_REASONS = {
     "modules": ": a module that it imports has changed",
     "encoding": ": its --encoding was different",
+    "output": ": its --format or --compress was different",
+    "files": ": one of its shipped files has changed",
 }
 
 
@@ -260,6 +310,11 @@ def _job_fingerprint(
         extra.append(("state", f"{crc32c(encode_state(program_state)):08x}"))
     if not job.native:
         extra.append(("hash", _hash_seed(job, request, seeded, program_state)))
+    if job.shipped_files:
+        from engine.mapreduce.job_sources import shipped_checksum
+
+        extra.append(("files", shipped_checksum(shipped_paths(type(job)).values())))
+    extra.append(("output", " ".join(output_format_of(request, job))))
     encoding = request.encoding
     if encoding:
         from engine.mapreduce.decoding import check_encoding
@@ -276,7 +331,8 @@ def _check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[
     """
     from engine.mapreduce.job_sources import is_built_in
 
-    ignored = {"engine", "hash", "given", "state"}
+    journaled = {"output": " ".join(OutputFormat())} | journaled
+    ignored = {"engine", "hash", "given", "state", "ranges"}
     if app in BUILT_IN or is_built_in(sys.modules[type(job).__module__]):
         ignored |= {"source", "modules"}
     for name in sorted(journaled.keys() - ignored):
@@ -363,6 +419,7 @@ def build_manifest(plan: Plan, publish: Publish) -> dict[str, Any]:
     """Return the manifest without its list of files. It is the same for any order of the tasks."""
     from engine import __version__
 
+    form = plan.output_format
     return {
         "engine": __version__,
         "app": plan.planned.app,
@@ -370,5 +427,7 @@ def build_manifest(plan: Plan, publish: Publish) -> dict[str, Any]:
         "partitions": plan.planned.partitions,
         "letters": _letters_table(plan.job),
         **{name: value for name, value in publish.totals if name not in ("tasks", "malformed")},
+        **({"sorted": True} if plan.job.total_order is True else {}),
+        **({"output": form._asdict()} if form != OutputFormat() else {}),
         "inputs": inputs_for_manifest(plan.inputs),
     }

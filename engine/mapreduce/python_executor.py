@@ -13,10 +13,10 @@ from engine.kernels.checksum import crc32c
 from engine.kernels.shuffle import GroupReader, GroupTable, LargeGroup, merge_to_section
 from engine.mapreduce import progress
 from engine.mapreduce.executor import SAMPLES_MAX, AttemptFailed, Executor, MergedPart, Segments
-from engine.mapreduce.job import Job
+from engine.mapreduce.job import Job, bind_input
 from engine.mapreduce.job_errors import check_job, describe_cause, explain_error, user_traceback
 from engine.mapreduce.messages import JobConfig, Map, Reduce, Reduced
-from engine.mapreduce.record_reader import read_records, record_offset
+from engine.mapreduce.record_reader import read_records, record_line, record_place
 from engine.storage.files import write_all
 from engine.storage.sorted_runs import GROUPS, RunWriter, SegmentRange
 
@@ -49,6 +49,8 @@ class PythonExecutor(Executor):
         check_job(job)
         super().__init__(config, job, page)
         self._skipped_keys: list[str] = []
+        self._row_function = self.output_format.row_function(job)
+        self._row_type = self.output_format.row_type
         self._clear_table()
 
     def _clear_table(self) -> None:
@@ -68,20 +70,22 @@ class PythonExecutor(Executor):
         self._first_task = task.task
 
     def _read_split(self, task: Map) -> None:
-        name = task.display_name or os.path.basename(task.path)
-        vars(self.job)["_engine_input_path"] = path_to_text(task.path)
-        vars(self.job)["_engine_input_name"] = path_to_text(name)
         span = (task.source, task.start, task.end)
+        unreadable: dict[int, str] = {}
+        callbacks = (self._on_read_progress, self._on_malformed, unreadable.__setitem__)
         try:
-            records = read_records(self.job, *span, self._on_read_progress, self._on_malformed)
+            records = read_records(self.job, *span, *callbacks)
         except JobFailed as error:  # it names the decoded copy
             raise JobFailed(str(error).replace(task.source, task.path)) from error
         self.page[progress.BYTES] += task.end - task.start
         self.page[progress.PHASE] = progress.MAPPING
         done = 0
-        for bad in sorted(task.skip):
+        for bad in sorted({*task.skip, *unreadable}):
             self._map_records(task, records[:bad], done)
-            self._skip_record(task, bad, "it killed its worker")
+            if bad in unreadable:
+                self._on_unreadable_record(task, bad, records[bad], unreadable[bad])
+            else:
+                self._skip_record(task, bad, "it killed its worker")
             done = bad + 1
         self._map_records(task, records, done)
         self._records += len(records)
@@ -94,12 +98,12 @@ class PythonExecutor(Executor):
         self.page[progress.OFFSET] = offset
         self.page[progress.UPDATES] += 1
 
-    def _map_records(self, task: Map, records: list[str], done: int) -> None:
-        document = path_to_text(os.path.basename(task.path))
+    def _map_records(self, task: Map, records: list[Any], done: int) -> None:
+        function, document = bind_input(self.job, task.path, task.display_name)
         atomic = self.config.skip_bad > 0
         while done < len(records):
             try:
-                done = self._table.feed(self.job.map, document, records, done, self.page, atomic)
+                done = self._table.feed(function, document, records, done, self.page, atomic)
             except JOB_EXCEPTIONS as error:
                 bad = self.page[progress.RECORD] - 1
                 self._on_bad_record(task, bad, records[bad], error)
@@ -130,20 +134,33 @@ class PythonExecutor(Executor):
         text = explain_error(self.job, method, subject, error, table.failed_line)
         return AttemptFailed("user", text, 0, user_traceback(error))
 
-    def _on_bad_record(self, task: Map, bad: int, record: str, error: BaseException) -> None:
+    def _on_bad_record(self, task: Map, bad: int, record: Any, error: BaseException) -> None:
         if self._skipped < self.config.skip_bad:
             self._skip_record(task, bad, f"map: {describe_cause('map', error)}")
             return
-        offset = record_offset(self.job, task.source, task.start, task.end, bad)
-        subject = f"the record at byte {offset} of {task.path} ({record[:200]!r})"
+        subject = self._describe_record(task, bad, record)
         text = explain_error(self.job, "map", subject, error, self._table.failed_line)
         raise AttemptFailed("user", text, bad, user_traceback(error)) from error
+
+    def _on_unreadable_record(self, task: Map, bad: int, record: Any, reason: str) -> None:
+        if self._skipped < self.config.skip_bad:
+            self._skip_record(task, bad, reason)
+            return
+        subject = self._describe_record(task, bad, record)
+        advice = "correct it, or leave out such records with --skip-bad N"
+        raise AttemptFailed("user", f"{subject} cannot be read: {reason}; {advice}", bad)
+
+    def _describe_record(self, task: Map, index: int, record: Any) -> str:
+        place = record_place(self.job, task.source, task.start, task.end, index)
+        line = record_line(self.job, task.source, task.start, task.end, index)
+        shown = repr(record[:200]) if isinstance(record, str | bytes) else f"{record!r:.200}"
+        return f"the record at {place} of {task.path} ({f'line {line}: ' if line else ''}{shown})"
 
     def _skip_record(self, task: Map, bad: int, reason: str) -> None:
         self._skipped += 1
         if len(self._samples) < SAMPLES_MAX:
-            offset = record_offset(self.job, task.source, task.start, task.end, bad)
-            self._samples.append(f"{task.path}: record at byte {offset}: {reason}"[:500])
+            place = record_place(self.job, task.source, task.start, task.end, bad)
+            self._samples.append(f"{task.path}: record at {place}: {reason}"[:500])
 
     def _write_section(self, writer: RunWriter, task: int, attempt: int) -> Segments:
         if self.job.combine is not None:
@@ -188,9 +205,9 @@ class PythonExecutor(Executor):
         keys = number + 1 - len(self._skipped_keys)
         return keys, written.lines, written.size, written.digest
 
-    def _reduce_lines(self, key: Any, values: Iterable[Any]) -> Iterator[str]:
+    def _reduce_lines(self, key: Any, values: Iterable[Any]) -> Iterator[Any]:
         """Yield the output lines of one key. Raises MethodFailed for errors in the job's code."""
-        line = self.job.line
+        line = self._row_function
         result: Any = None
         method = "reduce"
         try:
@@ -204,7 +221,7 @@ class PythonExecutor(Executor):
                     _check_pair(pair)
                 method = "line"
                 text = line(*pair)
-                if type(text) is not str and not isinstance(text, str):
+                if not isinstance(text, self._row_type):
                     raise TypeError(f"it returned {text!r:.80}; return a str, without its newline")
                 yield text
                 method = "reduce"
@@ -230,9 +247,9 @@ class PythonExecutor(Executor):
         self._skipped_keys.append(f"key {key!r:.200}: {reason}"[:500])
 
 
-def path_to_text(path: str) -> str:
-    """Return a path as valid text for keys and values: bytes that are not UTF-8 are replaced."""
-    return os.fsencode(path).decode("utf-8", "replace")
+def make_python_executor(config: JobConfig, job: Job, page: memoryview) -> Executor:
+    """Return the executor of a job that is not native."""
+    return PythonExecutor(config, job, page)
 
 
 def _check_result(result: Any) -> None:
@@ -315,11 +332,14 @@ class LineWriter:
             self._mark_totals = (self.lines, self.size, self.digest)
         self._write(buffered[mark_length:] if mark_length else buffered)
 
-    def _write(self, lines: list[str]) -> None:
+    def _write(self, lines: list[Any]) -> None:
         if not lines:
             return
         try:
-            data = ("\n".join(lines) + "\n").encode("utf-8", "surrogateescape")
+            if isinstance(lines[0], bytes):
+                data = b"\n".join(lines) + b"\n"
+            else:
+                data = ("\n".join(lines) + "\n").encode("utf-8", "surrogateescape")
         except UnicodeEncodeError as error:
             near = error.object[max(0, error.start - 40) : error.start + 40]
             text = f"a line of the output holds a lone surrogate, which has no UTF-8: {near!r}"

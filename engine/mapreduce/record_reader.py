@@ -9,16 +9,26 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from typing import Any
 
-from engine.errors import JobFailed
+from engine.errors import JobFailed, UsageError
 from engine.mapreduce.job import Job
 from engine.storage.files import read_at
 
+RECORD_TYPES = ("lines", "files", "pairs")
+"""Values of `Job.records`."""
 RECORD_BYTES_MAX = 64 << 20
 """A longer line is an error, because several copies of it would have to fit into memory."""
 _CHUNK_BYTES = 64 << 10
 _BYTE_ORDER_MARK = "\ufeff"
 _byte_order_marks = re.compile(f"^{_BYTE_ORDER_MARK}+", re.MULTILINE)
+
+
+def check_record_type(job: Job | type[Job], app: str) -> None:
+    """Raise UsageError if the attributes that describe the records of a job are invalid."""
+    if job.records not in RECORD_TYPES:
+        known = ", ".join(f'"{name}"' for name in RECORD_TYPES)
+        raise UsageError(f"{app}: records must be one of {known}, not {job.records!r}.")
 
 
 def read_records(
@@ -28,18 +38,24 @@ def read_records(
     end: int,
     on_progress: Callable[[int], None] | None = None,
     on_malformed: Callable[[], None] | None = None,
-) -> list[str]:
+    on_unreadable: Callable[[int, str], None] | None = None,
+) -> list[Any]:
     """Return the records in bytes [start, end). Raises OSError, or JobFailed for a line over 64
     MiB.
 
     `on_progress` is called about every megabyte with the current offset; `on_malformed` is called
-    once if the text is not well-formed UTF-8.
+    once if the text is not well-formed UTF-8. `on_unreadable` gets the index of each record that
+    cannot be parsed, and the reason; the list has its text.
     """
     if job.records == "files":
         with open(path, "rb", buffering=0) as file:
             data = read_at(file.fileno(), end, 0, on_progress)
         return [_decode_text(data, on_malformed).lstrip(_BYTE_ORDER_MARK)]
     _, data = _read_lines(path, start, end, on_progress)
+    if job.records == "pairs":
+        from engine.mapreduce.pair_files import decode_pairs
+
+        return decode_pairs(data)
     if b"\r\n" in data:
         data = data.replace(b"\r\n", b"\n")
     text = _decode_text(data, on_malformed)
@@ -56,6 +72,23 @@ def _decode_text(data: bytes, on_malformed: Callable[[], None] | None) -> str:
         except UnicodeDecodeError:
             on_malformed()
     return text
+
+
+def record_place(job: Job, path: str, start: int, end: int, index: int) -> str:
+    """Return the position of a record for messages, such as "byte 120"."""
+    return f"byte {record_offset(job, path, start, end, index)}"
+
+
+def record_line(job: Job, path: str, start: int, end: int, index: int) -> int:
+    """Return the line at which a record begins, or 0 if it has none. Reads the file up to it."""
+    if job.records in ("files", "pairs"):
+        return 0
+    left, line = record_offset(job, path, start, end, index), 1
+    with open(path, "rb") as file:
+        while data := file.read(min(left, 1 << 20)):
+            left -= len(data)
+            line += data.count(b"\n")
+    return line
 
 
 def record_offset(job: Job, path: str, start: int, end: int, index: int) -> int:

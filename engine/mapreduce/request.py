@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from engine.record import Record
@@ -24,7 +25,7 @@ class Request(Record):
     workers: int | None = None
     reducers: int = 10
     on: str = ""
-    """"inline", "local", or "" to choose by the size of the inputs."""
+    """"inline", "local", a Spark master, or "" to choose by the size of the inputs."""
     scratch: str | None = None
     memory: int | None = None
     record_timeout: float | None = None
@@ -45,6 +46,19 @@ class Request(Record):
     """Encoding of inputs without a byte-order mark; "": UTF-8."""
     job: type[Job] | None = None
     """The class itself, if the program has it; then `app` is only its name."""
+    loaded: type[Job] | None = None
+    """The class that the engine has imported by the name `app`."""
+    output_format: str = ""
+    """Format of the output files; "": that of the job."""
+    compress: str = ""
+    spark_settings: tuple[tuple[str, str], ...] = ()
+    """Configuration of the Spark session."""
+    fork: bool = False
+    """Fork the workers from this process, so that they need not import the job."""
+    step: tuple[int, int] = (1, 1)
+    """Number of this step of a pipeline, and the number of its steps."""
+    monitor: Any = None
+    """Observer that records the progress of the job, for the status page and the report."""
 
 
 class Summary(Record):
@@ -64,6 +78,8 @@ class Summary(Record):
     notes: dict[str, Any]
     warnings: tuple[str, ...] = ()
     """Warnings about inputs that the user may not have intended."""
+    counters: Mapping[str, int] = {}
+    """Sums of `Job.increment`, by name."""
 
 
 def limit_warnings(warnings: list[str], others: str) -> list[str]:

@@ -6,20 +6,19 @@ import os
 import random
 import resource
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce import messages
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.job_loader import JOB_PREFIX
+from engine.mapreduce.job_loader import JOB_PREFIX, find_job_class, is_native
 from engine.mapreduce.output_committer import OutputDirectory
-from engine.mapreduce.planner import HASH_SEED, Plan, make_plan
-from engine.mapreduce.progress_bar import ProgressBar
+from engine.mapreduce.planner import HASH_SEED, Plan, make_job_config, make_plan
 from engine.mapreduce.request import Request, Summary, limit_warnings
-from engine.sansio import SECOND, Server
+from engine.mapreduce.splits import find_inputs
+from engine.sansio import SECOND
 from engine.storage.files import remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
 
@@ -29,6 +28,10 @@ if TYPE_CHECKING:
     from engine.mapreduce.program_state import ProgramState
     from engine.mapreduce.scheduler import JobResult
 
+Runner = Callable[[Request, OutputDirectory, bool, float], Summary]
+"""(request, locked output directory, whether to resume, start time) -> summary"""
+
+INLINE_BYTES_MAX = 16 << 20
 LEASE_SECONDS = 10.0
 """Timeout of a worker whose progress page does not change; the value of MIT's labs."""
 NO_LEASE = 1 << 62
@@ -65,6 +68,34 @@ def _capture_state(request: Request) -> ProgramState | None:
     return ProgramState(module, capture_values(cls), capture_settings())
 
 
+# --- choice of the runner ------------------------------------------------------------------------
+
+
+def choose_runner(request: Request) -> tuple[Runner, Request]:
+    """Return the function that runs the job, and the request with the job's class if loaded."""
+    if request.on == "inline":
+        return run_inline, request
+    if request.fork and request.on in ("", "local"):
+        from engine.runtime.interpreter import has_pidfd
+
+        return (run_forked if sys.platform == "linux" and has_pidfd() else run_inline), request
+    if request.on or request.workers is not None or request.listen is not None:
+        return run_local, request
+    if sum(entry.size for entry in find_inputs(request.inputs)) >= INLINE_BYTES_MAX:
+        return run_local, request
+    cls = request.job or request.loaded or find_job_class(request.app)
+    request = request._replace(job=cls)
+    if is_native(cls):
+        return run_inline, request
+    from engine.mapreduce.forked_environment import can_fork
+
+    if can_fork():
+        return run_forked, request
+    if import_obstacle(cls):
+        return run_inline, request
+    return run_local, request._replace(workers=1)
+
+
 # --- runners -------------------------------------------------------------------------------------
 
 
@@ -83,20 +114,22 @@ def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summa
 
 
 def run_forked(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run the job in one child process that is forked from this one."""
+    """Run the job in child processes that are forked from this one; without `fork`, in one."""
     from engine.mapreduce import python_executor  # noqa: F401  # before the fork
     from engine.mapreduce.forked_environment import ForkedEnvironment, can_fork
+    from engine.runtime.limits import usable_cores
 
-    plan = make_plan(request, output, resume, workers=1)
-    if not can_fork():  # the job's __init__ has started threads, which a child would not have
+    workers = (request.workers or usable_cores()) if request.fork else 1
+    plan = make_plan(request, output, resume, workers)
+    if not request.fork and not can_fork():  # a child would lack the threads of the job's __init__
         return _run_plan_inline(plan, output, start)
     with _open_journal(plan, output) as journal:
         environment = ForkedEnvironment(plan, journal, output)
         try:
-            result = _run_scheduler(environment, 1, int(LEASE_SECONDS * SECOND))
+            result = _run_scheduler(environment, workers, int(LEASE_SECONDS * SECOND))
         finally:
             environment.close()
-    return _summary(environment, result, start, workers=1)
+    return _summary(environment, result, start, workers)
 
 
 def run_local(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
@@ -191,25 +224,13 @@ def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
 
 
 def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> JobResult:
+    from engine.mapreduce.job_loop import run_to_end
     from engine.mapreduce.scheduler import Scheduler, SchedulerConfig
 
-    plan, output = environment.plan, environment.output
+    plan = environment.plan
     request, planned = plan.request, plan.planned
     timeout = request.record_timeout
-    job_config = messages.JobConfig(
-        planned.job,
-        planned.app,
-        plan.options,
-        planned.partitions,
-        plan.memory,
-        planned.scratch,
-        output.parts_path,
-        output.pages_path,
-        0,
-        request.skip_bad,
-        request.isa,
-        output.state_path if plan.program_state is not None else "",
-    )
+    job_config = make_job_config(plan, environment.output)
     scheduler_config = SchedulerConfig(
         planned.splits,
         planned.partitions,
@@ -222,15 +243,7 @@ def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> Job
         display_names=plan.display_names,
     )
     scheduler = Scheduler(plan.recovered, scheduler_config, random.Random(planned.job))
-    server = Server(scheduler, environment)
-    total_bytes = sum(end - start for _, start, end, _ in planned.splits)
-    with ProgressBar(request.progress, total_bytes) as progress_bar:
-        while scheduler.outcome is None:
-            wake_at = server.run_once()
-            progress_bar.update(scheduler, environment)
-            if scheduler.outcome is None:
-                environment.wait(wake_at)
-    return scheduler.outcome
+    return run_to_end(scheduler, environment)
 
 
 def _summary(environment: JobEnvironment, result: JobResult, start: float, workers: int) -> Summary:
@@ -264,7 +277,8 @@ def _summary(environment: JobEnvironment, result: JobResult, start: float, worke
             "splits": counters["tasks"],
             "memory_bytes": plan.memory,
         },
-        _warnings(plan, counters),
+        _warnings(plan, counters) + result.warnings,
+        result.job_counters,
     )
 
 

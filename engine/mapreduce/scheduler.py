@@ -194,6 +194,7 @@ class Scheduler:
         counters = messages.Counters(*message.counters[: len(messages.Counters._fields)])
         run = self.job_state.last_run + 1
         record = messages.RunAccepted(run, tasks, *message[1:4], tuple(counters))
+        self._write_job_counters(message)
         self._run_ticket = self._write_journal(record)
         if counters.skipped:
             self._check_skip_limit(0, message.samples)
@@ -232,7 +233,12 @@ class Scheduler:
                 messages.KeysSkipped(attempt.item, message.path, message.skipped, message.samples)
             )
         partition = self.attempts.complete(worker, message.attempt)
+        self._write_job_counters(message)
         self._write_journal(messages.OutputAccepted(partition, *message[1:6]))
+
+    def _write_job_counters(self, report: messages.Committed | messages.Reduced) -> None:
+        if report.job_counters:
+            self._write_journal(messages.JobCounted(report.path, report.job_counters))
 
     def _reject_report(
         self, worker: WorkerState | None, numbers: tuple[int, ...], kind: str, path: str
@@ -298,7 +304,9 @@ class Scheduler:
             self._finish(JobResult(True))
         elif not self._publish_job:
             parts = tuple(job_state.outputs[p] for p in range(job_state.partitions))
-            self._publish_job = self._outbox.start(messages.Publish(parts, job_state.totals()))
+            counters = job_state.job_counters()
+            totals = (*job_state.totals(), *([("counters", counters)] if counters else []))
+            self._publish_job = self._outbox.start(messages.Publish(parts, totals))
 
     def _on_published(self, missing: tuple[int, ...], error: str) -> None:
         """Handle the end of publishing: success, missing parts, or an error."""
@@ -378,7 +386,11 @@ class Scheduler:
             ("deaths", self.pool.deaths),
             *self.attempts.outcome_counts.items(),
         )
-        self.outcome = result._replace(counters=counters, samples=tuple(self._samples))
+        self.outcome = result._replace(
+            counters=counters,
+            samples=tuple(self._samples),
+            job_counters=self.job_state.job_counters(),
+        )
         for worker in self.pool.workers.values():
             if worker.link is not None and not worker.dead:
                 self._outbox.send(worker, messages.Stop("done" if result.ok else "failed"))

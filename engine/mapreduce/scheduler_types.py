@@ -58,6 +58,10 @@ class JobResult(Record):
     """Totals of the job, then the number of runs, deaths, and attempts by outcome."""
     samples: tuple[str, ...] = ()
     """Some of the records that were skipped."""
+    job_counters: Mapping[str, int] = {}
+    """Sums of `Job.increment`."""
+    warnings: tuple[str, ...] = ()
+    """Sentences about the job that the user should read, even if it has succeeded."""
 
 
 class JobProgress(Record):

@@ -85,9 +85,9 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
 
         job = load_job(config.app, config.options, config.state_path)
     if job.native:
-        from engine.mapreduce.native_executor import NativeExecutor
+        from engine.mapreduce.native_executor import make_native_executor
 
-        return NativeExecutor(config, job, page)
-    from engine.mapreduce.python_executor import PythonExecutor
+        return make_native_executor(config, job, page)
+    from engine.mapreduce.python_executor import make_python_executor
 
-    return PythonExecutor(config, job, page)
+    return make_python_executor(config, job, page)

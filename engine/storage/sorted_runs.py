@@ -118,6 +118,11 @@ class RunWriter:
             self.position += length
         self._sections.append(section)
 
+    def partition_bytes(self) -> tuple[int, ...]:
+        """Return the size of each partition in all sections together."""
+        rows = ([length for _, length, _ in section.segments] for section in self._sections)
+        return tuple(map(sum, zip(*rows, strict=True)))
+
     def close(self) -> RunInfo:
         """Write index and trailer. Not synced: a lost run is written again. Raises OSError."""
         sections = [[section.task, section.segments] for section in self._sections]

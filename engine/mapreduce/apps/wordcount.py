@@ -93,6 +93,13 @@ class WordCount(Job):
         """Yield the word and its count."""
         yield key, sum(values)
 
+    def native_pairs(self, path: str) -> Iterator[Pair]:
+        """Yield the words and counts in an output file of the kernel."""
+        with open(path, "rb") as file:
+            for line in file:
+                word, _, count = line.rpartition(b" ")
+                yield word.decode(), int(count)
+
     def folded(self, text: Any) -> Any:
         """Return the text with its letters folded if `fold_case` is "yes", else unchanged."""
         if self.settings["fold_case"] == "no":

@@ -1,0 +1,213 @@
+"""Values of the types that msgpack lacks, as extension types, for the shuffle kernel.
+
+| code | type | data |
+|---|---|---|
+| 101 | `int` beyond 64 bits | big-endian, with sign |
+| 102, 103 | `set`, `frozenset` | an array of the items, sorted by their bytes |
+| 104 | `date` | ISO 8601 |
+| 105, 106 | `datetime`, `time` | [ISO 8601, name of the `ZoneInfo` or "", fold] |
+| 107 | `timedelta` | [days, seconds, microseconds] |
+| 108, 109 | `Decimal`, `UUID` | its text, its 16 bytes |
+| 110 | dataclass | [`Name(field,field)`, value of each field] |
+| 111 | `tuple`, where an array is a list | an array |
+
+Equal values have equal bytes in every process. Decoding imports no module of the user and calls no
+constructor: a dataclass is looked up among the classes that the process has defined.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from functools import cache
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+INTEGER, SET, FROZENSET, DATE, DATETIME, TIME, TIMEDELTA, DECIMAL, UUID, DATACLASS, TUPLE = range(
+    101, 112
+)
+_BASES: tuple[tuple[type, Callable[[Any], Any]], ...] = (
+    (str, str.__str__),
+    (float, float.__float__),
+    (bytes, bytes),
+    (list, list),
+    (dict, dict),
+)
+"""Types of msgpack, and the functions that convert objects of their subclasses."""
+
+
+def is_instance(value: Any, module: str, name: str) -> bool:
+    """Return whether a value has a type of the standard library, without importing its module."""
+    return module in sys.modules and isinstance(value, getattr(sys.modules[module], name))
+
+
+def is_numpy_scalar(value: Any) -> bool:
+    """Return whether a value is a NumPy number or boolean that has an equal Python value."""
+    return is_instance(value, "numpy", "generic") and type(value.item()) in (int, float, bool)
+
+
+# --- dataclasses ---------------------------------------------------------------------------------
+
+
+@cache
+def dataclass_layout(cls: type) -> tuple[str, tuple[str, ...]]:
+    """Return the stored name of a dataclass and its fields.
+
+    The name has no module, since a job's file has another module name in its workers.
+    """
+    from dataclasses import fields
+
+    names = tuple(field.name for field in fields(cls))
+    return f"{cls.__qualname__}({','.join(names)})", names
+
+
+def make_dataclass_object(name: str, values: Any) -> Any:
+    """Return an object of the dataclass with this stored name. Raises TypeError."""
+    cls = _find_dataclass(name)
+    made: Any = object.__new__(cls)
+    for field, value in zip(dataclass_layout(cls)[1], values, strict=True):
+        object.__setattr__(made, field, value)
+    return made
+
+
+def forget_dataclasses() -> None:
+    """Empty the caches of classes, since a notebook may have defined one again."""
+    dataclass_layout.cache_clear()
+    _find_dataclass.cache_clear()
+
+
+@cache
+def _find_dataclass(name: str) -> type:
+    """Return the last defined dataclass with this name, preferably one that its module has."""
+    qualified = name.partition("(")[0]
+    found = [
+        cls
+        for cls in _all_classes()
+        if cls.__qualname__ == qualified
+        and hasattr(cls, "__dataclass_fields__")
+        and dataclass_layout(cls)[0] == name
+    ]
+    if not found:
+        raise TypeError(
+            f"the dataclass {name} is not defined in this process; "
+            "define or import it at the top level of the job's file"
+        )
+    named = [cls for cls in found if getattr(sys.modules.get(cls.__module__), qualified, 0) is cls]
+    return (named or found)[-1]
+
+
+def _all_classes() -> Iterator[type]:
+    seen, pending = set[int](), [object]
+    for cls in pending:
+        for subclass in type.__subclasses__(cls):
+            if id(subclass) not in seen:
+                seen.add(id(subclass))
+                pending.append(subclass)
+                yield subclass
+
+
+# --- encoding ------------------------------------------------------------------------------------
+
+
+def to_extension(value: Any) -> Any:
+    """Return a value in a form that msgpack can encode. Raises TypeError."""
+    if isinstance(value, tuple):
+        return _extension(TUPLE, list(value))
+    cls: type = type(value)
+    if hasattr(cls, "__dataclass_fields__"):
+        name, fields = dataclass_layout(cls)
+        return _extension(DATACLASS, [name, *(getattr(value, field) for field in fields)])
+    if isinstance(value, int):
+        if -(1 << 63) <= value < 1 << 64:
+            return int(value)
+        return msgpack.ExtType(INTEGER, value.to_bytes(value.bit_length() // 8 + 1, signed=True))
+    if isinstance(value, set | frozenset):
+        items = sorted(map(pack_exactly, value))
+        head = msgpack.Packer(buf_size=8).pack_array_header(len(items))
+        return msgpack.ExtType(SET if isinstance(value, set) else FROZENSET, head + b"".join(items))
+    for base, convert in _BASES:
+        if isinstance(value, base):
+            return convert(value)
+    return _library_extension(value)
+
+
+def _library_extension(value: Any) -> Any:
+    for code, name in ((DATETIME, "datetime"), (TIME, "time")):
+        if is_instance(value, "datetime", name):
+            zone = getattr(value.tzinfo, "key", None) or ""
+            return _extension(code, [value.isoformat(), zone, value.fold])
+    if is_instance(value, "datetime", "date"):
+        return msgpack.ExtType(DATE, value.isoformat().encode())
+    if is_instance(value, "datetime", "timedelta"):
+        return _extension(TIMEDELTA, [value.days, value.seconds, value.microseconds])
+    if is_instance(value, "decimal", "Decimal"):
+        return msgpack.ExtType(DECIMAL, str(value).encode())
+    if is_instance(value, "uuid", "UUID"):
+        return msgpack.ExtType(UUID, value.bytes)
+    if is_numpy_scalar(value):
+        return value.item()
+    raise TypeError(f"{type(value).__name__} is not a supported type")
+
+
+def _extension(code: int, items: list[Any]) -> Any:
+    return msgpack.ExtType(code, pack_exactly(items))
+
+
+def exact_packer(buffer_bytes: int = 256) -> Any:
+    """Return a `msgpack.Packer` that keeps lists and tuples apart."""
+    return msgpack.Packer(default=to_extension, strict_types=True, buf_size=buffer_bytes)
+
+
+def pack_exactly(value: Any) -> bytes:
+    """Return the msgpack of a value, in which lists and tuples stay apart."""
+    data: bytes = exact_packer().pack(value)
+    return data
+
+
+# --- decoding ------------------------------------------------------------------------------------
+
+
+def unpack_exactly(data: bytes) -> Any:
+    """Return the value of `pack_exactly`."""
+    return msgpack.unpackb(data, ext_hook=from_extension, strict_map_key=False)
+
+
+def from_extension(code: int, data: bytes) -> Any:
+    """Return the value of an extension type; an unknown one is returned as it is."""
+    if code == TUPLE:
+        return tuple(unpack_exactly(data))
+    if code == DATACLASS:
+        name, *values = unpack_exactly(data)
+        return make_dataclass_object(name, values)
+    if code in (SET, FROZENSET):
+        return (set if code == SET else frozenset)(unpack_exactly(data))
+    if code == INTEGER:
+        return int.from_bytes(data, signed=True)
+    if code == DECIMAL:
+        from decimal import Decimal
+
+        return Decimal(data.decode())
+    if code == UUID:
+        import uuid
+
+        return uuid.UUID(bytes=data)
+    if DATE <= code <= TIMEDELTA:
+        return _decode_time(code, data)
+    return msgpack.ExtType(code, data)
+
+
+def _decode_time(code: int, data: bytes) -> Any:
+    from datetime import date, datetime, time, timedelta
+
+    if code == DATE:
+        return date.fromisoformat(data.decode())
+    if code == TIMEDELTA:
+        return timedelta(*unpack_exactly(data))
+    text, zone, fold = unpack_exactly(data)
+    value = (datetime if code == DATETIME else time).fromisoformat(text)
+    if zone:
+        from zoneinfo import ZoneInfo
+
+        return value.replace(tzinfo=ZoneInfo(zone), fold=fold)
+    return value.replace(fold=1) if fold else value

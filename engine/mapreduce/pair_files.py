@@ -1,0 +1,49 @@
+"""Files of pairs: the output of a job as Python objects, for its next step or for a program.
+
+Format: one line per pair, so that the file can be split like a text. A line is the msgpack of
+`[key, value]` (`engine.kernels.shuffle_values.pack_exactly`), in which the byte C1 is replaced by
+C1 01, and then the newline by C1 02.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kernels.shuffle_values import exact_packer, from_extension
+from engine.mapreduce.job import Pair
+
+_CHUNK_BYTES = 1 << 20
+
+
+def pair_encoder() -> Callable[[Any, Any], bytes]:
+    """Return a function that returns the line of a pair, without its line end."""
+    pack = exact_packer().pack
+
+    def encode_pair(key: Any, value: Any) -> bytes:
+        data: bytes = pack([key, value])
+        return data.replace(b"\xc1", b"\xc1\x01").replace(b"\n", b"\xc1\x02")
+
+    return encode_pair
+
+
+def decode_pairs(lines: bytes) -> list[Pair]:
+    """Return the pairs of whole lines. Raises ValueError if they are not lines of pairs."""
+    data = lines.replace(b"\n", b"").replace(b"\xc1\x02", b"\n").replace(b"\xc1\x01", b"\xc1")
+    unpacker = msgpack.Unpacker(
+        ext_hook=from_extension, strict_map_key=False, max_buffer_size=len(data) + 1
+    )
+    unpacker.feed(data)
+    pairs = [(key, value) for key, value in unpacker]
+    if len(pairs) != lines.count(b"\n"):
+        raise ValueError("a line is not one pair")
+    return pairs
+
+
+def read_pairs(path: str) -> Iterator[Pair]:
+    """Yield the pairs of a file, with about a megabyte of it in memory."""
+    with open(path, "rb") as file:
+        while data := file.read(_CHUNK_BYTES):
+            yield from decode_pairs(data if data.endswith(b"\n") else data + file.readline())
