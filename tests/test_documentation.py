@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -12,6 +11,7 @@ from runpy import run_path
 
 import pytest
 from code_rules import ROOT, python_files, sources
+from documented_examples import blocks_of, matches, run_page
 from harness import programs
 from support import engine, run
 
@@ -21,12 +21,6 @@ from engine_cmd import main as program
 
 PAGE = ROOT / "docs/from-locks-to-consensus.md"
 EXAMPLES = re.findall(r"^\$ engine (sim .+)\n((?:.+\n)+?)```$", PAGE.read_text(), re.MULTILINE)
-
-
-def matches(line: str, shown: str) -> bool:
-    """Return whether the line equals the shown one, in which `…` matches any text."""
-    parts = [re.escape(part.strip()) for part in shown.split("…")]
-    return re.match(r".*".join(parts), line.strip()) is not None
 
 
 def test_documentation_has_examples() -> None:
@@ -94,7 +88,7 @@ def test_readme_store_examples_work(tmp_path: Path) -> None:
 # --- writing jobs --------------------------------------------------------------------------------
 
 JOBS_PAGE = (ROOT / "docs/writing-jobs.md").read_text()
-BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```$", JOBS_PAGE, re.MULTILINE | re.DOTALL)
+BLOCKS = blocks_of(ROOT / "docs/writing-jobs.md")
 CODE = [block for language, block in BLOCKS if language == "python"]
 JOB_FILES = [path.read_text() for path in (ROOT / "tests/mapreduce/jobs").glob("*.py")]
 MISTAKES = re.findall(r"^\| `(.+?)` \| (.+) \|$", JOBS_PAGE.split("## Mistakes")[1], re.MULTILINE)
@@ -107,16 +101,6 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def printed(command: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
-    """Run a command line, `engine` in this process, and return the lines of its output."""
-    if command.startswith("engine "):
-        assert program.run(shlex.split(command)[1:]) == 0
-        return capsys.readouterr().out.splitlines()
-    ran = run(["bash", "-c", command])
-    assert (ran.code, ran.err) == (0, "")
-    return ran.out.splitlines()
-
-
 def test_documented_jobs_equal_the_job_files() -> None:
     assert JOB_FILES
     assert not set(JOB_FILES) - set(CODE)
@@ -125,15 +109,7 @@ def test_documented_jobs_equal_the_job_files() -> None:
 def test_example_jobs_print_the_documented_output(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    examples = "\n\n".join(code for code in CODE if code not in JOB_FILES)
-    (folder / "examples.py").write_text(examples)
-    for language, block in BLOCKS:
-        if language or not block.startswith("$ "):
-            continue
-        for command, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", block, re.MULTILINE):
-            lines = printed(command, capsys)
-            assert len(lines) == shown.count("\n"), (command, lines)
-            assert all(map(matches, lines, shown.splitlines())), (command, lines)
+    run_page(ROOT / "docs/writing-jobs.md", capsys, left_out=JOB_FILES)
     tests = [value for name, value in run_path("examples.py").items() if name.startswith("test_")]
     assert tests
     for test in tests:

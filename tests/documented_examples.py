@@ -1,0 +1,57 @@
+"""Runs the examples of a page of the documentation, and compares their output with the page.
+
+The blocks of Python together are the file `examples.py`. In other blocks, a line that begins with
+`$ ` is a command, and the lines after it are its output, in which `…` matches any text.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+from collections.abc import Container
+from pathlib import Path
+
+import pytest
+from support import run
+
+from engine_cmd import main as program
+
+
+def matches(line: str, shown: str) -> bool:
+    """Return whether the line equals the shown one, in which `…` matches any text."""
+    parts = [re.escape(part.strip()) for part in shown.split("…")]
+    return re.match(r".*".join(parts), line.strip()) is not None
+
+
+def blocks_of(page: Path) -> list[tuple[str, str]]:
+    """Return the language and the text of each code block."""
+    return re.findall(r"^```(\w*)\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
+
+
+def printed(command: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
+    """Run a command line and return the lines of its output; a lone `engine` runs in-process."""
+    if command.startswith("engine ") and not re.search(r" [|<>]", command):
+        assert program.run(shlex.split(command)[1:]) == 0, command
+        return capsys.readouterr().out.splitlines()
+    python = shlex.quote(sys.executable)
+    names = f'python() {{ {python} "$@"; }}; engine() {{ python -m engine_cmd.main "$@"; }}'
+    ran = run(["bash", "-c", f"{names}; {command}"])
+    assert (ran.code, ran.err) == (0, ""), command
+    return ran.out.splitlines()
+
+
+def run_page(page: Path, capsys: pytest.CaptureFixture[str], left_out: Container[str] = ()) -> None:
+    """Run the commands of a page in the working directory, without the blocks in `left_out`."""
+    blocks = [(language, text) for language, text in blocks_of(page) if text not in left_out]
+    code = [text for language, text in blocks if language == "python"]
+    Path("examples.py").write_text("\n\n".join(code))
+    sessions = [text for language, text in blocks if not language and text.startswith("$ ")]
+    assert sessions
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "path", list(sys.path))  # the job's folder is added to it
+        for text in sessions:
+            for command, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", text, re.MULTILINE):
+                lines = printed(command, capsys)
+                assert len(lines) == shown.count("\n"), (command, lines)
+                assert all(map(matches, lines, shown.splitlines())), (command, lines)
