@@ -23,9 +23,9 @@ from engine.errors import JobFailed, UsageError
 from engine.mapreduce.formats import explain_damage, is_known_format, open_texts
 from engine.mapreduce.job import Job
 from engine.mapreduce.record_reader import RECORD_BYTES_MAX
-from engine.mapreduce.splits import HEAD_BYTES, Copies, Identity, InputFile
+from engine.mapreduce.splits import HEAD_BYTES, Copies, Identity, InputFile, needs_line_ends
 from engine.record import Record
-from engine.storage.files import is_disk_full, write_all, write_at
+from engine.storage.files import is_disk_full, unlink_if_exists, write_all, write_at
 
 if TYPE_CHECKING:
     from threading import Event
@@ -182,6 +182,8 @@ class Decoding(Record):
     """Carriage returns end lines if there is no newline."""
     several: bool
     """A zip file may contain several texts, which are concatenated."""
+    binary: bool = False
+    """The input is only decompressed, since it is not a text."""
 
 
 def detect_decoding(entry: InputFile, job: Job, encoding: str = "") -> Decoding | None:
@@ -190,9 +192,9 @@ def detect_decoding(entry: InputFile, job: Job, encoding: str = "") -> Decoding 
     `encoding` is a result of `check_encoding`, or "". Raises UsageError for files without plain
     text, and JobFailed for damaged ones.
     """
-    if not entry.size:
+    if not entry.size or job.records == "fixed":
         return None
-    lines = job.records == "lines" and not job.native
+    lines = needs_line_ends(job)
     fd = os.open(entry.path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         head = os.pread(fd, HEAD_BYTES, 0)
@@ -201,11 +203,13 @@ def detect_decoding(entry: InputFile, job: Job, encoding: str = "") -> Decoding 
     finally:
         os.close(fd)
     known = is_known_format(head)
+    if job.records == "pairs":
+        return Decoding(entry.path, entry.identity, "", False, False, True) if known else None
     if not (known or returns or b"\0" in head + tail or head.startswith(_UTF16_MARKS)):
         small = entry.size <= len(head) and head.isascii()
         if not encoding or (small and not _is_ambiguous_with_utf8(encoding)):
             return None
-    decoding = Decoding(entry.path, entry.identity, encoding, lines, bool(job.native))
+    decoding = Decoding(entry.path, entry.identity, encoding, lines, job.native == "words")
     with explain_damage(entry.path):
         found = [detect_encoding(*text, encoding) for text in open_input_texts(decoding)]
     if not known and _mixes_utf16(head, tail, found[0]):
@@ -276,6 +280,18 @@ def make_copies(wanted: Iterable[Decoding], folder: str, threads: int = 1) -> Co
             stop.set()  # after ctrl-C, the pool must not wait for copies that take minutes
 
 
+def make_copy(decoding: Decoding, folder: str) -> tuple[str, int]:
+    """Write one copy into `folder` unless it exists, and leave the other files there as they are.
+
+    Returns its path and size. Several processes may write the same copy at the same time.
+    """
+    from threading import Event
+
+    os.makedirs(folder, mode=0o700, exist_ok=True)
+    copy = os.path.join(folder, _copy_name(decoding))
+    return copy, _make_copy(decoding, copy, Event())
+
+
 def _copy_name(decoding: Decoding) -> str:
     """Return a file name that is the same for the same input, options and boot of the computer.
 
@@ -289,7 +305,7 @@ def _copy_name(decoding: Decoding) -> str:
             boot = file.read()
     except OSError:  # macOS
         boot = ""
-    what = repr((os.fsencode(decoding.path), *decoding[1:], boot))
+    what = repr((os.fsencode(decoding.path), *decoding.identity, *decoding[2:], boot))
     digest = blake2b(what.encode(), digest_size=16).hexdigest()
     own = os.fsencode(os.path.basename(decoding.path))[-_NAME_BYTES_MAX:]
     return f"{digest}-{os.fsdecode(own)}"
@@ -301,7 +317,7 @@ def _make_copy(decoding: Decoding, copy: str, stop: Event) -> int:
         return os.stat(copy).st_size
     except FileNotFoundError:
         pass
-    private = f"{copy}.part"
+    private = f"{copy}.{os.urandom(4).hex()}.part"
     try:
         if not stop.is_set() and _write_copy(decoding, private, stop):
             os.rename(private, copy)
@@ -309,6 +325,8 @@ def _make_copy(decoding: Decoding, copy: str, stop: Event) -> int:
     except BaseException:
         stop.set()
         raise
+    finally:
+        unlink_if_exists(private)
     return 0
 
 
@@ -337,7 +355,8 @@ def decode_to_utf8(decoding: Decoding) -> Iterator[bytes]:
         for file, head in open_input_texts(decoding):
             if not ended:
                 yield b"\n"
-            for data in _transcode(file, detect_encoding(file, head, decoding.encoding)):
+            found = "utf-8" if decoding.binary else detect_encoding(file, head, decoding.encoding)
+            for data in _transcode(file, found):
                 ended = data.endswith(b"\n")
                 yield data
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
@@ -27,8 +27,12 @@ from engine.mapreduce.scheduler_types import RecoveredJob
 from engine.record import Record
 
 if TYPE_CHECKING:
+    from engine.mapreduce.decoding import Decoding
     from engine.mapreduce.job import Job
     from engine.mapreduce.program_state import ProgramState
+
+    Copier = Callable[[list[Decoding], str], splits.Copies]
+    """(inputs that need a decoded copy, folder of the copies) -> the copies"""
 
 MEMORY_BYTES = 512 << 20
 """Memory for the table and sort buffers of a worker: enough for five million distinct words."""
@@ -104,10 +108,12 @@ def make_plan(
     *,
     seeded: bool = False,
     state: ProgramState | None = None,
+    copier: Copier | None = None,
 ) -> Plan:
     """Load the job, record its inputs and cut the splits, or read all that from the journal.
 
-    `seeded`: the job runs in processes whose hash seed is `HASH_SEED`.
+    `seeded`: the job runs in processes whose hash seed is `HASH_SEED`. `copier` replaces
+    `decoding.make_copies`.
     """
     app = absolute_job_name(request.app)
     inputs = splits.find_inputs(request.inputs)
@@ -134,7 +140,9 @@ def make_plan(
             _check_same_job(request, inputs, records[0], None)
             output.reset_job()
             request = request._replace(job=cls)
-            return make_plan(request, output, False, workers, seeded=seeded, state=state)
+            return make_plan(
+                request, output, False, workers, seeded=seeded, state=state, copier=copier
+            )
     elif resume:
         output.reset_job()
     number = int.from_bytes(os.urandom(8), "little")
@@ -142,7 +150,7 @@ def make_plan(
     copies: splits.Copies = {}
     if not from_e89d710:  # that version read all inputs as they were
         encoding = dict(extra)["encoding"]
-        copies = _make_decoded_copies(inputs, job, encoding, scratch, keep=bool(records))
+        copies = _make_decoded_copies(inputs, job, encoding, scratch, copier, keep=bool(records))
     if records:
         _check_same_job(request, inputs, records[0], copies)
         planned = records[0]
@@ -164,10 +172,18 @@ def make_plan(
 
 
 def _make_decoded_copies(
-    inputs: list[splits.InputFile], job: Job, encoding: str, scratch: str, *, keep: bool
+    inputs: list[splits.InputFile],
+    job: Job,
+    encoding: str,
+    scratch: str,
+    copier: Copier | None,
+    *,
+    keep: bool,
 ) -> splits.Copies:
     """Decode the inputs that need it. Unless `keep` is set, an error deletes the scratch files."""
-    lines = job.records == "lines" and not job.native
+    if job.records == "fixed":
+        return {}
+    lines = splits.needs_line_ends(job)
     if not encoding:
         inputs = [entry for entry in inputs if not splits.looks_plain(entry, lines=lines)]
     if not inputs:
@@ -180,8 +196,9 @@ def _make_decoded_copies(
         return {}
     from engine.runtime.limits import usable_cores
 
+    folder = os.path.join(scratch, "texts")
     try:
-        return make_copies(wanted, os.path.join(scratch, "texts"), usable_cores())
+        return copier(wanted, folder) if copier else make_copies(wanted, folder, usable_cores())
     except BaseException:
         if not keep:
             remove_tree(scratch)

@@ -15,7 +15,7 @@ from engine.errors import JobFailed, UsageError
 from engine.mapreduce.job import Job
 from engine.storage.files import read_at
 
-RECORD_TYPES = ("lines", "files", "pairs")
+RECORD_TYPES = ("lines", "files", "fixed", "pairs")
 """Values of `Job.records`."""
 RECORD_BYTES_MAX = 64 << 20
 """A longer line is an error, because several copies of it would have to fit into memory."""
@@ -29,6 +29,12 @@ def check_record_type(job: Job | type[Job], app: str) -> None:
     if job.records not in RECORD_TYPES:
         known = ", ".join(f'"{name}"' for name in RECORD_TYPES)
         raise UsageError(f"{app}: records must be one of {known}, not {job.records!r}.")
+    size = job.record_bytes
+    if job.records == "fixed" and (type(size) is not int or not 0 < size <= RECORD_BYTES_MAX):
+        raise UsageError(
+            f'{app}: records = "fixed" needs record_bytes from 1 to {RECORD_BYTES_MAX}, '
+            f"not {size!r}."
+        )
 
 
 def read_records(
@@ -51,6 +57,11 @@ def read_records(
         with open(path, "rb", buffering=0) as file:
             data = read_at(file.fileno(), end, 0, on_progress)
         return [_decode_text(data, on_malformed).lstrip(_BYTE_ORDER_MARK)]
+    if job.records == "fixed":
+        size = job.record_bytes
+        with open(path, "rb", buffering=0) as file:
+            data = read_at(file.fileno(), end - start + (start - end) % size, start, on_progress)
+        return [data[offset : offset + size] for offset in range(0, len(data), size)]
     _, data = _read_lines(path, start, end, on_progress)
     if job.records == "pairs":
         from engine.mapreduce.pair_files import decode_pairs
@@ -81,7 +92,7 @@ def record_place(job: Job, path: str, start: int, end: int, index: int) -> str:
 
 def record_line(job: Job, path: str, start: int, end: int, index: int) -> int:
     """Return the line at which a record begins, or 0 if it has none. Reads the file up to it."""
-    if job.records in ("files", "pairs"):
+    if job.records in ("files", "fixed", "pairs"):
         return 0
     left, line = record_offset(job, path, start, end, index), 1
     with open(path, "rb") as file:
@@ -96,6 +107,8 @@ def record_offset(job: Job, path: str, start: int, end: int, index: int) -> int:
 
     A byte-order mark before the record is not part of it.
     """
+    if job.records == "fixed":
+        return start + index * job.record_bytes
     first = 0
     if job.records == "files":
         with open(path, "rb", buffering=0) as file:

@@ -207,6 +207,11 @@ def _stat_input(path: str) -> tuple[int, InputFile]:
     return status.st_dev, InputFile(path, (status.st_size, status.st_mtime_ns, status.st_ino))
 
 
+def needs_line_ends(job: Job) -> bool:
+    """Return whether the records of a job are lines of text, and not words or whole files."""
+    return job.records == "lines" and job.native != "words"
+
+
 def looks_plain(entry: InputFile, *, lines: bool) -> bool:
     """Return whether a file begins as UTF-8 text that needs no decoded copy, and ends without NUL.
 
@@ -248,6 +253,9 @@ def make_splits(
     wanted = NATIVE_SPLIT_BYTES if job.native else job.split_bytes
     share = -(-total // (SPLITS_PER_WORKER * max(workers, 1)))
     step = int(max(SPLIT_BYTES_MIN, min(wanted, share)))
+    if job.records == "fixed":
+        _check_whole_records(sizes, job.record_bytes)
+        step = max(step - step % job.record_bytes, job.record_bytes)
     cut = tuple(
         (i.path, start, min(start + step, sizes[i.path]), i.identity)
         for i in inputs
@@ -256,3 +264,12 @@ def make_splits(
     if len(cut) > SPLITS_MAX:
         raise UsageError(f"{len(cut)} splits are more than {SPLITS_MAX}: run it in several jobs.")
     return cut
+
+
+def _check_whole_records(sizes: Mapping[str, int], record_bytes: int) -> None:
+    for path, size in sizes.items():
+        if size % record_bytes:
+            raise UsageError(
+                f"{path} has {size} bytes, which is not a multiple of the {record_bytes} bytes of "
+                "a record; check the record size, and that the file is complete and not compressed."
+            )
