@@ -42,6 +42,8 @@ from system_info import ROOT, describe, environment, filesystem
 T = TypeVar("T")
 HERE = ROOT / "benchmarks"
 SAMPLE_SECONDS = 0.01
+SAMPLE_SECONDS_MAX = 0.25
+"""A long run is sampled less often, since its first run may be the only one that is measured."""
 FOREIGN_MAX = 0.2
 FOREIGN_WALL_MIN = 0.25
 """Below this duration, the kernel's ticks of 10 ms are too coarse to measure other processes."""
@@ -346,9 +348,11 @@ def observe(
         process.wait()
         return 0
     sampler = Sampler(process.pid)
+    begin = time.monotonic()
     while True:
         try:
-            process.wait(SAMPLE_SECONDS)
+            interval = max(SAMPLE_SECONDS, (time.monotonic() - begin) / 50)
+            process.wait(min(interval, SAMPLE_SECONDS_MAX))
             return sampler.peak
         except subprocess.TimeoutExpired:
             sampler.sample()
@@ -406,7 +410,7 @@ def run_rounds(
         progress(f"{competitor.name}: first run")
         read_all(inputs)
         first[competitor.name] = run_competitor(competitor, work, rounds, outputs, sampled=True)
-    for turn in range(rounds.number):
+    for turn in range(rounds.number if competitors else 0):
         for competitor in rotated(competitors, turn):
             if turn >= rounds_allowed(first[competitor.name], rounds):
                 continue

@@ -55,6 +55,21 @@ class Results(NamedTuple):
     missing: dict[str, str]
 
 
+def wrong_answers(table: Table) -> list[str]:
+    """Return one sentence for each wrong output of engine."""
+    return [
+        f"{row.name} on {table.title}: {row.answer}"
+        for row in table.rows
+        if row.kind == "engine" and row.answer not in ("equal", "n/a")
+    ]
+
+
+def finish(results: Results, path: Path) -> None:
+    """Print the targets and the missing competitors, and write all measurements to `path`."""
+    print(target_lines(results.goals), missing_lines(results.missing), sep="\n\n")
+    path.write_text(as_json(results))
+
+
 # --- Markdown ------------------------------------------------------------------------------------
 
 

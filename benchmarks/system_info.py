@@ -17,7 +17,7 @@ import psutil
 
 ROOT = Path(__file__).resolve().parent.parent
 INHERITED_VARIABLES = ("HOME", "LOGNAME", "USER", "TMPDIR", "JAVA_HOME", "SHELL")
-LIBRARIES = ("duckdb", "polars", "dask", "pyspark", "mrjob")
+LIBRARIES = ("duckdb", "polars", "dask", "pyspark", "mrjob", "ray")
 OURS = ("engine", "pyzmq", "msgpack", "psutil", "cython")
 PROGRAMS = {
     "cc": ["cc", "--version"],

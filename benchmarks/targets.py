@@ -12,6 +12,7 @@ from harness import Result
 from report import MB, Table, Target
 
 FASTER_THAN_AT_15_MB = ("multiprocessing.Pool", "Polars", "DuckDB", "tr | mawk")
+FRAMEWORKS = ("mrjob", "Dask bag", "Ray Core", "Spark RDD")
 
 
 def check_targets(tables: Sequence[Table]) -> tuple[Target, ...]:
@@ -81,9 +82,12 @@ def killed(bound: float) -> Callable[[Table], Iterable[Target]]:
     return goals
 
 
-def index(table: Table) -> Iterable[Target]:
-    value = ratio(find(table, "engine"), find(table, "limit", "hand-written"))
-    yield Target(f"{table.title}, beside two hand-written processes", value, 1.15, "x")
+def python_job(table: Table) -> Iterable[Target]:
+    ours = find(table, "engine")
+    by_hand = ratio(ours, find(table, "limit"))
+    yield Target(f"{table.title} beside the hand-written program", by_hand, 1.1, "x")
+    for name in FRAMEWORKS:
+        yield Target(f"{table.title} beside {name}", ratio(ours, find(table, "peer", name)), 1, "x")
 
 
 RULES: dict[str, Callable[[Table], Iterable[Target]]] = {
@@ -94,5 +98,5 @@ RULES: dict[str, Callable[[Table], Iterable[Target]]] = {
     "cardinal": cardinal,
     "killed natural": killed(1.1),
     "killed cardinal": killed(1.4),
-    "index": index,
+    "python job": python_job,
 }

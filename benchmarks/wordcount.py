@@ -7,8 +7,7 @@ shell, and every output is compared with the exact counts. Parts, in the order t
 * words: 8 books, 15 MB and `--size` of natural text, `--size` with very many distinct words;
 * scaling: engine and the limits with 1, 2, 4 … workers;
 * cold: engine and `cat`, with the inputs evicted from the page cache before each run;
-* faults (worker_failure.py): a worker killed at half of the bytes;
-* index (index.py): an inverted index, and two hand-written processes with the same functions.
+* faults (worker_failure.py): a worker killed at half of the bytes.
 
 The exit code is 1 if an output of engine was wrong; a missed target is only reported.
 """
@@ -25,7 +24,6 @@ from pathlib import Path
 
 import competitors
 import harness
-import index
 import inputs
 import psutil
 import report
@@ -35,8 +33,8 @@ from competitors import Build, Candidate, Inputs
 from inputs import Corpus, parse_size
 from targets import check_targets
 
-PARTS = ("start", "words", "scaling", "cold", "faults", "index")
-QUICK_PARTS = ("start", "words", "faults", "index")
+PARTS = ("start", "words", "scaling", "cold", "faults")
+QUICK_PARTS = ("start", "words", "faults")
 
 
 def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
@@ -123,12 +121,7 @@ class WordCount(harness.Workload):
                 getattr(self, part)()
 
     def verify(self) -> list[str]:
-        return [
-            f"{row.name} on {table.title}: {row.answer}"
-            for table in self.tables
-            for row in table.rows
-            if row.kind == "engine" and row.answer not in ("equal", "n/a")
-        ]
+        return [sentence for table in self.tables for sentence in report.wrong_answers(table)]
 
     def results(self) -> report.Results:
         goals = check_targets(self.tables)
@@ -222,12 +215,6 @@ class WordCount(harness.Workload):
             part = worker_failure.WorkerFailure(corpus, self.work, self.rounds)
             part.execute()
             self.show(part.table())
-
-    def index(self) -> None:
-        part = index.Index(self.corpora[:2], self.work, self.rounds, self.options.workers)
-        part.execute()
-        for table in part.tables:
-            self.show(table)
 
     # --- helpers -------------------------------------------------------------------------------
 
