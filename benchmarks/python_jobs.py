@@ -33,7 +33,7 @@ from harness import Competitor
 from peers.job_functions import JOBS
 from targets import check_targets
 
-SIZES = {"index": "40M", "ngrams": "16M"}
+SIZES = {"index": "32M", "ngrams": "8M"}
 """Default input sizes, with which engine takes a few seconds."""
 FILES = 8
 BY_HAND = Peer("multiprocessing by hand", "job_by_hand.py")
