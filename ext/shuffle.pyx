@@ -16,11 +16,13 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Next, PyDict_SetItem
 from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE
+from cpython.long cimport PyLong_FromDouble
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.object cimport PyObject, PyTypeObject
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE
 from libc.errno cimport ENOMEM
+from libc.math cimport INFINITY, NAN, floor, isinf, isnan
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcpy, memset, strerror
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
@@ -31,6 +33,7 @@ import operator
 
 import msgpack
 
+from engine.kernels import shuffle_keys, shuffle_values
 from engine.kernels.count_merge import DamagedBlock
 
 cdef extern from "Python.h":
@@ -96,6 +99,7 @@ cdef extern from "shuffle_blocks.h" nogil:
         uint32_t size, partition
         PyObject *values
     uint64_t groups_prefix(const uint8_t *, size_t)
+    int groups_compare_keys(const uint8_t *, size_t, const uint8_t *, size_t)
     void groups_sort(groups_item *, size_t)
     ctypedef struct groups_builder:
         blocks_output output
@@ -162,3 +166,4 @@ include "shuffle_keys.pxi"
 include "shuffle_pairs.pxi"
 include "shuffle_table.pxi"
 include "shuffle_reader.pxi"
+include "shuffle_reduce.pxi"

@@ -3,26 +3,44 @@
 #   text     the UTF-8 of a str, whose order is that of its code points
 #   bytes    as they are
 #   integer  64 bits, big-endian, with the sign bit flipped
-#   tuple    item after item, each beginning with a tag; the layout of FoundationDB's tuple layer
-#            (design/tuple.md of that project), less its types that are not listed here:
+#   tuple    item after item, each beginning with a tag. None, bytes, str, tuples and integers of
+#            64 bits have the layout of FoundationDB's tuple layer (design/tuple.md there):
 #              None 00 (inside a tuple: 00 FF) · bytes 01 … 00 · str 02 … 00 · tuple 05 … 00
 #              int 14 - n, or 14 + n, then n bytes: big-endian, of a negative one the complement
+#              larger int 0B or 1D, n in 4 bytes, n bytes; of a negative one their complements
+#              float: its floor as an int, FE, its 8 bytes in order · -inf 0A · inf 1E · nan 1F
+#              Decimal: its floor as an int, FD, the digits of the rest, 00
+#              False 26 · True 27 · 28 to 2F … 00: the parts of engine/kernels/shuffle_keys.py
 #            A byte 00 inside bytes or str is 00 FF, so an end, which no FF follows, comes first.
+#   any      a str as text; another key as FF, which UTF-8 never has, and then as one item
 #
-# Python cannot compare items of different types; here None < bytes < str < tuple < int.
+# Items of different types have the order of their tags, so ints and floats are in numeric order.
 
 cdef enum:
-    TEXT, BYTES, INTEGER, TUPLE
+    TEXT, BYTES, INTEGER, TUPLE, ANY
     KEY_BYTES_MAX = 64 << 20
     TUPLE_DEPTH_MAX = 32
     TAG_NONE = 0x00
     TAG_BYTES = 0x01
     TAG_TEXT = 0x02
     TAG_TUPLE = 0x05
+    TAG_MINUS_INFINITY = 0x0a
+    TAG_LARGE_NEGATIVE = 0x0b
     TAG_ZERO = 0x14
+    TAG_LARGE_POSITIVE = 0x1d
+    TAG_INFINITY = 0x1e
+    TAG_NAN = 0x1f
+    TAG_FALSE = 0x26
+    TAG_TRUE = 0x27
+    TAG_PARTS_FIRST = 0x28
+    TAG_PARTS_LAST = 0x2f
+    MARK_DECIMAL = 0xfd
+    MARK_FLOAT = 0xfe
+    MARK_ANY = 0xff
 
-CODECS = ("text", "bytes", "integer", "tuple")
+CODECS = ("text", "bytes", "integer", "tuple", "any")
 _TYPES = {"text": "str", "bytes": "bytes", "integer": "int", "tuple": "tuple"}
+cdef uint64_t SIGN_BIT = <uint64_t>1 << 63
 
 
 class KeyTypeError(TypeError):
@@ -49,10 +67,10 @@ cdef object wrong_type(int codec, key):
     declared = CODECS[codec]
     got = type(key).__name__
     fitting = [name for name, kind in _TYPES.items() if kind == got]
-    other = f', or declare keys = "{fitting[0]}"' if fitting else ""
+    other = fitting[0] if fitting else "any"
     return KeyTypeError(
         f'The job declares keys = "{declared}", but a key is {shown(key)} of type {got}: '
-        f"yield {_TYPES[declared]} keys{other}."
+        f'yield {_TYPES[declared]} keys, or declare keys = "{other}".'
     )
 
 
@@ -62,8 +80,10 @@ cdef object wrong_key(key, why):
 
 cdef object exact_key(int codec, key):
     """The key as the exact type of its codec, or KeyTypeError. A bool is not an integer here."""
-    if codec == TEXT and isinstance(key, str):
+    if codec in (TEXT, ANY) and isinstance(key, str):
         return str.__str__(key)
+    if codec == ANY:
+        return key
     if codec == BYTES and isinstance(key, bytes):
         return bytes(key)
     if codec == TUPLE and isinstance(key, tuple):
@@ -77,7 +97,7 @@ cdef int64_t key_integer(key) except? -1:
     cdef int overflow
     cdef int64_t number = PyLong_AsLongLongAndOverflow(key, &overflow)
     if overflow:
-        raise wrong_key(key, "integers in keys have 64 bits with their sign")
+        raise wrong_key(key, 'keys = "integer" has 64 bits with sign; declare keys = "any"')
     return number
 
 
@@ -131,46 +151,103 @@ cdef int append_integer(groups_bytes *out, int64_t number) except -1:
     return append(out, data, size + 1)
 
 
-cdef int append_tuple(groups_bytes *out, tuple key, int depth) except -1:
+cdef int append_any_integer(groups_bytes *out, number) except -1:
+    cdef int overflow
+    cdef int64_t small = PyLong_AsLongLongAndOverflow(number, &overflow)
+    cdef bytes data
+    if not overflow:
+        return append_integer(out, small)
+    size = (number.bit_length() + 7) // 8
+    if overflow < 0:
+        data = ((size ^ 0xffffffff) << 8 * size | number + (1 << 8 * size) - 1).to_bytes(4 + size)
+    else:
+        data = (size << 8 * size | number).to_bytes(4 + size)
+    append_byte(out, TAG_LARGE_NEGATIVE if overflow < 0 else TAG_LARGE_POSITIVE)
+    return append(out, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+
+
+cdef int append_float(groups_bytes *out, double number) except -1:
+    cdef uint64_t bits
+    cdef uint8_t data[9]
+    if isnan(number):
+        return append_byte(out, TAG_NAN)
+    if isinf(number):
+        return append_byte(out, TAG_INFINITY if number > 0 else TAG_MINUS_INFINITY)
+    number += 0.0  # -0.0 is the same key as 0.0
+    append_any_integer(out, PyLong_FromDouble(floor(number)))
+    memcpy(&bits, &number, 8)
+    data[0] = MARK_FLOAT
+    groups_store(data + 1, ~bits if bits & SIGN_BIT else bits | SIGN_BIT, 8)
+    return append(out, data, 9)
+
+
+cdef int append_library_item(groups_bytes *out, item, int depth) except -1:
+    """Append an item of a type of the standard library, or raise KeyTypeError."""
+    cdef bytes digits
+    if shuffle_values.is_instance(item, "decimal", "Decimal"):
+        try:
+            whole, digits = shuffle_keys.decimal_parts(item)
+        except ValueError as error:
+            raise wrong_key(item, error) from None
+        append_any_integer(out, whole)
+        return append_escaped(
+            out, MARK_DECIMAL, <const uint8_t *>PyBytes_AS_STRING(digits), PyBytes_GET_SIZE(digits))
+    if shuffle_values.is_numpy_scalar(item):
+        return append_item(out, item.item(), depth)
+    found = shuffle_keys.key_parts(item, sort_key)
+    if found is None:
+        raise wrong_key(
+            item,
+            f"{type(item).__name__} is not a type of keys; use text, bytes, numbers, None, dates, "
+            "UUIDs, or tuples, sets and dataclasses of these",
+        )
+    append_byte(out, found[0])
+    append_tuple(out, found[1], depth + 1)
+    return append_byte(out, 0)
+
+
+cdef int append_item(groups_bytes *out, item, int depth) except -1:
     cdef size_t size
     cdef const uint8_t *text
+    if isinstance(item, str):
+        text = key_text(item, &size)
+        return append_escaped(out, TAG_TEXT, text, size)
+    if item is None:
+        append_byte(out, TAG_NONE)
+        return append_byte(out, 0xff) if depth else 0
+    if item is False or item is True:
+        return append_byte(out, TAG_TRUE if item is True else TAG_FALSE)
+    if isinstance(item, int):
+        return append_any_integer(out, item)
+    if isinstance(item, bytes):
+        return append_escaped(
+            out, TAG_BYTES, <const uint8_t *>PyBytes_AS_STRING(item), PyBytes_GET_SIZE(item))
+    if isinstance(item, float):
+        return append_float(out, item)
+    if not isinstance(item, (tuple, list)):
+        return append_library_item(out, item, depth)
+    append_byte(out, TAG_TUPLE)
+    append_tuple(out, item, depth + 1)
+    return append_byte(out, 0)
+
+
+cdef int append_tuple(groups_bytes *out, items, int depth) except -1:
     if depth > TUPLE_DEPTH_MAX:
-        raise wrong_key(key, f"its tuples are nested more than {TUPLE_DEPTH_MAX} deep")
-    for item in key:
-        if item is None:
-            append_byte(out, TAG_NONE)
-            if depth:
-                append_byte(out, 0xff)
-        elif isinstance(item, str):
-            text = key_text(item, &size)
-            append_escaped(out, TAG_TEXT, text, size)
-        elif isinstance(item, bytes):
-            append_escaped(
-                out, TAG_BYTES, <const uint8_t *>PyBytes_AS_STRING(item), PyBytes_GET_SIZE(item))
-        elif isinstance(item, int) and not isinstance(item, bool):
-            append_integer(out, key_integer(item))
-        elif isinstance(item, tuple):
-            append_byte(out, TAG_TUPLE)
-            append_tuple(out, item, depth + 1)
-            append_byte(out, 0)
-        else:
-            raise wrong_key(
-                item,
-                f"a tuple key holds str, bytes, int, None or tuples, not {type(item).__name__}",
-            )
+        raise wrong_key(items, f"its tuples are nested more than {TUPLE_DEPTH_MAX} deep")
+    for item in items:
+        append_item(out, item, depth)
     return 0
 
 
-cdef bytes encode_tuple(tuple key):
-    cdef groups_bytes out
-    memset(&out, 0, sizeof(out))
-    try:
-        append_tuple(&out, key, 0)
-        if out.used == 0:
-            return b""
-        return PyBytes_FromStringAndSize(<char *>out.bytes, out.used)
-    finally:
-        groups_free(&out)
+cdef bytes encode_items(groups_bytes *out, int codec, key):
+    """Return the encoding of a tuple, or of another key than a str with "any"; `out` is reused."""
+    out.used = 0
+    if codec == TUPLE:
+        append_tuple(out, key, 0)
+    else:
+        append_byte(out, MARK_ANY)
+        append_item(out, key, 0)
+    return PyBytes_FromStringAndSize(<char *>out.bytes, out.used) if out.used else b""
 
 
 cdef const uint8_t *escaped_end(const uint8_t *at, const uint8_t *end) except NULL:
@@ -198,29 +275,80 @@ cdef object decode_integer(const uint8_t **at, const uint8_t *end, int tag):
     return -<object>(~(data | unused))
 
 
+cdef object decode_large_integer(const uint8_t **at, const uint8_t *end, bint negative):
+    cdef size_t length
+    if end - at[0] < 4:
+        raise ValueError("a tuple key ends inside an integer")
+    length = groups_load(at[0], 4) ^ (0xffffffffULL if negative else 0)
+    if <size_t>(end - at[0]) < 4 + length:
+        raise ValueError("a tuple key ends inside an integer")
+    number, size = int.from_bytes((<char *>at[0])[4:4 + length]), <object>length
+    at[0] += 4 + length
+    return number - (1 << 8 * size) + 1 if negative else number
+
+
+cdef object decode_number(const uint8_t **at, const uint8_t *end, int tag):
+    """Return an int, or the float or Decimal whose floor it is."""
+    cdef uint64_t bits
+    cdef double number
+    if tag == TAG_LARGE_NEGATIVE or tag == TAG_LARGE_POSITIVE:
+        whole = decode_large_integer(at, end, tag == TAG_LARGE_NEGATIVE)
+    else:
+        whole = decode_integer(at, end, tag)
+    if at[0] == end or at[0][0] not in (MARK_FLOAT, MARK_DECIMAL):
+        return whole
+    tag = at[0][0]
+    at[0] += 1
+    if tag == MARK_DECIMAL:
+        return shuffle_keys.decimal_from_parts(whole, decode_escaped(at, end, False))
+    if end - at[0] < 8:
+        raise ValueError("a tuple key ends inside a float")
+    bits = groups_load(at[0], 8)
+    bits = bits ^ SIGN_BIT if bits & SIGN_BIT else ~bits
+    at[0] += 8
+    memcpy(&number, &bits, 8)
+    return number
+
+
+cdef object decode_escaped(const uint8_t **at, const uint8_t *end, bint text):
+    cdef const uint8_t *start = at[0]
+    cdef size_t size = escaped_end(start, end) - start
+    at[0] += size + 1
+    if text and memchr(start, 0, size) == NULL:
+        return groups_text(start, size)
+    data = (<char *>start)[:size].replace(b"\x00\xff", b"\x00")
+    return data.decode() if text else data
+
+
+cdef object decode_item(const uint8_t **at, const uint8_t *end, int tag, int depth):
+    if tag == TAG_TEXT or tag == TAG_BYTES:
+        return decode_escaped(at, end, tag == TAG_TEXT)
+    if TAG_LARGE_NEGATIVE <= tag <= TAG_LARGE_POSITIVE:
+        return decode_number(at, end, tag)
+    if tag == TAG_TUPLE and depth < TUPLE_DEPTH_MAX:
+        return decode_tuple(at, end, depth + 1)
+    if TAG_PARTS_FIRST <= tag <= TAG_PARTS_LAST and depth < TUPLE_DEPTH_MAX:
+        return shuffle_keys.key_from_parts(tag, decode_tuple(at, end, depth + 1))
+    if tag == TAG_FALSE or tag == TAG_TRUE:
+        return tag == TAG_TRUE
+    if tag == TAG_MINUS_INFINITY or tag == TAG_INFINITY or tag == TAG_NAN:
+        return NAN if tag == TAG_NAN else INFINITY if tag == TAG_INFINITY else -INFINITY
+    raise ValueError(f"a tuple key holds the unknown tag {tag}")
+
+
 cdef tuple decode_tuple(const uint8_t **at, const uint8_t *end, int depth):
-    cdef const uint8_t *stop
     cdef int tag
     cdef list items = []
     while at[0] < end:
         tag = at[0][0]
         at[0] += 1
-        if tag == TAG_NONE:
-            if depth and (at[0] == end or at[0][0] != 0xff):
-                return tuple(items)
+        if tag != TAG_NONE:
+            items.append(decode_item(at, end, tag, depth))
+        elif depth and (at[0] == end or at[0][0] != 0xff):
+            return tuple(items)
+        else:
             at[0] += 1 if depth else 0
             items.append(None)
-        elif tag == TAG_TEXT or tag == TAG_BYTES:
-            stop = escaped_end(at[0], end)
-            data = (<char *>at[0])[:stop - at[0]].replace(b"\x00\xff", b"\x00")
-            items.append(data.decode() if tag == TAG_TEXT else data)
-            at[0] = stop + 1
-        elif tag == TAG_TUPLE and depth < TUPLE_DEPTH_MAX:
-            items.append(decode_tuple(at, end, depth + 1))
-        elif TAG_ZERO - 8 <= tag <= TAG_ZERO + 8:
-            items.append(decode_integer(at, end, tag))
-        else:
-            raise ValueError(f"a tuple key holds the unknown tag {tag}")
     if depth:
         raise ValueError("a tuple key ends inside a tuple")
     return tuple(items)
@@ -230,7 +358,11 @@ cdef tuple decode_tuple(const uint8_t **at, const uint8_t *end, int depth):
 
 cdef object decoded(int codec, const uint8_t *data, size_t size):
     cdef const uint8_t *at = data
-    if codec == TEXT:
+    if codec == ANY and size and data[0] == MARK_ANY:
+        at += 1
+        (key,) = decode_tuple(&at, data + size, 0)
+        return key
+    if codec in (TEXT, ANY):
         return groups_text(data, size)
     if codec == BYTES:
         return PyBytes_FromStringAndSize(<const char *>data, size)
@@ -238,22 +370,37 @@ cdef object decoded(int codec, const uint8_t *data, size_t size):
         return decode_tuple(&at, data + size, 0)
     if size != 8:
         raise ValueError(f"an integer key has 8 bytes, not {size}")
-    return <int64_t>(groups_load(data, 8) ^ (<uint64_t>1 << 63))
+    return <int64_t>(groups_load(data, 8) ^ SIGN_BIT)
+
+
+cdef bytes encoded(int codec, key):
+    cdef groups_bytes out
+    cdef uint8_t data[8]
+    cdef size_t size
+    key = exact_key(codec, key)
+    if PyUnicode_CheckExact(key):
+        text = key_text(key, &size)
+        return PyBytes_FromStringAndSize(<const char *>text, size)
+    if codec == INTEGER:
+        groups_store(data, <uint64_t>key_integer(key) ^ SIGN_BIT, 8)
+        return PyBytes_FromStringAndSize(<const char *>data, 8)
+    if codec == BYTES:
+        return key
+    memset(&out, 0, sizeof(out))
+    try:
+        return encode_items(&out, codec, key)
+    finally:
+        groups_free(&out)
 
 
 def encode_key(codec, key):
-    """Bytes whose unsigned lexicographic order is the keys' order."""
-    cdef int number = codec_number(codec)
-    cdef uint8_t data[8]
-    cdef size_t size
-    key = exact_key(number, key)
-    if number == TEXT:
-        text = key_text(key, &size)
-        return PyBytes_FromStringAndSize(<const char *>text, size)
-    if number == INTEGER:
-        groups_store(data, <uint64_t>key_integer(key) ^ (<uint64_t>1 << 63), 8)
-        return PyBytes_FromStringAndSize(<const char *>data, 8)
-    return encode_tuple(key) if number == TUPLE else key
+    """Return bytes whose unsigned lexicographic order is the order of the keys."""
+    return encoded(codec_number(codec), key)
+
+
+def sort_key(key):
+    """Return the encoding of a key of any type."""
+    return encoded(ANY, key)
 
 
 def decode_key(codec, data):

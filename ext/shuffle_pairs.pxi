@@ -30,7 +30,8 @@ cdef class Packed:
 
 
 cdef object unpack(bytes data):
-    return msgpack.unpackb(data, use_list=False, strict_map_key=False)
+    return msgpack.unpackb(
+        data, use_list=False, strict_map_key=False, ext_hook=shuffle_values.from_extension)
 
 
 @cython.final
@@ -118,6 +119,6 @@ cdef object line_of(iterator):
 cdef object bad_value(key, value, why):
     return ValueTypeError(
         f"The value of type {type(value).__name__} for key {shown(key)} cannot be stored: {why}; "
-        "values are str, bytes, int (64 bits), float, bool, None, or lists, tuples and dicts of "
-        "these."
+        "use text, bytes, numbers, None, dates, UUIDs, or lists, tuples, sets, dicts and "
+        "dataclasses of these."
     )

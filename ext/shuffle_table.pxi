@@ -1,12 +1,26 @@
 # The table of a map worker: feed it from a generator, combine it, write it as a section.
 
 
+cdef uint32_t range_of(tuple ranges, const uint8_t *key, size_t size) except? 0xffffffff:
+    """Return how many of the ascending `ranges` are at most the key."""
+    cdef size_t low = 0, high = PyTuple_GET_SIZE(ranges), middle
+    cdef bytes first
+    while low < high:
+        middle = (low + high) // 2
+        first = ranges[middle]
+        if groups_compare_keys(<const uint8_t *><char *>first, len(first), key, size) <= 0:
+            low = middle + 1
+        else:
+            high = middle
+    return <uint32_t>low
+
+
 @cython.final
 @cython.no_gc
 cdef class GroupTable:
     """Map from key to list of values in insertion order, bounded by an estimate of its memory."""
 
-    cdef dict groups          # exact keys -> list; of a tuple codec the encoded keys
+    cdef dict groups          # key -> list; a key is a str, an "integer" or else its encoding
     cdef int codec
     cdef uint32_t partitions
     cdef int64_t used, limit
@@ -59,11 +73,11 @@ cdef class GroupTable:
                     <char *>self.scratch.bytes, self.scratch.used)
             else:
                 if self.packer is None:
-                    self.packer = msgpack.Packer()
+                    self.packer = msgpack.Packer(default=shuffle_values.to_extension)
                 packed.data = self.packer.pack(value)
-        except (TypeError, ValueError, OverflowError) as error:
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
             self.packer = None  # one that raised may keep half a value
-            raise bad_value(key, value, str(error)) from error
+            raise bad_value(self.original_key(key), value, str(error)) from error
         return packed
 
     cdef object kept(self, key, value, int64_t *cost):
@@ -75,13 +89,14 @@ cdef class GroupTable:
         try:
             size = groups_cost(value)
         except UnicodeEncodeError:
-            raise bad_value(key, value, "it holds a lone surrogate") from None
+            raise bad_value(self.original_key(key), value, "it holds a lone surrogate") from None
         if size < 0:
             value = self.pack(key, value)
             size = PACKED_COST + PyBytes_GET_SIZE((<Packed>value).data)
             self.packed = True
         if size > <Py_ssize_t>GROUPS_VALUE_MAX:
-            raise bad_value(key, value, f"it takes {size} bytes, and 1 GiB is the most")
+            why = f"it takes {size} bytes, and 1 GiB is the most"
+            raise bad_value(self.original_key(key), value, why)
         if type(value) is not Packed:
             self.last = value
             if Py_REFCNT(<PyObject *>value) > SHARED_COUNT:
@@ -92,17 +107,15 @@ cdef class GroupTable:
     cdef object checked_key(self, key):
         """Return the key in the form that the table stores. Raises KeyTypeError."""
         cdef size_t size
-        if self.codec == TEXT:
-            if not PyUnicode_CheckExact(key):
-                key = exact_key(TEXT, key)
+        key = exact_key(self.codec, key)
+        if PyUnicode_CheckExact(key):
             key_text(key, &size)
+        elif self.codec == INTEGER:
+            key_integer(key)
+            return key
         else:
-            key = exact_key(self.codec, key)
-            if self.codec == INTEGER:
-                key_integer(key)
-                return key
-            if self.codec == TUPLE:
-                key = encode_tuple(key)
+            if self.codec != BYTES:
+                key = encode_items(&self.scratch, self.codec, key)
             size = PyBytes_GET_SIZE(key)
         if size > KEY_BYTES_MAX:
             raise wrong_key(key[:20], f"it has {size} bytes, and 64 MiB is the most")
@@ -112,7 +125,7 @@ cdef class GroupTable:
         """Return the estimated size of a key and a list of one value, without the value."""
         if self.codec == INTEGER:
             return KEY_COST + 32
-        if self.codec != TEXT:
+        if not PyUnicode_CheckExact(key):
             return KEY_COST + 40 + PyBytes_GET_SIZE(key)
         return KEY_COST + groups_cost(key)
 
@@ -120,7 +133,7 @@ cdef class GroupTable:
         """Add a value as the table keeps it; a key that is new has not been checked yet."""
         cdef PyObject *found = PyDict_GetItemWithError(self.groups, key)
         if found == NULL:
-            key = self.checked_key(key) if self.codec == TEXT else key
+            key = self.checked_key(key) if PyUnicode_CheckExact(key) else key
             self.groups[key] = [value]
             cost += self.key_cost(key)
         else:
@@ -132,10 +145,16 @@ cdef class GroupTable:
 
     cdef int put(self, key, value) except -1:
         cdef int64_t cost
-        if self.codec != TEXT or not PyUnicode_CheckExact(key):
+        if self.codec not in (TEXT, ANY) or not PyUnicode_CheckExact(key):
             key = self.checked_key(key)
         value = self.kept(key, value, &cost)
         return self.insert(key, value, cost)
+
+    cdef object original_key(self, key):
+        """Return the key that `checked_key` has made this form of."""
+        if self.codec == BYTES or not PyBytes_CheckExact(key):
+            return key
+        return decoded(self.codec, <const uint8_t *>PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
 
     cdef int put_whole(self, iterator) except -1:
         """Add the pairs of a record once all of them are there and can be added."""
@@ -215,16 +234,14 @@ cdef class GroupTable:
         cdef int64_t cost
         cdef list result = []
         iterator = None
-        shown_key = key
-        if self.codec == TUPLE:
-            shown_key = decode_key("tuple", key)
+        shown_key = self.original_key(key)
         if self.packed:
             values = [unpack((<Packed>v).data) if type(v) is Packed else v for v in values]
         try:
             iterator = pairs_of(function(shown_key, values))
             for item in iterator:
                 check_pair(item)
-                if item[0] != shown_key:
+                if item[0] is not shown_key and item[0] != shown_key:
                     raise ValueError(
                         f"it yielded a pair of another key, {shown(item[0])}, but can only change "
                         f"values; write `yield key, value` with the key {shown(shown_key)} that it "
@@ -283,7 +300,7 @@ cdef class GroupTable:
 
     # --- writing ---
 
-    cdef int fill(self, groups_item *items, uint8_t *integers, partition) except -1:
+    cdef int fill(self, groups_item *items, uint8_t *integers, partition, tuple ranges) except -1:
         """Describe every key: its encoding, its partition, its values."""
         cdef Py_ssize_t position = 0
         cdef PyObject *key
@@ -291,20 +308,21 @@ cdef class GroupTable:
         cdef groups_item *item = items
         cdef size_t size
         while PyDict_Next(self.groups, &position, &key, &values):
-            if self.codec == TEXT:
+            if PyUnicode_CheckExact(<object>key):
                 item.key = key_text(<object>key, &size)
             elif self.codec == INTEGER:
                 size = 8
                 item.key = integers
-                integers = groups_store(
-                    integers, <uint64_t>key_integer(<object>key) ^ (<uint64_t>1 << 63), 8)
+                integers = groups_store(integers, <uint64_t>key_integer(<object>key) ^ SIGN_BIT, 8)
             else:
                 item.key = <const uint8_t *>PyBytes_AS_STRING(<object>key)
                 size = PyBytes_GET_SIZE(<object>key)
             item.size = <uint32_t>size
             item.prefix = groups_prefix(item.key, size)
             item.values = values
-            if partition is None:
+            if ranges is not None:
+                item.partition = range_of(ranges, item.key, size)
+            elif partition is None:
                 item.partition = fnv_partition(
                     fnv_continue(FNV_BASIS, item.key, size), self.partitions)
             else:
@@ -373,8 +391,10 @@ cdef class GroupTable:
             failed(failure)
         return segments
 
-    def write_section(self, int fd, int64_t offset, job, task, attempt, partition=None):
-        """Write all groups sorted by (partition, encoded key); clear. Format: storage/runs.py."""
+    def write_section(
+        self, int fd, int64_t offset, job, task, attempt, partition=None, tuple ranges=None
+    ):
+        """Write all groups sorted by (partition, encoded key), and clear the table."""
         cdef size_t count = len(self.groups)
         cdef blocks_failure failure
         cdef groups_builder builder
@@ -386,7 +406,9 @@ cdef class GroupTable:
         try:
             if items == NULL or integers == NULL:
                 raise MemoryError("no memory to sort a table")
-            self.fill(items, integers, partition)
+            if ranges is not None and len(ranges) >= self.partitions:
+                raise ValueError(f"{len(ranges)} ranges for {self.partitions} partitions")
+            self.fill(items, integers, partition, ranges)
             with nogil:
                 groups_sort(items, count)
             if groups_open_builder(

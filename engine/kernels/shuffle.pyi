@@ -19,7 +19,7 @@ class GroupTable:
     """Map from key to list of values in insertion order, bounded by an estimate of its memory."""
 
     def __init__(self, partitions: int, memory: int, codec: str = "text") -> None:
-        """`codec`: "text" (str as UTF-8), "bytes", "integer" (signed 64 bit) or "tuple"."""
+        """`codec`: "any", "text" (str as UTF-8), "bytes", "integer" (signed 64 bit) or "tuple"."""
     @property
     def keys(self) -> int: ...
     @property
@@ -66,8 +66,12 @@ class GroupTable:
         task: int,
         attempt: int,
         partition: Callable[[bytes, int], int] | None = None,
+        ranges: tuple[bytes, ...] | None = None,
     ) -> list[tuple[int, int, int]]:
         """Spill the table: write all groups sorted by (partition, encoded key), and clear it.
+
+        With `ranges`, which ascend, the partition of a key is the number of them that are at most
+        its encoding.
 
         engine/storage/sorted_runs.py documents the format. Returns (offset, length, records) of
         each partition. After an error (OSError, for example ENOSPC; ValueError for an invalid
@@ -78,6 +82,8 @@ def encode_key(codec: str, key: Any) -> bytes:
     """Return the encoded key. The byte order of encoded keys is the order of the keys."""
 
 def decode_key(codec: str, data: bytes) -> Any: ...
+def sort_key(key: Any) -> bytes:
+    """Return `encode_key("any", key)`."""
 
 class LargeGroup(Sequence[Any]):
     """Read-only list of the values of a group that does not fit in memory.
@@ -120,3 +126,35 @@ class GroupReader(Iterator[tuple[Any, Sequence[Any]]]):
         """Raise the DamagedBlock or OSError that ended reading, if any."""
     def close(self) -> None:
         """Free the buffers. Call this before the files of the segments are closed."""
+
+class ReduceLoop:
+    """Loop of a reduce task: calls `reduce` for each group, and `row` for each of its pairs."""
+
+    def __init__(
+        self,
+        reader: GroupReader,
+        reduce: Callable[[Any, Any], Iterable[Any]],
+        row: Callable[[Any, Any], Any] | None,
+        row_type: type,
+        rows: list[Any],
+        flush: Callable[[], None],
+        prepare: Callable[[int, Any, Sequence[Any]], Sequence[Any] | None] | None,
+        check: Callable[[], None],
+    ) -> None:
+        """Rows are appended to `rows`; `flush` must empty it, and is called when it is large.
+
+        `row` None makes the rows of `Job.line`. `prepare` gets the number, key and values of each
+        group first, and returns the values for `reduce`, or None to skip the group. `check` is
+        called after each large group.
+        """
+    def run(self) -> None:
+        """Reduce all groups. After an exception, the next call goes on with the next group."""
+    @property
+    def groups(self) -> int: ...
+    key: Any
+    method: str
+    """After an exception: "reduce" or "line" if it came from there, else ""."""
+    result: Any
+    """What `reduce` has returned for `key`."""
+    pair: Any
+    """The last pair that was passed to `row`."""

@@ -9,6 +9,7 @@ import struct
 import tempfile
 import tracemalloc
 from collections.abc import Iterator, Sequence
+from decimal import Decimal
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -128,9 +129,10 @@ def test_tuple_keys_follow_the_documented_layout() -> None:
         ("integer", True, ["True", "bool"]),
         ("integer", 2**63, ["64 bits"]),
         ("tuple", "a", ["str", "yield tuple keys"]),
-        ("tuple", (1, 1.5), ["1.5", "float"]),
-        ("tuple", (1, [2]), ["list"]),
-        ("tuple", (2**63,), ["64 bits"]),
+        ("tuple", (1, 1j), ["1j", "complex"]),
+        ("any", {"a": 1}, ["dict", "dataclasses"]),
+        ("any", Decimal("NaN"), ["finite"]),
+        ("any", Decimal("1e999999999"), ["1000 digits"]),
     ],
 )
 def test_key_of_wrong_type_raises_a_clear_error(codec: str, key: Any, words: list[str]) -> None:
@@ -575,7 +577,7 @@ def test_failing_record_adds_nothing_when_atomic(bad: str) -> None:
         if record == 3:
             if bad == "raise":
                 raise ZeroDivisionError
-            yield {"key": (7, 1), "value": ("b", {1}), "pair": "xy"}[bad]
+            yield {"key": (7, 1), "value": ("b", 1j), "pair": "xy"}[bad]
         yield "new", record
 
     for whole, pairs in ((True, 6), (False, 7)):
@@ -591,7 +593,7 @@ def test_failing_record_adds_nothing_when_atomic(bad: str) -> None:
         assert (page[4], page[7]) == (0, 2)
 
 
-@pytest.mark.parametrize("value", [{1}, object(), [1, (2, {3})], "a\ud800", ("\ud800",), 2**64, 1j])
+@pytest.mark.parametrize("value", [{1j}, object(), [1, (2, {3j})], "a\ud800", ("\ud800",), 1j])
 def test_a_value_that_cannot_be_stored_names_its_key_and_type(value: Any) -> None:
     table = GroupTable(1, MEMORY)
     with pytest.raises(ValueTypeError) as caught:
@@ -638,11 +640,9 @@ def test_wrong_pair_names_the_yielding_line() -> None:
 
 def test_equal_numbers_of_other_types_are_other_keys(fd: int) -> None:
     table = GroupTable(1, MEMORY, "tuple")
-    table.add((1,), "int")
-    for bad in (1.0, True):
-        with pytest.raises(KeyTypeError):
-            table.add((bad,), "no")
-    assert table.pairs == 1
+    for number in (1, 1.0, True, Decimal(1)):
+        table.add((number,), "value")
+    assert table.keys == 4
 
 
 def word_pairs(document: str, record: int) -> Iterator[tuple[str, Any]]:

@@ -1,0 +1,81 @@
+"""Keys of the types of the standard library, as tuples of simpler items, for the shuffle kernel.
+
+`ext/shuffle_keys.pxi` has the encoding. Equal keys have equal parts, and the parts of one type have
+the order of its keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from engine.kernels.shuffle_values import dataclass_layout, is_instance, make_dataclass_object
+
+DATE, DATETIME, INSTANT, TIME, TIMEDELTA, UUID, SET, DATACLASS = range(0x28, 0x30)
+"""Tags. An instant is a datetime with a time zone."""
+DECIMAL_DIGITS_MAX = 1000
+"""Maximum number of digits of a Decimal before its point, and after it."""
+
+
+def key_parts(key: Any, encode: Callable[[Any], bytes]) -> tuple[int, tuple[Any, ...]] | None:
+    """Return the tag and the parts of a key, or None for an unsupported type."""
+    cls: type = type(key)
+    if hasattr(cls, "__dataclass_fields__"):
+        name, fields = dataclass_layout(cls)
+        return DATACLASS, (name, *(getattr(key, field) for field in fields))
+    if is_instance(key, "datetime", "datetime"):
+        from datetime import UTC
+
+        tag, key = (DATETIME, key) if key.utcoffset() is None else (INSTANT, key.astimezone(UTC))
+        return tag, (key.year, key.month, key.day, *_clock(key))
+    if is_instance(key, "datetime", "date"):
+        return DATE, (key.year, key.month, key.day)
+    if is_instance(key, "datetime", "time") and key.tzinfo is None:
+        return TIME, _clock(key)
+    if is_instance(key, "datetime", "timedelta"):
+        return TIMEDELTA, (key.days, key.seconds, key.microseconds)
+    if is_instance(key, "uuid", "UUID"):
+        return UUID, (key.bytes,)
+    if isinstance(key, set | frozenset):
+        return SET, tuple(sorted(key, key=encode))
+    return None
+
+
+def _clock(time: Any) -> tuple[int, ...]:
+    return time.hour, time.minute, time.second, time.microsecond
+
+
+def key_from_parts(tag: int, parts: tuple[Any, ...]) -> Any:
+    """Return the key with this tag and these parts."""
+    if tag == DATACLASS:
+        return make_dataclass_object(parts[0], parts[1:])
+    if tag == SET:
+        return frozenset(parts)
+    if tag == UUID:
+        import uuid
+
+        return uuid.UUID(bytes=parts[0])
+    from datetime import UTC, date, datetime, time, timedelta
+
+    if tag == INSTANT:
+        return datetime(*parts).replace(tzinfo=UTC)
+    return {DATE: date, DATETIME: datetime, TIME: time, TIMEDELTA: timedelta}[tag](*parts)
+
+
+def decimal_parts(key: Any) -> tuple[int, bytes]:
+    """Return the floor of a Decimal and the digits of the rest. Raises ValueError."""
+    if not key.is_finite():
+        raise ValueError("a Decimal in a key must be finite")
+    places = max(0, -key.as_tuple().exponent)
+    if max(places, key.adjusted()) > DECIMAL_DIGITS_MAX:
+        raise ValueError(f"a Decimal in a key has at most {DECIMAL_DIGITS_MAX} digits on each side")
+    numerator, denominator = key.as_integer_ratio()
+    floor, rest = divmod(numerator * 10**places // denominator, 10**places)
+    return floor, str(rest).zfill(places).rstrip("0").encode()
+
+
+def decimal_from_parts(floor: int, digits: bytes) -> Any:
+    """Return the Decimal of `decimal_parts`, which has no trailing zeros after its point."""
+    from decimal import Decimal
+
+    return Decimal(f"{floor * 10 ** len(digits) + int(digits or 0)}E-{len(digits)}")
