@@ -27,10 +27,24 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 from engine.mapreduce.job import Job, Pipeline
 
-__all__ = ["Job", "Pipeline", "main"]
+if TYPE_CHECKING:
+    from engine.mapreduce.apps.stream import Stream
+    from engine.mapreduce.library import Result, run
+
+__all__ = ["Job", "Pipeline", "Result", "Stream", "main", "run"]
+
+_MODULES = {"Result": "library", "run": "library", "Stream": "apps.stream"}
+
+
+def __getattr__(name: str) -> Any:
+    """Import a name when it is first used, since most processes need only `Job`."""
+    if name not in _MODULES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
 
 
 def main(job: type[Job], argv: Sequence[object] | None = None) -> int:

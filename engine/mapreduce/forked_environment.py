@@ -1,6 +1,7 @@
-"""Environment that runs a small Python job in one forked, supervised child process.
+"""Environment that runs a job in forked, supervised child processes: one for a small job, and one
+per core for `engine.mapreduce.run`.
 
-The child is forked from the program, so it has the job's class and all values that the program has
+A child is forked from the program, so it has the job's class and all values that the program has
 set, and starts in about a millisecond. Messages go through a pair of pipes, without ZeroMQ. As with
 worker processes, a record that crashes, hangs or calls `os._exit` ends only the child, and is
 reported or skipped.
@@ -9,6 +10,7 @@ reported or skipped.
 from __future__ import annotations
 
 import errno
+import gc
 import mmap
 import os
 import select
@@ -52,12 +54,14 @@ def can_fork() -> bool:
 
 
 class _Child:
-    """The current child process, as the parent sees it."""
+    """A child process, as the parent sees it."""
 
     def __init__(self, node: int, pid: int, tasks: int, reports: int, page: memoryview) -> None:
         self.link, self.pid, self.page = Link("worker", node), pid, page
         self.tasks, self.reports = tasks, reports
         os.set_blocking(reports, False)
+        os.set_blocking(tasks, False)  # or a suspended child would stop the parent
+        self.unsent = bytearray()
         self.pidfd = os.pidfd_open(pid)
         self.buffer = bytearray()
         self.position: tuple[int, ...] = ()
@@ -78,6 +82,16 @@ class _Child:
             del self.buffer[: _HEADER.size + size]
         return found
 
+    def send_unsent(self) -> None:
+        """Write as much of the queued messages as the pipe takes."""
+        try:
+            while self.unsent:
+                del self.unsent[: os.write(self.tasks, self.unsent)]
+        except BlockingIOError:
+            pass
+        except BrokenPipeError:
+            self.unsent.clear()  # its exit code follows
+
     def close_tasks(self) -> None:
         """Close the task pipe, so that the child exits after its tasks."""
         if self.tasks >= 0:
@@ -94,10 +108,14 @@ class _Child:
             code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
         except ChildProcessError:  # the program itself has waited for the child
             code = -signal.SIGKILL
+        self.close()
+        return code
+
+    def close(self) -> None:
+        """Close the descriptors."""
         for descriptor in (self.reports, self.pidfd):
             os.close(descriptor)
         self.close_tasks()
-        return code
 
 
 def _readable(timeout_ms: int, *sources: int) -> list[int]:
@@ -107,26 +125,28 @@ def _readable(timeout_ms: int, *sources: int) -> list[int]:
     return [source for source, _ in poll.poll(timeout_ms)]
 
 
-def _send(pipe: int, message: Any) -> None:
+def _frame(message: Any) -> bytes:
     kind, body = encode(message)
-    write_all(pipe, _HEADER.pack(len(body), kind) + body)
+    return _HEADER.pack(len(body), kind) + body
 
 
 class ForkedEnvironment(JobEnvironment):
-    """Implements `engine.sansio.Environment` with a child process, and replaces it when it dies."""
+    """Implements `engine.sansio.Environment` with child processes, and replaces those that die."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._child: _Child | None = None
+        self._children: dict[int, _Child] = {}
 
     def poll(self, frames: int, size: int) -> list[Event]:
-        """Return messages, then progress, then the child's exit: its last messages still count."""
-        process = self._child
-        if process is not None:
+        """Return messages, then progress, then exits: the last messages of a child still count."""
+        due = self._is_sample_due(False)
+        for process in list(self._children.values()):
+            process.send_unsent()
             ended = process.has_exited()
             received = [Received(process.link, message) for message in process.receive()]
             self._events.extend(received)
-            self._sample(process, ended or bool(received))
+            if due or ended or received:
+                self._sample(process)
             if ended:
                 if process.page[PIPE_CLOSED]:
                     failed = messages.Failed(0, "user", _PIPE_CLOSED_TEXT, 0, "")
@@ -134,9 +154,7 @@ class ForkedEnvironment(JobEnvironment):
                 self._events.append(ProcessExited(process.link.node, self._reap(process)))
         return self._take_events()
 
-    def _sample(self, process: _Child, force_sample: bool) -> None:
-        if not self._is_sample_due(force_sample):
-            return
+    def _sample(self, process: _Child) -> None:
         position = tuple(process.page[: progress.PAGE_WORDS])
         if position != process.position:
             process.position = position
@@ -144,32 +162,36 @@ class ForkedEnvironment(JobEnvironment):
 
     def _reap(self, process: _Child) -> int:
         self._bytes_of_exited += process.page[progress.BYTES]
-        self._child = None
+        del self._children[process.link.node]
         return process.reap()
 
     def bytes_read(self) -> int:
         """Return the input bytes that all children have read so far."""
-        alive = self._child.page[progress.BYTES] if self._child is not None else 0
+        alive = sum(process.page[progress.BYTES] for process in self._children.values())
         return self._bytes_of_exited + alive
 
     def send(self, sends: Iterable[Send]) -> None:
-        """Send messages to the child; a message to a dead one is lost."""
+        """Send messages to children; a message to a dead one is lost."""
         for link, message in sends:
-            if self._child is not None and link == self._child.link:
-                try:
-                    _send(self._child.tasks, message)
-                except BrokenPipeError:
-                    pass  # its exit code follows
+            if process := self._children.get(link.node):
+                process.unsent += _frame(message)
+                process.send_unsent()
 
     def wait(self, deadline: Nanos | None) -> None:
-        """Wait until the child sends or exits, or `deadline` passes; at most one page interval.
+        """Wait until a child sends or exits, or `deadline` passes; at most one page interval.
 
-        The journal is synced here, while the child works on the tasks that `send` has sent.
+        The journal is synced here, while the children work on the tasks that `send` has sent.
         """
         self._sync_journal()
-        if not self._events and self._child is not None:
-            timeout = poll_timeout(deadline, PAGE_SAMPLE_NS // 1_000_000)
-            _readable(timeout, self._child.reports, self._child.pidfd)
+        if self._events or not self._children:
+            return
+        poll = select.poll()
+        for process in self._children.values():
+            poll.register(process.reports, select.POLLIN)
+            poll.register(process.pidfd, select.POLLIN)
+            if process.unsent:
+                poll.register(process.tasks, select.POLLOUT)
+        poll.poll(poll_timeout(deadline, PAGE_SAMPLE_NS // 1_000_000))
 
     def spawn(self, node: int) -> None:
         """Fork a child, which waits for tasks."""
@@ -186,25 +208,27 @@ class ForkedEnvironment(JobEnvironment):
             if not pid:
                 os.close(tasks)
                 os.close(reports)
+                for sibling in self._children.values():
+                    sibling.close()
                 _run_child(tasks_read, reports_write, page, self.plan.job, node, parent)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         os.close(tasks_read)
         os.close(reports_write)
-        self._child = _Child(node, pid, tasks, reports, page)
-        self._events.append(Received(self._child.link, messages.Join(pid)))
+        process = self._children[node] = _Child(node, pid, tasks, reports, page)
+        self._events.append(Received(process.link, messages.Join(pid)))
 
     def kill(self, node: int) -> None:
         """Send SIGKILL; the exit follows as an event."""
-        if self._child is not None and self._child.link.node == node:
-            os.kill(self._child.pid, signal.SIGKILL)
+        if process := self._children.get(node):
+            os.kill(process.pid, signal.SIGKILL)
 
     def close(self) -> None:
-        """End the child."""
-        process = self._child
-        if process is not None:
-            self.peak_memory = peak_memory_of(process.pid)
+        """End all children."""
+        for process in self._children.values():
+            self.peak_memory = max(self.peak_memory, peak_memory_of(process.pid))
             process.close_tasks()
+        for process in list(self._children.values()):
             idle = process.page[progress.PHASE] == progress.IDLE
             if not idle or not _readable(EXIT_TIMEOUT_MS, process.pidfd):
                 os.kill(process.pid, signal.SIGKILL)
@@ -219,6 +243,8 @@ def _run_child(
     try:
         child_setup.become_child(f"engine: worker {node}", parent, None)
         start_heartbeat(page)
+        gc.freeze()  # a collection would copy the parent's memory, and run its finalizers
+        gc.set_threshold(50_000, 10, 50)  # the table has millions of objects without cycles
         received = os.fdopen(tasks, "rb")
 
         def receive() -> Any:
@@ -232,7 +258,7 @@ def _run_child(
         def send(report: Any) -> None:
             flush_streams()  # after the last report the child may be killed
             with _exit_if_pipe_closed(page):
-                _send(reports, report)
+                write_all(reports, _frame(report))
 
         first = receive()
         if isinstance(first, messages.JobConfig):

@@ -46,7 +46,7 @@ class Job:
     """Size of a record if `records` is "fixed"."""
     csv_delimiter: ClassVar[str] = ""
     """Separator of the fields of CSV inputs; "": the one that the header shows."""
-    keys: ClassVar[str] = "text"
+    keys: ClassVar[str] = "any"
     """Type of the keys of `map`: "any", or only "text" (str), "bytes", "integer" (64 bits with
     sign) or "tuple"."""
     split_bytes: ClassVar[int] = 2 << 20
@@ -114,14 +114,11 @@ class Job:
     @classmethod
     def shipped_path(cls, name: str) -> str:
         """Return the path of one of `shipped_files`, or of a file below one, in this process."""
-        owner = next(base for base in cls.__mro__ if "shipped_files" in vars(base))
-        file = getattr(sys.modules.get(owner.__module__), "__file__", None)
-        folder = os.path.dirname(os.path.abspath(file)) if file else os.getcwd()
         wanted = os.path.join(os.path.normpath(name), "")
-        if not any(wanted.startswith(os.path.join(os.path.normpath(one), "")) for one in
-                   cls.shipped_files):  # fmt: skip
+        shipped = tuple(os.path.join(os.path.normpath(one), "") for one in cls.shipped_files)
+        if not wanted.startswith(shipped):
             raise ValueError(f"{name!r} is not shipped; add it to `shipped_files` of the job")
-        return os.path.join(folder, name)
+        return os.path.join(shipped_folder(cls), name)
 
     def native_pairs(self, path: str) -> Iterator[Pair]:
         """Yield the pairs in a file that the kernel of a native job has written."""
@@ -161,6 +158,13 @@ def job_counters(job: Job) -> dict[str, int]:
     return counters
 
 
+def restore_counters(job: Job, saved: Mapping[str, int]) -> None:
+    """Set the counters of a job back to a copy of them."""
+    counters = job_counters(job)
+    counters.clear()
+    counters.update(saved)
+
+
 def bind_input(job: Job, path: str, display_name: str = "") -> tuple[MapFunction, str]:
     """Set the input that a job reads; return the function for its records, and its base name."""
     document = path_to_text(os.path.basename(path))
@@ -179,6 +183,13 @@ def path_to_text(path: str) -> str:
     return os.fsencode(path).decode("utf-8", "replace")
 
 
+def shipped_folder(cls: type[Job]) -> str:
+    """Return the folder of the file that declares a job's `shipped_files`, or else the current."""
+    owner = next(base for base in cls.__mro__ if "shipped_files" in vars(base))
+    file = getattr(sys.modules.get(owner.__module__), "__file__", None)
+    return os.path.dirname(os.path.abspath(file)) if file else os.getcwd()
+
+
 def shipped_paths(cls: type[Job]) -> dict[str, str]:
     """Return the paths of a job's `shipped_files` in this process, by their names."""
-    return {name: Job.shipped_path.__func__(cls, name) for name in cls.shipped_files}  # type: ignore[attr-defined]
+    return {name: os.path.join(shipped_folder(cls), name) for name in cls.shipped_files}

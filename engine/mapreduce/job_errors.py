@@ -25,7 +25,19 @@ METHOD_SIGNATURES = {
     "partition": "def partition(self, key, partitions)",
     "reduce": "def reduce(self, key, values)",
     "line": "def line(self, key, value)",
+    "secondary_sort": "def secondary_sort(self, value)",
 }
+JOB_EXCEPTIONS = (Exception, SystemExit)
+"""Exceptions of a job's own code: `sys.exit` in it fails the record, and does not end the worker.
+"""
+
+
+class MethodFailed(Exception):
+    """A method of the job failed for a key; `__cause__` is the job's exception."""
+
+    def __init__(self, method: str, line: int = 0) -> None:
+        super().__init__(method)
+        self.method, self.line = method, line
 
 
 def check_job(job: Job) -> None:
@@ -40,9 +52,14 @@ def check_job(job: Job) -> None:
         raise UsageError(f"{where}: keys must be one of {known}, not {job.keys!r}.")
     for method, signature in METHOD_SIGNATURES.items():
         found = getattr(job, method)
-        if found is not None and not callable(found):
+        is_flag = method == "secondary_sort" and isinstance(found, bool)
+        if found is not None and not callable(found) and not is_flag:
             wanted = f"{method} must be a method, `{signature}`"
             raise UsageError(f"{where}: {wanted}, not {found!r:.80}.")
+    if job.total_order is True and job.partition is not None:
+        raise UsageError(f"{where}: total_order chooses the partitions; remove it or partition.")
+    if isinstance(job.shipped_files, str):
+        raise UsageError(f"{where}: shipped_files must be a list, such as [{job.shipped_files!r}].")
     if not isinstance(job.split_bytes, int | float):
         raise UsageError(f"{where}: split_bytes must be a number, not {job.split_bytes!r:.80}.")
 

@@ -196,8 +196,20 @@ def check_not_importing(job: type[Job]) -> None:
         file = getattr(sys.modules[job.__module__], "__file__", job.__module__)
         raise UsageError(
             f"{file} starts its job whenever it is imported, and workers import it; put the call "
-            'of main() under `if __name__ == "__main__":`.'
+            'that starts it under `if __name__ == "__main__":`.'
         )
+
+
+class _ImportEnded(BaseException):
+    """A job's file has called `run` while the engine imported it."""
+
+
+def end_import_of(job: type[Job] | str) -> None:
+    """End the import of a job's file at its call of `run`, where the job's class is defined."""
+    if _importing and _importing[-1].startswith(JOB_PREFIX):
+        raise _ImportEnded
+    if not isinstance(job, str):
+        check_not_importing(job)
 
 
 def job_name_of(job: type[Job]) -> str:
@@ -238,8 +250,11 @@ def _import_file(path: str) -> ModuleType:
     folder = os.path.dirname(os.path.abspath(path))
     if folder not in sys.path:  # for modules beside the job's file
         sys.path.append(folder)
-    with _wrap_import_errors(name, path):
-        spec.loader.exec_module(module)
+    try:
+        with _wrap_import_errors(name, path):
+            spec.loader.exec_module(module)
+    except _ImportEnded:
+        pass
     return module
 
 

@@ -402,7 +402,7 @@ def test_full_disk_fails_the_attempt_with_reason_space(
     def full(fd: int, data: bytes) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(python_executor, "write_all", full)
+    monkeypatch.setattr("engine.mapreduce.row_writer.write_all", full)
     with pytest.raises(AttemptFailed, match="no space left") as caught:
         reduce_to_text(echo, found)
     assert caught.value.reason == "space"
@@ -538,7 +538,7 @@ class HalfBad(Echo):
     """Fails for the key "b", after more lines than are written at once."""
 
     def reduce(self, key: str, values: Any) -> Iterator[tuple[str, str]]:
-        for number in range(python_executor.LINES_PER_WRITE + 5):
+        for number in range(5000):
             yield key, str(number)
         if key == "b":
             raise KeyError("bad")
@@ -549,7 +549,7 @@ def test_a_key_that_fails_is_skipped_with_all_its_lines(tmp_path: Path) -> None:
     executor = python_executor.PythonExecutor(given, HalfBad(), new_page())
     found = commit_runs(executor, tmp_path, ["a\nb\nc\nd\n"])
     report = executor.reduce(m.Reduce(900, 0, tuple(found), (3,)))
-    lines = [f"{key} {n}" for key in "ac" for n in range(python_executor.LINES_PER_WRITE + 5)]
+    lines = [f"{key} {n}" for key in "ac" for n in range(5000)]
     data = Path(report.path).read_bytes()
     assert data.decode().splitlines() == lines
     assert (report.size, report.digest) == (len(data), crc32c(data))

@@ -1,0 +1,159 @@
+"""`run`: runs a job inside a program, a notebook or a test, and returns its result as objects.
+
+The workers are forked from the caller, so they have the job's class and everything it refers to.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import weakref
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from typing import Any
+
+from engine.closeable import Closeable
+from engine.errors import UsageError
+from engine.kernels.shuffle_values import forget_dataclasses
+from engine.mapreduce import client
+from engine.mapreduce.job import Job
+from engine.mapreduce.job_loader import end_import_of, job_name_of
+from engine.mapreduce.output_reader import read_output
+from engine.mapreduce.request import Request, Summary
+from engine.storage.files import remove_tree
+
+Path = str | os.PathLike[str]
+
+PREVIEW_RECORDS = 5
+"""Records that the `repr` of a result shows."""
+
+
+class Result(Closeable):
+    """Output of a finished job, which can be iterated any number of times without being in memory.
+
+    The records are (key, value) pairs. With `out`, they are those of the files in their format.
+    """
+
+    def __init__(self, summary: Summary, temporary: str | None) -> None:
+        self.summary = summary
+        """Figures of the job: seconds, bytes, attempts, skipped records and their samples."""
+        self.counters = dict(summary.counters)
+        """Sums of `Job.increment`, by name."""
+        self._temporary = temporary
+        self._remove = weakref.finalize(self, _remove_folder, temporary, os.getpid())
+
+    def __iter__(self) -> Iterator[Any]:
+        if self._temporary and not self._remove.alive:
+            raise UsageError("This result is closed; read it before its `with` block ends.")
+        if "://" in self.summary.output:
+            raise UsageError(f"The output is in {self.summary.output}; read it from there.")
+        yield from read_output(self.summary.output)
+
+    def __repr__(self) -> str:
+        try:
+            first = [f"{record!r:.80}" for record in islice(self, PREVIEW_RECORDS + 1)]
+        except (UsageError, OSError):
+            return f"<Result in {self.summary.output}, counters={self.counters}>"
+        first[PREVIEW_RECORDS:] = ["…"] * (len(first) > PREVIEW_RECORDS)
+        return f"<Result [{', '.join(first)}], counters={self.counters}>"
+
+    def close(self) -> None:
+        """Delete the temporary files; otherwise they last until the object or the program ends."""
+        self._remove()
+
+
+def _remove_folder(folder: str | None, owner: int) -> None:
+    if folder is not None and os.getpid() == owner:  # a forked process has a copy of the result
+        remove_tree(folder)
+
+
+def run(
+    job: type[Job] | str,
+    *inputs: Path | Iterable[Path],
+    out: Path | None = None,
+    options: Mapping[str, object] | None = None,
+    reducers: int = 10,
+    workers: int | None = None,
+    on: str = "",
+    memory: int | None = None,
+    scratch: Path | None = None,
+    skip_bad: int = 0,
+    record_timeout: float | None = None,
+    encoding: str = "",
+    output_format: str = "",
+    compress: str = "",
+    force: bool = False,
+    resume: bool = False,
+    conf: Mapping[str, object] | None = None,
+) -> Result:
+    """Run a job on every core and return its result.
+
+    `job` is a class, or a name as for `engine mr run`, whose flags the other arguments are;
+    `memory` is in bytes. Without `out`, the pairs are kept in a temporary folder, below `scratch`
+    if that is given. Raises an `engine.errors.EngineError`; warnings go to stderr.
+    """
+    if not isinstance(job, str) and not (isinstance(job, type) and issubclass(job, Job)):
+        raise UsageError(f"run takes a subclass of Job or the name of a job, not {job!r:.80}.")
+    if out is None and (output_format or compress or resume):
+        raise UsageError("output_format, compress and resume are about files; give `out` too.")
+    end_import_of(job)
+    forget_dataclasses()
+    request = Request(
+        job if isinstance(job, str) else job_name_of(job),
+        _input_names(inputs),
+        "",
+        job=None if isinstance(job, str) else job,
+        options=_as_text(options),
+        reducers=reducers,
+        workers=workers,
+        on=on,
+        fork=True,
+        memory=memory,
+        scratch=None if scratch is None else os.fspath(scratch),
+        skip_bad=skip_bad,
+        record_timeout=record_timeout,
+        encoding=encoding,
+        output_format=output_format,
+        compress=compress,
+        force=force,
+        resume=resume,
+        spark_settings=_as_text(conf),
+    )
+    if out is None:
+        result = _run_to_temporary_folder(request)
+    else:
+        result = Result(client.run(request._replace(out=os.fspath(out))), None)
+    for warning in result.summary.warnings:
+        print(f"engine: {warning}", file=sys.stderr)
+    return result
+
+
+def _run_to_temporary_folder(request: Request) -> Result:
+    from tempfile import mkdtemp
+
+    parent = request.scratch if request.scratch and os.path.isdir(request.scratch) else None
+    folder = mkdtemp(prefix=".engine-result-", dir=parent)  # hidden, so that it is never an input
+    try:
+        return Result(client.run(request._replace(out=folder, output_format="pairs")), folder)
+    except BaseException:
+        remove_tree(folder)
+        raise
+
+
+def _input_names(inputs: Iterable[Any]) -> tuple[str, ...]:
+    """Return the names of inputs that are given one by one or in lists."""
+    names: list[str] = []
+    for one in inputs:
+        if isinstance(one, Result):
+            names.append(one.summary.output)
+        elif isinstance(one, str | bytes | os.PathLike):
+            names.append(os.fsdecode(one))
+        elif isinstance(one, Iterable):
+            names += _input_names(one)
+        else:
+            raise UsageError(f"An input is a path or a URL, not {one!r:.80}.")
+    return tuple(names)
+
+
+def _as_text(values: Mapping[str, object] | None) -> tuple[tuple[str, str], ...]:
+    return tuple((name, str(value)) for name, value in (values or {}).items())
