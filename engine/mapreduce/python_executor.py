@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import closing
-from importlib import import_module
 from typing import Any
 
 from engine.errors import JobFailed
 from engine.kernels.shuffle import GroupReader, GroupTable, merge_to_section
 from engine.mapreduce import progress
-from engine.mapreduce.apps.stream import Stream
 from engine.mapreduce.executor import SAMPLES_MAX, AttemptFailed, Executor, MergedPart, Segments
 from engine.mapreduce.job import Job, MapFunction, Pair, bind_input, job_counters, restore_counters
 from engine.mapreduce.job_errors import (
@@ -198,8 +196,5 @@ class PythonExecutor(Executor):
 
 def make_python_executor(config: JobConfig, job: Job, page: memoryview) -> Executor:
     """Return the executor of a job that is not native."""
-    if isinstance(job, Stream):
-        module = import_module("engine.mapreduce.stream_executor")
-        executor: Executor = module.StreamExecutor(config, job, page)
-        return executor
-    return PythonExecutor(config, job, page)
+    cls: type[Executor] = getattr(job, "_engine_executor", PythonExecutor)
+    return cls(config, job, page)
