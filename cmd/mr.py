@@ -1,24 +1,22 @@
 """`engine mr`: run MapReduce jobs, alone or with workers that join.
 
 Each verb converts its flags to one `Request`, passes it to `engine.mapreduce.client` and prints the
-`Summary`: one line and optionally a table on stdout, or one JSON object.
+`Summary` (`engine_cmd.mr_results`).
 """
 
 from __future__ import annotations
 
 import os
 import sys
-import threading
-from argparse import SUPPRESS, ArgumentTypeError, Namespace
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, redirect_stdout
-from typing import TYPE_CHECKING, Any
+from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
+from contextlib import nullcontext
+from typing import TYPE_CHECKING
 
-from engine_cmd.flags import CommandGroup, Parser, keys_flag, print_json, print_result, to_float
+from engine_cmd.flags import CommandGroup, Parser, int_between, keys_flag, print_result, to_float
 
 if TYPE_CHECKING:
     from engine.mapreduce.job import Job
-    from engine.mapreduce.request import Request, Summary
+    from engine.mapreduce.request import Request
 
 APP_HELP = "a built-in (engine mr apps), module:Class, or FILE.py with one Job (FILE.py:Class)"
 MEGABYTE = 1 << 20
@@ -30,6 +28,7 @@ examples:
   engine mr run wordcount texts --out out --fold-case --json
   engine mr run my_job.py:Links pages/ --out links --set depth=3 --skip-bad 100
   engine mr run wordcount texts --out out --resume      after a crash
+  engine mr run wordcount texts --out out --status      watch it in a browser
 """
 
 
@@ -37,8 +36,11 @@ examples:
 
 
 def run(argv: list[str]) -> int:
-    """run a job on this machine, on every core"""
-    description = "Run a job on this machine. Its output does not depend on the workers."
+    """run a job on every core of this machine, or on a Spark cluster"""
+    description = (
+        "Run a job on every core of this machine, or on a Spark cluster.\n"
+        "Its output depends neither on the number of workers nor on where it runs."
+    )
     parser = MR.parser("run", description)
     parser.epilog = EXAMPLES
     _run_arguments(parser)
@@ -158,9 +160,13 @@ def _job_arguments(parser: Parser, *, parallel: bool = True, app: bool = True) -
     """Add the flags of all verbs that run a job; some only apply to `parallel` ones."""
     if app:
         parser.add_argument("app", metavar="APP", help=APP_HELP)
-    help_text = "files, or directories whose files are all read"
+    help_text = (
+        "files, directories, globs such as 'logs/**/*.gz', - for standard input, "
+        "URLs such as s3://… or https://…, or kv://… for the keys of a store"
+    )
     parser.add_argument("inputs", nargs="+", metavar="INPUT", help=help_text)
-    parser.option("--out", "DIR", "directory for mr-out-0 … and the manifest", required=True)
+    help_text = "directory or URL for mr-out-0 … and the manifest, or kv://… for a store"
+    parser.option("--out", "OUT", help_text, required=True)
     if parallel:
         help_text = "output files (default 10)"
         parser.option("--reducers", "R", help_text, type=_positive_int, default=10)
@@ -182,6 +188,17 @@ def _job_arguments(parser: Parser, *, parallel: bool = True, app: bool = True) -
     parser.add_argument("--isa", default="", help=SUPPRESS)
     if parallel:
         parser.option("--record-timeout", "S", "time limit for one record", type=_positive_seconds)
+    _watch_arguments(parser)
+
+
+def _watch_arguments(parser: Parser) -> None:
+    """Add the flags that show what a job does."""
+    help_text = "progress and time left on stderr (default: if it is a terminal)"
+    parser.add_argument("--progress", action=BooleanOptionalAction, help=help_text)
+    parser.flag("--status", "serve a status page to this machine, and write OUT-report.html")
+    help_text = "like --status, at this port (default: a free one)"
+    parser.option("--status-port", "PORT", help_text, type=int_between(0, 65535))
+    parser.option("--report", "FILE", "write a report when the job ends: HTML, or FILE.json")
 
 
 class _Places(tuple[str, ...]):
@@ -235,131 +252,30 @@ def _make_request(flags: Namespace) -> Request:
     from engine.mapreduce.client import Request
 
     fields = {name: value for name, value in vars(flags).items() if name in Request._fields}
-    fields["inputs"], fields["progress"] = tuple(flags.inputs), sys.stderr.isatty()
+    fields["inputs"] = tuple(flags.inputs)
+    if flags.progress is None:
+        fields["progress"] = sys.stderr.isatty()
     fields["options"] = (*flags.set, *([("fold_case", "yes")] if flags.fold_case else []))
     fields["spark_settings"] = tuple(getattr(flags, "conf", ()))
     return Request(**fields)
 
 
-# --- results -------------------------------------------------------------------------------------
+# --- running -------------------------------------------------------------------------------------
 
 
 def _run_job(flags: Namespace) -> int:
     """Run a job and print its result."""
     from engine.mapreduce import client
-    from engine.mapreduce.top_k import top_k
+    from engine_cmd.mr_results import print_summary, stdout_to_stderr
 
     request = _make_request(flags)
-    with _stdout_to_stderr() if flags.json else nullcontext():
-        summary = client.run(request)
-    table = top_k(summary.output, flags.top) if flags.top else []
-    for warning in summary.warnings:
-        print(f"engine: {warning}", file=sys.stderr)
-    if flags.json:
-        result = _summary_json(summary)
-        if flags.top:
-            result["top"] = table
-        print_json(result)
-        return 0
-    for sample in summary.samples:
-        print(f"engine: skipped: {sample}", file=sys.stderr)
-    app = os.path.basename(request.app) if request.job else request.app
-    print(_summary_line(app, summary))
-    for name, value in summary.counters.items():
-        print(f"  {name}: {value:,}")
-    width = max((len(f"{value:,}") for _, value in table), default=0)
-    for key, value in table:
-        print(f"{value:>{width},}  {key}")
+    port = 0 if flags.status and flags.status_port is None else flags.status_port
+    with stdout_to_stderr() if flags.json else nullcontext():
+        if port is None and flags.report is None:
+            summary = client.run(request)
+        else:
+            from engine_cmd.mr_watch import run_watched
+
+            summary = run_watched(request, port, flags.report)
+    print_summary(request, summary, flags.top, flags.json)
     return 0
-
-
-@contextmanager
-def _stdout_to_stderr() -> Iterator[None]:
-    """Send the output of a job to stderr, since stdout is for one JSON object.
-
-    The file descriptors are exchanged too, since worker processes inherit them. In a program with
-    other threads, which may be writing, nothing is changed.
-    """
-    if threading.current_thread() is not threading.main_thread() or sys.stderr is None:
-        yield
-        return
-    try:
-        saved_stdout = os.dup(1)
-    except OSError:  # stdout is closed
-        saved_stdout = -1
-    if sys.stdout is not None:
-        sys.stdout.flush()
-    try:
-        if saved_stdout >= 0:
-            os.dup2(2, 1)
-        with redirect_stdout(sys.stderr):
-            yield
-    finally:
-        if saved_stdout >= 0:
-            from engine.mapreduce.executor import flush_streams
-
-            flush_streams()  # a job may have another reference to `sys.stdout`
-            os.dup2(saved_stdout, 1)
-            os.close(saved_stdout)
-
-
-def _summary_json(summary: Summary) -> dict[str, Any]:
-    """Return the JSON object of a finished job."""
-    from engine import __version__
-
-    return {
-        "seconds": round(summary.seconds, 6),
-        "bytes": summary.bytes,
-        "mb_per_second": round(_megabytes_per_second(summary), 3),
-        "words": summary.words,
-        "distinct": summary.distinct,
-        "workers": summary.workers,
-        "attempts": summary.attempts,
-        "rss_max_bytes": summary.rss_max_bytes,
-        "output": summary.output,
-        "skipped": summary.skipped,
-        "deaths": summary.deaths,
-        "notes": summary.notes,
-        **({"counters": dict(summary.counters)} if summary.counters else {}),
-        **({"samples": summary.samples} if summary.samples else {}),
-        **({"warnings": summary.warnings} if summary.warnings else {}),
-        "version": __version__,
-        "error": None,
-    }
-
-
-def _summary_line(app: str, summary: Summary) -> str:
-    """Return the result of a finished job in one line."""
-    if summary.notes.get("complete"):
-        return f"{app}: was already complete; output in {summary.output}"
-    unit = "words" if summary.notes.get("native", True) else "records"
-    parts = [
-        f"{app}: {_format_bytes(summary.bytes)}, {summary.words:,} {unit}, "
-        f"{summary.distinct:,} distinct in {summary.seconds:.2f} s "
-        f"({_format_bytes(_megabytes_per_second(summary) * 1e6)}/s, "
-        f"{_plural(summary.workers, 'worker')})"
-    ]
-    if summary.skipped:
-        parts.append(f"{_plural(summary.skipped, 'bad record')} skipped")
-    if summary.deaths:
-        was = "was" if summary.deaths == 1 else "were"
-        parts.append(f"{_plural(summary.deaths, 'worker')} died and {was} replaced")
-    return "; ".join([*parts, f"output in {summary.output}"])
-
-
-def _megabytes_per_second(summary: Summary) -> float:
-    """Return the megabytes (10**6 bytes) of input per second."""
-    return summary.bytes / 1e6 / summary.seconds if summary.seconds > 0 else 0.0
-
-
-def _format_bytes(number: float) -> str:
-    """Return an amount of bytes with about three digits and a decimal unit."""
-    unit, *larger = ("B", "kB", "MB", "GB")
-    while number >= 1000 and larger:
-        number /= 1000
-        unit, *larger = larger
-    return f"{number:.{0 if unit == 'B' or number >= 100 else 1}f} {unit}"
-
-
-def _plural(number: int, noun: str) -> str:
-    return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"

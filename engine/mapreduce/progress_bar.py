@@ -1,66 +1,95 @@
-"""Progress bar: one line on stderr, only on a terminal, updated five times a second."""
+"""Progress line on stderr: redrawn in place on a terminal, appended now and then to a log."""
 
 from __future__ import annotations
 
+import os
 import sys
-from time import monotonic
 from typing import TYPE_CHECKING
 
+from engine.mapreduce.units import format_bytes, format_duration, plural
+
 if TYPE_CHECKING:
-    from engine.mapreduce.job_environment import JobEnvironment
-    from engine.mapreduce.scheduler import Scheduler
+    from engine.mapreduce.progress_meter import Estimate, ProgressMeter
+    from engine.mapreduce.scheduler import JobProgress
 
 REFRESH_SECONDS = 0.2
+LOG_SECONDS = 10.0
+"""Interval between the lines of one phase, if stderr is not a terminal."""
 _ERASE = "\r\x1b[K"
 
 
 class ProgressBar:
-    """Context manager that draws the progress of a job. `update` is cheap when it need not draw."""
+    """Draws the progress of a job. `update` is cheap when it need not draw."""
 
-    def __init__(self, enabled: bool, total_bytes: int) -> None:
-        self.enabled = enabled and sys.stderr.isatty()
-        self.total_bytes = total_bytes
-        self._started_at = monotonic()
-        self._next_refresh = self._started_at + REFRESH_SECONDS
-        self._drawn = False
-
-    def __enter__(self) -> ProgressBar:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        if self._drawn:
-            sys.stderr.write(_ERASE)
-            sys.stderr.flush()
-
-    def update(self, scheduler: Scheduler, environment: JobEnvironment) -> None:
-        """Draw the line again when its interval has passed."""
-        if not self.enabled:
-            return
-        now = monotonic()
-        if now < self._next_refresh:
-            return
+    def __init__(self, meter: ProgressMeter, now: float) -> None:
+        self._meter = meter
+        self._in_place = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
         self._next_refresh = now + REFRESH_SECONDS
-        self._drawn = True
-        sys.stderr.write(_ERASE + self.format_line(scheduler, environment, now - self._started_at))
-        sys.stderr.flush()
+        self._phase = ""
+        """Phase of the last line; "" before the first."""
 
-    def format_line(self, scheduler: Scheduler, environment: JobEnvironment, seconds: float) -> str:
-        """Return for example `map 62 %  811 MB/s  82/133 splits  2 workers  1 death  ETA 0.5 s`."""
-        status = scheduler.status()
-        # Splits that are read again after a death do not count twice.
-        committed = scheduler.job_state.counters().bytes
-        read = min(self.total_bytes, max(environment.bytes_read(), committed))
-        parts = [status.phase]
-        if status.phase == "map" and self.total_bytes:
-            parts[0] += f" {100 * read // self.total_bytes} %"
-        parts.append(f"{read / max(seconds, 1e-9) / 1e6:.0f} MB/s")
-        if status.phase == "map":
-            parts.append(f"{status.tasks_done}/{status.tasks} splits committed")
+    def update(self, now: float) -> None:
+        """Draw the line when its interval has passed; in a log, also when a phase begins."""
+        status = self._meter.scheduler.status()
+        if now < self._next_refresh and (self._in_place or status.phase == self._phase):
+            return
+        if status.phase not in ("map", "reduce", "publish"):
+            return
+        self._next_refresh = now + (REFRESH_SECONDS if self._in_place else LOG_SECONDS)
+        self._phase = status.phase
+        parts = line_parts(self._meter.estimate(now), status, self._meter.plan.request.step)
+        if self._in_place:
+            _write(_ERASE + fit_line(parts, _columns()))
         else:
-            parts.append(f"{status.partitions_done}/{status.partitions} partitions")
-        parts.append(f"{status.attempts} attempts on {status.workers} workers")
-        if status.deaths:
-            parts.append(f"{status.deaths} deaths")
-        if status.phase == "map" and read:
-            parts.append(f"ETA {seconds * (self.total_bytes - read) / read:.1f} s")
-        return "  ".join(parts)
+            _write(f"engine: {'  '.join(parts)}\n")
+
+    def close(self) -> None:
+        """Erase the line from a terminal."""
+        if self._in_place and self._phase:
+            _write(_ERASE)
+
+
+def line_parts(estimate: Estimate, status: JobProgress, step: tuple[int, int]) -> list[str]:
+    """Return the parts of the line, the most important first.
+
+    For example `step 1/2 map 62 %`, `12 s left`, `811 MB/s`, `82/133 splits`, `2 workers`.
+    """
+    head = f"step {step[0]}/{step[1]} {status.phase}" if step[1] > 1 else status.phase
+    if status.phase == "publish":
+        return [head]
+    parts = [f"{head} {int(100 * estimate.fraction)} %"]
+    if estimate.seconds_left is not None:
+        parts.append(f"{format_duration(max(0.1, estimate.seconds_left))} left")
+    if status.phase == "map" and estimate.bytes_per_second:
+        parts.append(f"{format_bytes(estimate.bytes_per_second)}/s")
+    if status.deaths:
+        parts.append(plural(status.deaths, "death"))
+    if status.phase == "map":
+        parts.append(f"{status.tasks_done}/{status.tasks} splits")
+    else:
+        parts.append(f"{status.partitions_done}/{status.partitions} partitions")
+    return [*parts, plural(status.workers, "worker")]
+
+
+def fit_line(parts: list[str], columns: int) -> str:
+    """Return as many parts as fit. The last column stays free, since some terminals wrap there."""
+    count = len(parts)
+    while count > 1 and len("  ".join(parts[:count])) >= columns:
+        count -= 1
+    return "  ".join(parts[:count])[: columns - 1]
+
+
+def _columns() -> int:
+    """Return the current width of the terminal; 80 if it has none."""
+    try:
+        return os.get_terminal_size(sys.stderr.fileno()).columns or 80
+    except OSError:
+        return 80
+
+
+def _write(text: str) -> None:
+    try:
+        sys.stderr.write(text)
+        sys.stderr.flush()
+    except OSError:
+        pass  # a closed terminal or a full log must not end the job

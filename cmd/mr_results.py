@@ -1,0 +1,132 @@
+"""Output of `engine mr run`: one line and optionally a table on stdout, or one JSON object."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
+from typing import TYPE_CHECKING, Any
+
+from engine.mapreduce.units import format_bytes, plural
+from engine_cmd.flags import print_json
+
+if TYPE_CHECKING:
+    from engine.mapreduce.request import Request, Summary
+
+
+def print_summary(request: Request, summary: Summary, top: int | None, as_json: bool) -> None:
+    """Print the result of a finished job, with its `top` largest values."""
+    from engine.mapreduce.top_k import top_k
+
+    table = top_k(summary.output, top) if top else []
+    for warning in summary.warnings:
+        print(f"engine: {warning}", file=sys.stderr)
+    if as_json:
+        print_json(summary_json(summary) | ({"top": table} if top else {}))
+        return
+    for sample in summary.samples:
+        print(f"engine: skipped: {sample}", file=sys.stderr)
+    print(_summary_line(request, summary))
+    for name, value in summary.counters.items():
+        print(f"  {name}: {value:,}")
+    width = max((len(f"{value:,}") for _, value in table), default=0)
+    for key, value in table:
+        print(f"{value:>{width},}  {key}")
+
+
+def job_title(request: Request) -> str:
+    """Return the name of the job as the user knows it."""
+    return os.path.basename(request.app) if request.job else request.app
+
+
+@contextmanager
+def stdout_to_stderr() -> Iterator[None]:
+    """Send the output of a job to stderr, since stdout is for one JSON object.
+
+    The file descriptors are exchanged too, since worker processes inherit them. In a program with
+    other threads, which may be writing, nothing is changed.
+    """
+    if threading.current_thread() is not threading.main_thread() or sys.stderr is None:
+        yield
+        return
+    try:
+        saved_stdout = os.dup(1)
+    except OSError:  # stdout is closed
+        saved_stdout = -1
+    if sys.stdout is not None:
+        sys.stdout.flush()
+    try:
+        if saved_stdout >= 0:
+            os.dup2(2, 1)
+        with redirect_stdout(sys.stderr):
+            yield
+    finally:
+        if saved_stdout >= 0:
+            from engine.mapreduce.executor import flush_streams
+
+            flush_streams()  # a job may have another reference to `sys.stdout`
+            os.dup2(saved_stdout, 1)
+            os.close(saved_stdout)
+
+
+def summary_json(summary: Summary) -> dict[str, Any]:
+    """Return the JSON object of a finished job."""
+    from engine import __version__
+
+    return {
+        "seconds": round(summary.seconds, 6),
+        "bytes": summary.bytes,
+        "mb_per_second": round(_megabytes_per_second(summary), 3),
+        "words": summary.words,
+        "distinct": summary.distinct,
+        "workers": summary.workers,
+        "attempts": summary.attempts,
+        "rss_max_bytes": summary.rss_max_bytes,
+        "output": summary.output,
+        "skipped": summary.skipped,
+        "deaths": summary.deaths,
+        "notes": summary.notes,
+        **({"counters": dict(summary.counters)} if summary.counters else {}),
+        **({"samples": summary.samples} if summary.samples else {}),
+        **({"warnings": summary.warnings} if summary.warnings else {}),
+        "version": __version__,
+        "error": None,
+    }
+
+
+def _summary_line(request: Request, summary: Summary) -> str:
+    """Return the result of a finished job in one line."""
+    app = job_title(request)
+    if summary.notes.get("complete"):
+        return f"{app}: was already complete; output in {summary.output}"
+    unit = "words" if summary.notes.get("native") and _counts_words(request) else "records"
+    parts = [
+        f"{app}: {format_bytes(summary.bytes)}, {summary.words:,} {unit}, "
+        f"{summary.distinct:,} distinct in {summary.seconds:.2f} s "
+        f"({format_bytes(_megabytes_per_second(summary) * 1e6)}/s, "
+        f"{plural(summary.workers, 'worker')})"
+    ]
+    if summary.skipped:
+        parts.append(f"{plural(summary.skipped, 'bad record')} skipped")
+    if summary.deaths:
+        was = "was" if summary.deaths == 1 else "were"
+        parts.append(f"{plural(summary.deaths, 'worker')} died and {was} replaced")
+    return "; ".join([*parts, f"output in {summary.output}"])
+
+
+def _counts_words(request: Request) -> bool:
+    """Return whether the kernel of a native job, or of the first step, is that of word count."""
+    from engine.mapreduce.job import Pipeline
+    from engine.mapreduce.job_loader import find_job_class, step_classes
+
+    cls = request.job or find_job_class(request.app)
+    if issubclass(cls, Pipeline):
+        cls = step_classes(cls, request.app)[0]
+    return cls.native == "words"
+
+
+def _megabytes_per_second(summary: Summary) -> float:
+    """Return the megabytes (10**6 bytes) of input per second."""
+    return summary.bytes / 1e6 / summary.seconds if summary.seconds > 0 else 0.0

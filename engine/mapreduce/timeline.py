@@ -1,0 +1,129 @@
+"""Timeline of a job: which worker ran which task when, and with what outcome.
+
+A worker runs its tasks one after another, so an attempt begins when it was sent or when the worker
+has reported the one before, whichever is later. Times are seconds since the start of the job. When
+there are too many spans, neighbours of the same kind are merged, so the size is bounded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from engine.record import Record
+
+SPANS_MAX = 1000
+"""Spans that remain after merging; up to twice as many are kept between two merges."""
+
+
+class Span(Record):
+    """Time that a worker has spent on one attempt, or on several that were merged."""
+
+    step: int
+    node: int
+    kind: str
+    """"map", "commit" (writing a run) or "reduce"."""
+    task: int
+    """The split or partition; of merged spans, that of the first."""
+    start: float
+    end: float
+    outcome: str
+    """"running", "uncommitted", "done", "failed", "lost" (with its worker) or "discarded" (without
+    a failure: another copy has won, or the job has ended)."""
+    backup: bool = False
+    """The attempt began while another attempt of its task was current."""
+    tasks: int = 1
+
+
+class Timeline:
+    """Spans of all steps of a job. Attempts are identified by their numbers within a step."""
+
+    def __init__(self) -> None:
+        self.open: dict[int, Span] = {}
+        """Spans of the current attempts, by number."""
+        self._queues: dict[int, list[int]] = {}
+        """Attempts that each worker has not yet reported; it is running the first."""
+        self._free_at: dict[int, float] = {}
+        """Time of the last report of each worker."""
+        self._closed: list[Span] = []
+        self._merge_at = 2 * SPANS_MAX
+
+    def start(self, number: int, span: Span) -> None:
+        """Add an attempt that was sent at `span.start`."""
+        self.open[number] = span
+        self._queues.setdefault(span.node, []).append(number)
+
+    def reported(self, number: int, now: float) -> None:
+        """End the work on an attempt. Its outcome is not known before `close`."""
+        span = self.open.get(number)
+        if span is not None and span.outcome == "running":
+            self.open[number] = self._until(span, now)._replace(outcome="uncommitted")
+            self._queues[span.node].remove(number)
+            self._free_at[span.node] = now
+
+    def committed(self, numbers: Iterable[int], now: float) -> None:
+        """Add the time since a worker's last report, in which it has written the run of these."""
+        for number in numbers:
+            self.reported(number, now)
+        spans = [self.open[number] for number in numbers if number in self.open]
+        if spans and (start := self._free_at[spans[0].node]) < now:
+            first = spans[0]
+            self._add(Span(first.step, first.node, "commit", first.task, start, now, "done"))
+            self._free_at[first.node] = now
+
+    def close(self, number: int, now: float, outcome: str) -> None:
+        """Give an attempt its outcome. One that its worker has not begun leaves no span."""
+        span = self.open.pop(number, None)
+        if span is None:
+            return
+        if span.outcome == "running":
+            queue = self._queues[span.node]
+            if queue[0] != number:
+                queue.remove(number)
+                return
+            span = self._until(span, now)
+            del queue[0]
+            self._free_at[span.node] = now
+        self._add(span._replace(outcome=outcome))
+
+    def forget(self, node: int) -> None:
+        """Remove the spans of a worker without current attempts."""
+        self._closed = [span for span in self._closed if span.node != node]
+
+    def spans(self, now: float) -> list[Span]:
+        """Return all spans in the order of their starts; those that are running end `now`."""
+        running = [self._until(self.open[q[0]], now) for q in self._queues.values() if q]
+        waiting = [span for span in self.open.values() if span.outcome != "running"]
+        if len(waiting) > SPANS_MAX:
+            waiting = merge_spans(waiting)
+        return sorted(self._closed + waiting + running, key=lambda span: span.start)
+
+    def _until(self, span: Span, now: float) -> Span:
+        return span._replace(start=max(span.start, self._free_at.get(span.node, 0.0)), end=now)
+
+    def _add(self, span: Span) -> None:
+        self._closed.append(span)
+        if len(self._closed) > self._merge_at:
+            self._closed = merge_spans(self._closed)
+            self._merge_at = len(self._closed) + SPANS_MAX
+
+
+def merge_spans(spans: list[Span]) -> list[Span]:
+    """Merge the spans of a worker that are alike and begin in the same interval.
+
+    The intervals are as short as `SPANS_MAX` allows. Spans with different outcomes are never
+    merged, so a failure stays visible.
+    """
+    duration = max(span.end for span in spans) or 1.0
+    intervals = SPANS_MAX
+    while len(spans) > SPANS_MAX and intervals:
+        merged: dict[tuple[object, ...], Span] = {}
+        for span in spans:
+            interval = int(span.start * intervals / duration)
+            key = (span.step, span.node, span.kind, span.outcome, span.backup, interval)
+            if (first := merged.get(key)) is not None:
+                start, end = min(first.start, span.start), max(first.end, span.end)
+                span = first._replace(start=start, end=end, tasks=first.tasks + span.tasks)
+            merged[key] = span
+        spans = list(merged.values())
+        intervals //= 2
+    return spans

@@ -1,0 +1,246 @@
+"""HTML of a job's status: the live page and the report, which is the same page without a script.
+
+Texts that come from a job or its input pass through `_text`. In addition, the content security
+policy allows only the page's own style and script, by their digests.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from hashlib import sha256
+from html import escape
+from time import localtime, strftime
+from typing import Any
+
+from engine.mapreduce.units import format_bytes, format_duration, plural
+from engine.web import job_charts
+from engine.web.job_style import STYLE
+
+Status = dict[str, Any]
+
+HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine mr">\n'
+"""Beginning of every page, by which an earlier report is recognised."""
+
+SCRIPT = r"""
+"use strict";
+/* The server holds each request for a moment. Without timers, this also works in a hidden tab. */
+async function follow() {
+  const lost = document.getElementById("lost");
+  while (!document.querySelector("[data-ended]")) {
+    const next = document.createElement("template");
+    try {
+      const response = await fetch("next.html");
+      if (!response.ok) throw new Error(response.statusText);
+      next.innerHTML = await response.text();
+    } catch {
+      lost.hidden = false;
+      document.body.className = "stale";
+      await new Promise(resolve => setTimeout(resolve, 2000));
+      continue;
+    }
+    lost.hidden = true;
+    document.body.className = "";
+    /* Parts that are unchanged stay, so that text in them can be selected. */
+    for (const part of [...next.content.children]) {
+      const old = document.getElementById(part.id);
+      if (!old.isEqualNode(part)) old.replaceWith(part);
+    }
+    document.title = document.getElementById("verdict").dataset.title;
+  }
+}
+follow();
+"""
+
+
+def _digest(text: str) -> str:
+    return f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
+
+
+_REPORT_POLICY = (
+    f"default-src 'none'; style-src {_digest(STYLE)}; img-src data:; base-uri 'none'; "
+    "form-action 'none'"
+)
+POLICY = (
+    f"{_REPORT_POLICY}; script-src {_digest(SCRIPT)}; connect-src 'self'; frame-ancestors 'none'"
+)
+_INVISIBLE = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+"""Control characters, changes of the writing direction, and bytes that were not valid UTF-8."""
+
+
+def has_ended(status: Status) -> bool:
+    """Return whether this is the final status of its job."""
+    return status["phase"] in ("done", "failed", "interrupted")
+
+
+def render_page(status: Status, *, live: bool) -> bytes:
+    """Return the whole page; a `live` one follows the job until it ends."""
+    policy = f'<meta http-equiv="Content-Security-Policy" content="{_REPORT_POLICY}">\n'
+    head = (
+        f'{HEAD}<meta charset="utf-8">\n{"" if live else policy}'
+        '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
+        '<link rel="icon" href="data:,">\n'
+        f"<title>{_title(status)}</title>\n<style>{STYLE}</style>\n</head>\n<body>\n"
+        f"<h1>{_text(status['job'])} <span>· engine mr</span></h1>\n"
+    )
+    tail = "</main>\n</body>\n</html>\n"
+    if live:
+        head += (
+            '<p id="lost" role="alert" hidden>The job does not answer: it was killed or suspended. '
+            "This is its last known state.</p>\n"
+        )
+        tail = f"</main>\n<script>{SCRIPT}</script>\n</body>\n</html>\n"
+    return f"{head}<main>\n".encode() + render_content(status, live=live) + tail.encode()
+
+
+def render_content(status: Status, *, live: bool) -> bytes:
+    """Return the parts of the page that change: always the same elements, each with an ID."""
+    sections = {
+        "errors": _errors(status),
+        "timeline": _timeline(status),
+        "partitions": _partitions(status),
+        "rate": _rate(status),
+        "counters": _counters(status),
+        "skipped": _skipped(status),
+        "warnings": _list("Warnings", [_text(text) for text in status["warnings"]]),
+    }
+    parts = [_verdict(status), _facts(status)]
+    parts += [f'<section id="{name}">{html}</section>' for name, html in sections.items()]
+    started = strftime("%Y-%m-%d %H:%M:%S %Z", localtime(status["started_at"]))
+    link = '<a href="status.json">as JSON</a>' if live and not has_ended(status) else ""
+    parts.append(f'<footer id="footer" class="small"><span>Started {started}</span>{link}</footer>')
+    return "\n".join(parts).encode()
+
+
+def _text(text: str) -> str:
+    """Return a text as HTML, with invisible characters as escape sequences."""
+    return escape(_INVISIBLE.sub(lambda match: ascii(match[0])[1:-1], text))
+
+
+# --- verdict and figures -------------------------------------------------------------------------
+
+
+def _state(status: Status) -> str:
+    """Return the phase with its progress, such as `Map 62 %`."""
+    phase = status["phase"]
+    text = {"publish": "publishing"}.get(phase, phase)
+    if phase in ("map", "reduce"):
+        text += f" {int(100 * status['fraction'])} %"
+    if status["step_count"] > 1 and phase != "done":
+        text = f"step {status['step']} of {status['step_count']}: {text}"
+    return str(text[0].upper() + text[1:])
+
+
+def _title(status: Status) -> str:
+    return f"{_state(status)} · {_text(status['job'])}"
+
+
+def _verdict(status: Status) -> str:
+    phase, line, style, bar = status["phase"], _state(status), "", ""
+    seconds = format_duration(status["seconds"])
+    detail = f"Output goes to <code>{_text(status['output'])}</code>"
+    if phase == "done":
+        line, style = f"Done in {seconds}", "good"
+        detail = f"Output in <code>{_text(status['output'])}</code>"
+    elif phase == "failed":
+        line, style, detail = f"{line} after {seconds}", "bad", _text(status["error"] or "")
+    elif phase == "interrupted":
+        line, style, detail = f"{line} after {seconds}", "care", "The job was stopped by a signal."
+    elif phase in ("map", "reduce"):
+        bar = job_charts.meter(status["fraction"], phase)
+        if status["seconds_left"] is not None:
+            line += f", about {format_duration(max(0.1, status['seconds_left']))} left"
+    ended = " data-ended" if has_ended(status) else ""
+    return (
+        f'<div id="verdict" data-title="{_title(status)}"{ended}>'
+        f'<p class="{style}">{line}</p><p>{detail}</p>{bar}</div>'
+    )
+
+
+def _facts(status: Status) -> str:
+    summary, steps = status["summary"], status["steps"]
+    facts = [("Time", format_duration(status["seconds"]), "")]
+    if summary or steps:
+        facts.append(("Input", format_bytes(status["bytes_total"]), ""))
+        facts.append(("Input rate", f"{format_bytes(status['mb_per_second'] * 1e6)}/s", ""))
+    if summary:
+        facts.append(("Keys", f"{summary['distinct']:,}", ""))
+        facts.append(("Workers", f"{summary['workers']:,}", ""))
+    elif steps:
+        step = steps[-1]
+        name = "splits" if step["splits_done"] < step["splits"] else "partitions"
+        facts.append((name.title(), f"{step[f'{name}_done']}/{step[name]}", ""))
+        if not has_ended(status):
+            facts.append(("Workers", f"{sum(one['alive'] for one in status['workers']):,}", ""))
+    if summary or steps:
+        facts.append(("Deaths", f"{status['deaths']:,}", "bad" if status["deaths"] else ""))
+        facts.append(("Skipped", f"{status['skipped']:,}", "care" if status["skipped"] else ""))
+    pairs = [f'<div><dt>{n}</dt><dd class="{style}">{v}</dd></div>' for n, v, style in facts]
+    return f'<dl id="facts" class="facts">{"".join(pairs)}</dl>'
+
+
+# --- sections ------------------------------------------------------------------------------------
+
+
+def _heading(title: str, extra: str = "") -> str:
+    return f'<div class="head"><h2>{title}</h2>{extra}</div>'
+
+
+def _list(title: str, items: list[str], note: str = "") -> str:
+    if not items:
+        return ""
+    rows = "".join(f"<li>{item}</li>" for item in items)
+    return f'{_heading(title, note)}<ul class="card messages">{rows}</ul>'
+
+
+def _errors(status: Status) -> str:
+    """Return the errors, the newest first."""
+    items = []
+    for error in reversed(status["errors"]):
+        where = [f"after {format_duration(error['seconds'])}"]
+        where += [f"step {error['step']}"] * (status["step_count"] > 1)
+        where += [f"worker {error['node']}"] * (error["node"] is not None)
+        detail = f"<pre>{_text(error['detail'].rstrip())}</pre>" if error["detail"] else ""
+        items.append(f'<span class="small">{", ".join(where)}</span>{_text(error["text"])}{detail}')
+    return _list("Errors", items)
+
+
+def _timeline(status: Status) -> str:
+    if status["on"] == "spark":
+        note = "On Spark, tasks and partitions are shown by Spark's own web UI."
+        return f'{_heading("Timeline")}<p class="note">{note}</p>'
+    if not status["workers"]:
+        return ""
+    return _heading("Timeline", job_charts.legend(status["timeline"])) + job_charts.timeline(status)
+
+
+def _partitions(status: Status) -> str:
+    charts = []
+    for step in status["steps"]:
+        if any(step["partition_bytes"]):
+            name = f'<p class="small">step {step["step"]}: {_text(step["name"])}</p>'
+            heading = _heading("Bytes per partition", name if status["step_count"] > 1 else "")
+            chart = job_charts.partitions(step["partition_bytes"])
+            charts.append(f"<section>{heading}{chart}</section>")
+    return "".join(charts)
+
+
+def _rate(status: Status) -> str:
+    rates = status["rates"]
+    if len(rates) < 4 or not any(value for _, value in rates):
+        return ""
+    return _heading("Input read per second") + job_charts.rate(rates, status["seconds"])
+
+
+def _counters(status: Status) -> str:
+    rows = [
+        f"<div><dt>{_text(name)}</dt><dd>{value:,}</dd></div>"
+        for name, value in status["counters"].items()
+    ]
+    return f'{_heading("Counters")}<dl class="card pairs">{"".join(rows)}</dl>' if rows else ""
+
+
+def _skipped(status: Status) -> str:
+    samples = status["samples"]
+    note = f'<p class="small">{plural(len(samples), "sample")} of {status["skipped"]:,}</p>'
+    return _list("Skipped records", [_text(sample) for sample in samples], note)

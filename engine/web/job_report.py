@@ -1,0 +1,60 @@
+"""Report of a MapReduce job: its final status as one HTML or JSON file."""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import Any
+
+from engine.errors import UsageError
+from engine.storage.files import write_atomically
+from engine.web.job_page import HEAD, render_page
+
+_JSON_HEAD = '{"format": "engine job status 1"'
+
+
+def default_report_path(out: str) -> str:
+    """Return `OUT-report.html`: beside a directory, or in the working directory for a URL."""
+    scheme, is_url, rest = out.partition("://")
+    if not is_url:
+        return f"{os.path.abspath(out)}-report.html"
+    name = rest.partition("?")[0].rstrip("/").rpartition("/")[2].rpartition("@")[2]
+    return os.path.abspath(f"{name or scheme}-report.html")
+
+
+def check_report_path(path: str, out: str) -> None:
+    """Raise UsageError unless a report may be written to this path."""
+    if not path or "://" in path or os.path.isdir(path) or path.endswith("/"):
+        raise UsageError(f"--report {path}: give the name of a local file, such as report.html.")
+    real, output = os.path.realpath(path), os.path.realpath(out)
+    if os.path.commonpath([real, output]) == output:
+        raise UsageError(
+            f"--report {path}: give a file outside of --out, which is only for results."
+        )
+    folder = os.path.dirname(real)
+    if not os.path.isdir(folder) and os.path.commonpath([folder, output]) != folder:
+        raise UsageError(f"--report {path}: there is no directory {folder}; make it first.")
+    if os.path.lexists(path) and not _is_replaceable(path):
+        raise UsageError(f"{path} exists and is not a report; name another file with --report.")
+
+
+def _is_replaceable(path: str) -> bool:
+    """Return whether the file is empty or a report, and so no input that was named by mistake."""
+    if not os.path.isfile(path):
+        return False
+    try:
+        with open(path, "rb") as file:
+            start = file.read(len(HEAD))
+    except OSError:
+        return False
+    return not start or start.startswith((HEAD.encode(), _JSON_HEAD.encode()))
+
+
+def write_report(path: str, status: dict[str, Any]) -> None:
+    """Write the report: as JSON if the name ends in `.json`, else as a page. Raises OSError."""
+    if path.lower().endswith(".json"):
+        data = json.dumps(status).encode() + b"\n"
+    else:
+        data = render_page(status, live=False)
+    os.makedirs(os.path.dirname(os.path.abspath(path)), exist_ok=True)
+    write_atomically(path, data, sync=False)

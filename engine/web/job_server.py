@@ -1,0 +1,76 @@
+"""Status page of a MapReduce job, served by a process of its own.
+
+A thread in the job's process would prevent the forking of workers, and would wait for the GIL
+while a job runs inline. So the job writes each status to a file without a name, and passes its
+descriptor over a socket: that never blocks, and leaves nothing behind. This is the job's side;
+`engine.web.job_server_process` is the other.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import tempfile
+from typing import Any
+
+from engine.closeable import Closeable
+from engine.errors import RefusedError
+from engine.runtime.child_setup import lasting_parent
+from engine.runtime.interpreter import Interpreter, has_exited
+
+START_SECONDS = 60.0
+END_SECONDS = 10.0
+"""Time for open pages to receive the final status, after which the server is killed."""
+
+
+class JobStatusServer(Closeable):
+    """Server process on the loopback address. Raises RefusedError if the port is in use."""
+
+    def __init__(self, port: int, status: dict[str, Any]) -> None:
+        self._channel, theirs = socket.socketpair()
+        with theirs:
+            entry = "engine.web.job_server_process:serve_status"
+            self._process = Interpreter(entry, (theirs.fileno(),), (lasting_parent(), port))
+        try:
+            self._channel.settimeout(START_SECONDS)
+            self.publish(status)
+            self.address = self._read_address()
+        except BaseException:
+            self._process.kill()
+            self.close()
+            raise
+        self._channel.setblocking(False)
+
+    def _read_address(self) -> str:
+        try:
+            with self._channel.makefile(encoding="utf-8") as lines:
+                line = lines.readline().strip()
+        except OSError:
+            line = ""
+        if not line.startswith("http://"):
+            raise RefusedError(line or "The status page did not start; run without --status.")
+        return line
+
+    def publish(self, status: dict[str, Any]) -> None:
+        """Replace the status that is served. If the server is busy or gone, it is dropped."""
+        try:
+            with tempfile.TemporaryFile() as file:
+                file.write(json.dumps(status, separators=(",", ":")).encode())
+                file.flush()
+                socket.send_fds(self._channel, [b"!"], [file.fileno()])
+        except OSError:
+            pass  # the page falls behind, and the job continues
+
+    def close(self) -> None:
+        """End the server, after open pages have received the last status."""
+        try:
+            # Forked processes may have a copy of the descriptor, so closing is not enough.
+            self._channel.shutdown(socket.SHUT_WR)
+            has_exited(self._process.sentinel, int(END_SECONDS * 1000))
+        except OSError:
+            pass  # the server has ended already
+        finally:
+            self._channel.close()
+            self._process.kill()
+            self._process.join()
+            self._process.close()

@@ -1,0 +1,137 @@
+"""Process that serves the status page of a job; `engine.web.job_server` starts it.
+
+An open page requests `/next.html` in a loop, and each request is held for a moment. So the server
+knows which pages are open, and ends only when they have the final status.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import socket
+import threading
+from collections import deque
+from time import monotonic
+from typing import Any
+
+from engine.errors import RefusedError
+from engine.runtime.child_setup import become_child
+from engine.web.http_server import CONNECTIONS_MAX, HttpServer, Response
+from engine.web.job_page import POLICY, has_ended, render_content, render_page
+
+REFRESH_SECONDS = 0.5
+RETURN_SECONDS = 3.0
+"""A page that sends no further request within this time counts as closed."""
+HTML = "text/html; charset=utf-8"
+
+
+class StatusResponder:
+    """The latest status of a job, and the responses made from it; used by several threads."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._data, self._received_at = b"", 0.0
+        self._ended = False
+        self._held = 0
+        """Requests of `/next.html` that have no response yet."""
+        self._expected: deque[float] = deque(maxlen=CONNECTIONS_MAX)
+        """For each page that will send another request, the time until which to wait for it."""
+        self._last_threads: list[threading.Thread] = []
+        """Threads that send the final status."""
+
+    def receive(self, channel: socket.socket) -> bool:
+        """Wait for the next status; return False if there will be none."""
+        byte, descriptors, _, _ = socket.recv_fds(channel, 1, 1)
+        for descriptor in descriptors:
+            with os.fdopen(descriptor, "rb") as file:
+                file.seek(0)
+                data = file.read()
+            with self._changed:
+                self._data, self._received_at = data, monotonic()
+        return bool(byte)
+
+    def _status(self) -> dict[str, Any]:
+        """Return the latest status. Its clock continues while a task keeps the job from sending."""
+        with self._changed:
+            data, age = self._data, monotonic() - self._received_at
+        status: dict[str, Any] = json.loads(data)
+        if not has_ended(status):
+            status["seconds"] = round(status["seconds"] + age, 3)
+            for span in status["timeline"]:
+                if span["outcome"] == "running":
+                    span["end"] = status["seconds"]
+        return status
+
+    def json_response(self) -> Response:
+        """Return the status as JSON."""
+        body = json.dumps(self._status(), separators=(",", ":"))
+        return Response("application/json", body.encode())
+
+    def page_response(self) -> Response:
+        """Return the whole page."""
+        status = self._status()
+        with self._changed:
+            self._responded(status)
+        return Response(HTML, render_page(status, live=True), POLICY)
+
+    def next_response(self) -> Response:
+        """Return the content of the page after a moment, or at once when the job ends."""
+        with self._changed:
+            self._held += 1
+            if self._expected:
+                self._expected.pop()
+            self._changed.wait_for(lambda: self._ended, REFRESH_SECONDS)
+        status = self._status()
+        body = render_content(status, live=True)
+        with self._changed:
+            self._held -= 1
+            self._responded(status)
+        return Response(HTML, body)
+
+    def _responded(self, status: dict[str, Any]) -> None:
+        if has_ended(status):
+            self._last_threads.append(threading.current_thread())
+        else:
+            self._expected.append(monotonic() + RETURN_SECONDS)
+        self._changed.notify_all()
+
+    def finish(self) -> None:
+        """Wait until all open pages have the last status."""
+        with self._changed:
+            self._ended = True
+            self._changed.notify_all()
+            deadline = monotonic() + 2 * RETURN_SECONDS
+            while True:
+                until = deadline if self._held else min(deadline, max(self._expected, default=0))
+                if until <= monotonic():
+                    break
+                self._changed.wait(until - monotonic())
+            threads = list(self._last_threads)
+        for thread in threads:
+            thread.join(RETURN_SECONDS)
+
+
+def serve_status(descriptor: int, parent: int | None, port: int) -> None:
+    """Serve until the job closes the channel; first send it the address, or an error."""
+    become_child("engine: status page", parent, None)
+    gc.enable()
+    channel, responder = socket.socket(fileno=descriptor), StatusResponder()
+    paths = {
+        "/": responder.page_response,
+        "/status.json": responder.json_response,
+        "/next.html": responder.next_response,
+    }
+    if not responder.receive(channel):
+        return
+    try:
+        server = HttpServer(port, paths)
+    except RefusedError as error:
+        channel.sendall(f"{error}\n".encode())
+        return
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    channel.sendall(f"{server.address}/\n".encode())
+    while responder.receive(channel):
+        pass
+    responder.finish()
+    os._exit(0)
