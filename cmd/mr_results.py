@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 from typing import TYPE_CHECKING, Any
 
+from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.units import format_bytes, plural
 from engine_cmd.flags import print_json
 
@@ -101,7 +102,7 @@ def _summary_line(request: Request, summary: Summary) -> str:
     app = job_title(request)
     if summary.notes.get("complete"):
         return f"{app}: was already complete; output in {summary.output}"
-    unit = "words" if summary.notes.get("native") and _counts_words(request) else "records"
+    unit = "words" if _counts_words(request, summary) else "records"
     parts = [
         f"{app}: {format_bytes(summary.bytes)}, {summary.words:,} {unit}, "
         f"{summary.distinct:,} distinct in {summary.seconds:.2f} s "
@@ -116,15 +117,13 @@ def _summary_line(request: Request, summary: Summary) -> str:
     return "; ".join([*parts, f"output in {summary.output}"])
 
 
-def _counts_words(request: Request) -> bool:
-    """Return whether the kernel of a native job, or of the first step, is that of word count."""
-    from engine.mapreduce.job import Pipeline
-    from engine.mapreduce.job_loader import find_job_class, step_classes
-
-    cls = request.job or find_job_class(request.app)
-    if issubclass(cls, Pipeline):
-        cls = step_classes(cls, request.app)[0]
-    return cls.native == "words"
+def _counts_words(request: Request, summary: Summary) -> bool:
+    """Return whether the job ran in the kernel of word count; other jobs count records."""
+    if request.app in BUILT_IN:
+        return request.app == "wordcount"
+    # Finding the class would import its file again. A subclass of WordCount needs this module.
+    module = BUILT_IN["wordcount"].partition(":")[0]
+    return bool(summary.notes.get("native")) and module in sys.modules
 
 
 def _megabytes_per_second(summary: Summary) -> float:

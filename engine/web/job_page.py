@@ -122,13 +122,13 @@ def _text(text: str) -> str:
 
 def _state(status: Status) -> str:
     """Return the phase with its progress, such as `Map 62 %`."""
-    phase = status["phase"]
+    phase: str = status["phase"]
     text = {"publish": "publishing"}.get(phase, phase)
     if phase in ("map", "reduce"):
         text += f" {int(100 * status['fraction'])} %"
     if status["step_count"] > 1 and phase != "done":
         text = f"step {status['step']} of {status['step_count']}: {text}"
-    return str(text[0].upper() + text[1:])
+    return text[0].upper() + text[1:]
 
 
 def _title(status: Status) -> str:
