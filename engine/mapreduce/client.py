@@ -17,10 +17,16 @@ from typing import Any
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce import splits
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.job import Pipeline
-from engine.mapreduce.job_loader import absolute_job_name, find_job_class
-from engine.mapreduce.output_committer import OutputDirectory, read_manifest
-from engine.mapreduce.planner import MEMORY_BYTES_MIN, inputs_for_manifest
+from engine.mapreduce.job import Job, Pipeline
+from engine.mapreduce.job_loader import absolute_job_name, find_job_class, step_classes
+from engine.mapreduce.output_committer import (
+    MANIFEST,
+    OutputDirectory,
+    manifest_name,
+    read_manifest,
+)
+from engine.mapreduce.output_formats import format_of_manifest
+from engine.mapreduce.planner import MEMORY_BYTES_MIN, inputs_for_manifest, output_format_of
 from engine.mapreduce.request import Request, Summary
 from engine.runtime.termination import Terminated, termination
 
@@ -53,7 +59,24 @@ def _run_steps(request: Request) -> Summary:
         return _run_job(request)
     from engine.mapreduce.pipeline import run_pipeline
 
-    return run_pipeline(request, cls, _run_job)
+    last = _last_step(request)
+    output_format_of(request, last).check(last)  # before the earlier steps run
+    summary = run_pipeline(request, cls, _run_job)
+    _rename_manifest(summary.output)
+    return summary
+
+
+def _last_step(request: Request) -> type[Job]:
+    """Return the class of the job that writes the output."""
+    cls = request.job or request.loaded or find_job_class(request.app)
+    return step_classes(cls, request.app)[-1] if issubclass(cls, Pipeline) else cls
+
+
+def _rename_manifest(out: str) -> None:
+    """Give the manifest of a pipeline the name that its format needs."""
+    name, written = manifest_name(read_manifest(out) or {}), os.path.join(out, MANIFEST)
+    if name != MANIFEST and os.path.exists(written):
+        os.rename(written, os.path.join(out, name))
 
 
 def _run_job(request: Request) -> Summary:
@@ -121,6 +144,7 @@ def _check_finished(request: Request, output: OutputDirectory, manifest: dict[st
         "options": dict(request.options),
         "partitions": request.reducers,
         "inputs": inputs,
+        "--format or --compress": output_format_of(request, _last_step(request)),
     }
     paths = {entry["path"] for entry in inputs}
 
@@ -129,6 +153,7 @@ def _check_finished(request: Request, output: OutputDirectory, manifest: dict[st
         return path in paths or not splits.is_excluded(path, request.inputs)
 
     finished = manifest | {"inputs": [e for e in manifest["inputs"] if read_today(e["path"])]}
+    finished["--format or --compress"] = format_of_manifest(manifest)
     for name, value in requested.items():
         if finished[name] != value:
             raise RefusedError(

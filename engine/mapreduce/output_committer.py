@@ -2,8 +2,9 @@
 
 ::
 
-    OUT/mr-out-0 … mr-out-(R-1)   sorted lines; there only when complete
+    OUT/mr-out-0 … mr-out-(R-1)   with the suffix of their format; there only when complete
     OUT/manifest.json             written last: if it exists, all outputs are complete
+                                  (`_manifest.json` beside Parquet files)
     OUT/.job/                     while a job runs, or after it was killed:
         lock                        held by the coordinator
         journal                     accepted files (engine.storage.journal)
@@ -11,6 +12,7 @@
         scratch/                    runs, unless --scratch names another disk
         pages                       progress of the workers
         state                       values that the job's program has set
+        published                   names of the old and new outputs, once publishing has begun
 
 Only the coordinator renames files. Publishing can be repeated: if a coordinator dies halfway, the
 next one finds each part either in `.job/parts` or already in place.
@@ -19,12 +21,12 @@ next one finds each part either in `.job/parts` or already in place.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Container
+from typing import Any, BinaryIO
 
 from engine.errors import EngineError, RefusedError
-from engine.kernels.checksum import crc32c
 from engine.mapreduce.messages import OutputAccepted, Publish
+from engine.mapreduce.output_formats import OutputFormat, format_of_manifest, measure_file
 from engine.storage.files import (
     DirectoryLock,
     remove_tree,
@@ -37,12 +39,14 @@ from engine.storage.journal import Journal
 from engine.wire.addresses import is_valid_socket_path, private_address
 
 MANIFEST = "manifest.json"
+MANIFESTS = (MANIFEST, f"_{MANIFEST}")
+"""Readers of a Parquet dataset fail on any other file, unless its name begins with "_" or "."."""
+OUTPUT_PREFIX = "mr-out-"
 FORMAT = "engine.mapreduce/1"
 SCRATCH_PREFIX = ".engine-mr-"
 """Begins with a dot, so that no job reads the directory as a part of its input."""
 STEPS = ".steps"
 """Directory with the outputs of the earlier steps of a pipeline, until the last one is complete."""
-_CHUNK = 1 << 20
 _HEAD_BYTES = 4096
 """The format is the first entry of a manifest."""
 
@@ -57,6 +61,7 @@ class OutputDirectory:
         self.parts_path = os.path.join(self.job_path, "parts")
         self.pages_path = os.path.join(self.job_path, "pages")
         self.state_path = os.path.join(self.job_path, "state")
+        self._published_path = os.path.join(self.job_path, "published")
         self.created = False
         self.interrupted = False
         """Publishing has begun and not ended, so the journal must be kept for a resume."""
@@ -155,7 +160,7 @@ class OutputDirectory:
         The socket of this job's own workers stays, since they may already be connected.
         """
         if read_manifest(self.path) is None:
-            self._remove_old_outputs(0)
+            self._remove_old_outputs()
         self._remove_old_scratch()
         unlink_if_exists(self.journal_path)
         for folder in (self.parts_path, os.path.join(self.job_path, "scratch")):
@@ -168,7 +173,7 @@ class OutputDirectory:
         if interrupted:
             # Outputs without a manifest are from an interrupted publish. Delete them before the
             # journal, which shows that they are ours.
-            self._remove_old_outputs(0)
+            self._remove_old_outputs()
             self._remove_old_scratch()
         unlink_if_exists(self.journal_path)
         with os.scandir(self.job_path) as entries:
@@ -230,98 +235,165 @@ class OutputDirectory:
         self, work: Publish, manifest: dict[str, Any], crash_point: Callable[[str], None]
     ) -> tuple[int, ...]:
         """Put all parts in place, the manifest last; return the partitions whose part is lost."""
-        lost = tuple(part.partition for part in work.parts if not self._is_intact(part))
-        if lost:
-            return lost
+        form = format_of_manifest(manifest)
+        paths = [self._find_intact(part, form) for part in work.parts]
+        if not all(paths):
+            return tuple(p.partition for p, path in zip(work.parts, paths, strict=True) if not path)
         crash_point("publish verified")
-        for part in work.parts:
+        parts = _align(form, work.parts, paths)
+        for part in parts:
             if os.path.exists(part.path):
                 with open(part.path, "rb", buffering=0) as file:
                     sync_file(file.fileno())
+        names = {_output_name(part, form) for part in parts}
+        self._record_names(names)
         crash_point("publish synced")
         self.interrupted = True
         self._remove_manifest()
-        for part in work.parts:
-            self._publish_part(part)
+        for part in parts:
+            self._publish_part(part, form)
             crash_point("publish renamed")
-        self._remove_old_outputs(len(work.parts))
+        self._remove_old_outputs(keep=names)
         sync_directory(self.path)
         crash_point("publish placed")
-        self._write_manifest(work.parts, manifest)
+        files = [_manifest_entry(part, form) for part in parts]
+        write_manifest(self.path, {"format": FORMAT, **manifest, "files": files})
         self.interrupted = False
         crash_point("publish complete")
         return ()
 
-    def _publish_part(self, part: OutputAccepted) -> None:
+    def _publish_part(self, part: OutputAccepted, form: OutputFormat) -> None:
+        path = os.path.join(self.path, _output_name(part, form))
         try:
-            os.rename(part.path, self._output_path(part.partition))
+            os.rename(part.path, path)
         except FileNotFoundError:  # already in place: an earlier coordinator was killed afterwards
-            if self._checksum_of(self._output_path(part.partition)) != part.digest:
+            if measure_file(path) != (part.size, part.digest):
                 raise
 
-    def _output_path(self, partition: int) -> str:
-        return os.path.join(self.path, f"mr-out-{partition}")
-
-    def _is_intact(self, part: OutputAccepted) -> bool:
-        """Return whether the part is undamaged, either in `.job/parts` or already in place."""
-        for path in (part.path, self._output_path(part.partition)):
+    def _find_intact(self, part: OutputAccepted, form: OutputFormat) -> str:
+        """Return the path of a part, in `.job/parts` or already in place; "" if it is damaged."""
+        for path in (part.path, os.path.join(self.path, _output_name(part, form))):
             try:
                 # Read the whole file: parts are not synced yet, so a crash may have damaged them.
-                same_size = os.stat(path).st_size == part.size
-                return same_size and self._checksum_of(path) == part.digest
+                return path if measure_file(path) == (part.size, part.digest) else ""
             except FileNotFoundError:
                 continue
-        return False
+        return ""
 
-    @staticmethod
-    def _checksum_of(path: str) -> int:
-        digest = 0
-        with open(path, "rb", buffering=0) as file:
-            while chunk := file.read(_CHUNK):
-                digest = crc32c(chunk, digest)
-        return digest
+    def _record_names(self, new: set[str]) -> None:
+        """Write down which files are outputs, before the old manifest that lists them is deleted.
+
+        A name with a suffix is not enough to tell: `mr-out-0.gz` may be a copy by the user.
+        """
+        old = listed_outputs(read_manifest(self.path))
+        names = [name for name in new | old | self._recorded_names() if not _is_plain_output(name)]
+        if names:
+            write_atomically(self._published_path, os.fsencode("/".join(sorted(names))))
+
+    def _recorded_names(self) -> set[str]:
+        try:
+            with open(self._published_path, "rb") as file:
+                return set(os.fsdecode(file.read()).split("/"))
+        except FileNotFoundError:
+            return set()
 
     def _remove_manifest(self) -> None:
         """Delete the old manifest: from now on, the outputs are incomplete."""
-        path = os.path.join(self.path, MANIFEST)
-        if os.path.exists(path):
-            os.unlink(path)
-            sync_directory(self.path)
+        for name in MANIFESTS:
+            path = os.path.join(self.path, name)
+            if _read_manifest_file(path) is not None:
+                os.unlink(path)
+                sync_directory(self.path)
 
-    def _remove_old_outputs(self, partitions: int) -> None:
+    def _remove_old_outputs(self, keep: Container[str] = ()) -> None:
+        recorded = self._recorded_names()
         for name in os.listdir(self.path):
-            number = name.removeprefix("mr-out-")
-            if number != name and number.isdecimal() and int(number) >= partitions:
+            if name not in keep and (name in recorded or _is_plain_output(name)):
                 os.unlink(os.path.join(self.path, name))
 
-    def _write_manifest(self, parts: tuple[OutputAccepted, ...], manifest: dict[str, Any]) -> None:
-        import json
 
-        files = [
-            {
-                "name": f"mr-out-{part.partition}",
-                "bytes": part.size,
-                "keys": part.keys,
-                "total": part.total,
-                "crc32c": f"{part.digest:08x}",
-            }
-            for part in sorted(parts)
-        ]
-        text = json.dumps({"format": FORMAT, **manifest, "files": files}, indent=1) + "\n"
-        write_atomically(os.path.join(self.path, MANIFEST), text.encode())
+def _output_name(part: OutputAccepted, form: OutputFormat) -> str:
+    return f"{OUTPUT_PREFIX}{part.partition}{form.suffix}"
+
+
+def _is_plain_output(name: str) -> bool:
+    return name.startswith(OUTPUT_PREFIX) and name.removeprefix(OUTPUT_PREFIX).isdecimal()
+
+
+def _align(
+    form: OutputFormat, accepted: tuple[OutputAccepted, ...], paths: list[str]
+) -> list[OutputAccepted]:
+    """Return the parts in their order, with copies for those that lack the common columns.
+
+    The originals stay in `.job/parts`, so a later coordinator makes the same copies again.
+    """
+    ordered = sorted(zip(accepted, paths, strict=True))
+    parts = [part for part, _ in ordered]
+    copies = [f"{part.path}.aligned" for part in parts]
+    for index in form.align([path for _, path in ordered], copies):
+        size, digest = measure_file(copies[index])
+        parts[index] = parts[index]._replace(path=copies[index], size=size, digest=digest)
+    return parts
+
+
+# --- manifests -----------------------------------------------------------------------------------
+
+
+def _manifest_entry(part: OutputAccepted, form: OutputFormat) -> dict[str, Any]:
+    return {
+        "name": _output_name(part, form),
+        "bytes": part.size,
+        "keys": part.keys,
+        "total": part.total,
+        "crc32c": f"{part.digest:08x}",
+    }
+
+
+def manifest_name(manifest: dict[str, Any]) -> str:
+    """Return the name of the file for a manifest."""
+    return MANIFESTS[format_of_manifest(manifest).name == "parquet"]
+
+
+def listed_outputs(manifest: dict[str, Any] | None) -> set[str]:
+    """Return the names of the output files in a manifest; they never lead to another folder."""
+    names = (str(entry["name"]) for entry in (manifest or {}).get("files", ()))
+    return {name for name in names if name.startswith(OUTPUT_PREFIX) and "/" not in name}
+
+
+def write_manifest(out: str, manifest: dict[str, Any]) -> None:
+    """Write or replace the manifest of an output directory, durably."""
+    import json
+
+    text = json.dumps(manifest, indent=1) + "\n"
+    write_atomically(os.path.join(out, manifest_name(manifest)), text.encode())
 
 
 def read_manifest(out: str) -> dict[str, Any] | None:
     """Return the manifest of a complete output directory, or None if it has none of ours."""
+    for name in MANIFESTS:
+        if (manifest := _read_manifest_file(os.path.join(out, name))) is not None:
+            return manifest
+    return None
+
+
+def _read_manifest_file(path: str) -> dict[str, Any] | None:
+    try:
+        with open(path, "rb") as file:
+            return parse_manifest(file)
+    except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+        return None
+
+
+def parse_manifest(file: BinaryIO) -> dict[str, Any] | None:
+    """Return the manifest in an open file, or None if it is not one of ours."""
+    head = file.read(_HEAD_BYTES)
+    if FORMAT.encode() not in head:
+        return None  # data of this name, perhaps gigabytes
     import json
 
     try:
-        with open(os.path.join(out, MANIFEST), "rb") as file:
-            if FORMAT.encode() not in file.read(_HEAD_BYTES):
-                return None  # data of this name, perhaps gigabytes
-            file.seek(0)
-            manifest = json.load(file)
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+        manifest = json.loads(head + file.read())
+    except ValueError:
         return None
     if isinstance(manifest, dict) and manifest.get("format") == FORMAT:
         return manifest
