@@ -4,10 +4,11 @@ Before a job starts, `detect_decoding` reads the beginning of each input. A text
 or in another encoding is decoded into a file of the job's scratch directory (`make_copies`), and
 splits are cut on that copy. Plain UTF-8 files are read directly.
 
-The byte-order mark determines the encoding of a text. Without one, it is UTF-16 or UTF-32 if only
-these are possible, then the encoding that the user has given, then UTF-8. Sequences that cannot be
-decoded become the byte FF in the copy, which is malformed there too. So jobs handle malformed text
-in the same way in all files, and `engine.mapreduce.malformed_text` can count it.
+A file at a URL always has a copy, which is downloaded first and examined afterwards.
+
+Sequences that cannot be decoded become the byte FF in the copy, which is malformed there too. So
+jobs handle malformed text in the same way in all files, and `engine.mapreduce.malformed_text` can
+count it.
 """
 
 from __future__ import annotations
@@ -16,14 +17,21 @@ import codecs
 import os
 import re
 from collections.abc import Iterable, Iterator
-from functools import cache
 from typing import IO, TYPE_CHECKING
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce.formats import explain_damage, is_known_format, open_texts
+from engine.mapreduce.formats import explain_damage, is_compressed, is_known_format, open_texts
+from engine.mapreduce.input_files import HEAD_BYTES, Identity, InputFile, is_url
 from engine.mapreduce.job import Job
-from engine.mapreduce.record_reader import RECORD_BYTES_MAX
-from engine.mapreduce.splits import HEAD_BYTES, Copies, Identity, InputFile, needs_line_ends
+from engine.mapreduce.record_types import (
+    BINARY_TYPES,
+    RECORD_BYTES_MAX,
+    needs_line_ends,
+    record_type,
+    type_by_name,
+)
+from engine.mapreduce.splits import Copies
+from engine.mapreduce.text_encodings import detect_encoding, is_ambiguous_with_utf8, is_text
 from engine.record import Record
 from engine.storage.files import is_disk_full, unlink_if_exists, write_all, write_at
 
@@ -34,15 +42,7 @@ _CHUNK_BYTES = 1 << 20
 _NAME_BYTES_MAX = 150
 _UNDECODABLE = "engine.undecodable"
 """Codec error handler that writes the byte FF in place of malformed sequences."""
-_WIDE = ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be")
 _UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-_UNICODE_MARKS = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark is a prefix of it
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _UTF16_LINE_END = "\r\n".encode("utf-16-le")
 _ascii_line = re.compile(rb"[ -~]{4}\r\n")
 """End of an ASCII line. UTF-16 text cannot contain these bytes: U+0A0D is not a character."""
@@ -56,116 +56,6 @@ def _mark_undecodable(error: UnicodeError) -> tuple[str | bytes, int]:
 
 
 codecs.register_error(_UNDECODABLE, _mark_undecodable)
-
-
-# --- encodings -----------------------------------------------------------------------------------
-
-
-def check_encoding(name: str) -> str:
-    """Return Python's name of the encoding that the user has given. Raises UsageError."""
-    try:
-        found = codecs.lookup(name)
-        b"a".decode(name, "ignore")  # LookupError for codecs of other kinds, such as "hex"
-    except (LookupError, UnicodeError, ValueError):
-        raise UsageError(f"--encoding {name}: unknown encoding; {_suggestion(name)}") from None
-    if found.name in ("idna", "punycode"):
-        raise UsageError(f"--encoding {name}: not an encoding of files; {_suggestion(name)}")
-    return "utf-8" if found.name == "utf-8-sig" else found.name
-
-
-def _converts_bytes(codec: str) -> bool:
-    """Return whether a codec of Python converts bytes to bytes, such as hex_codec."""
-    return codec.endswith("_codec") or codec == "rot_13"
-
-
-def _suggestion(name: str) -> str:
-    """Return advice with the known encoding whose name is most similar."""
-    from difflib import get_close_matches
-    from encodings.aliases import aliases
-
-    def plain(alias: str) -> str:
-        return re.sub(r"[^a-z0-9]", "", alias.lower())
-
-    by_alias = {alias: codec for alias, codec in aliases.items() if not _converts_bytes(codec)}
-    names = (*by_alias, *by_alias.values())  # Python's own names replace aliases
-    known = {plain(alias): alias.replace("_", "-") for alias in names}
-    known |= {"ansi": "cp1252", "unicode": "utf-16-le", "sjis": "shift-jis"}
-    if close := get_close_matches(plain(name), known, n=1):
-        return f"did you mean {known[close[0]]}?"
-    return "common ones are cp1252, cp1251, shift-jis, gbk and utf-16-le."
-
-
-@cache
-def _is_ambiguous_with_utf8(encoding: str) -> bool:
-    """Return whether text of this encoding can be well-formed UTF-8 with another meaning."""
-    for character in "aé日я한":
-        data = character.encode(encoding, "ignore")
-        try:
-            if data and data.decode("utf-8") != character:
-                return True
-        except UnicodeDecodeError:
-            if character == "a":  # EBCDIC
-                return False
-    return False
-
-
-def detect_encoding(file: IO[bytes], head: bytes, option: str) -> str:
-    """Return the encoding of a text that begins with `head`; leaves `file` at its beginning."""
-    for mark, encoding in _UNICODE_MARKS:
-        if head.startswith(mark):
-            return encoding
-    if option in ("utf-16", "utf-32"):
-        return _detect_wide_encoding(head) or f"{option}-le"
-    if option == "utf-8" or (option and _is_ambiguous_with_utf8(option)):
-        return option
-    if b"\0" in head and (encoding := _detect_wide_encoding(head)):
-        return encoding
-    return "utf-8" if not option or _is_utf8(file) else option
-
-
-def _is_utf8(file: IO[bytes]) -> bool:
-    """Return whether a text is well-formed UTF-8; stops reading at the first error."""
-    decoder = codecs.getincrementaldecoder("utf-8")()
-    try:
-        while data := file.read(_CHUNK_BYTES):
-            decoder.decode(data)
-        decoder.decode(b"", True)
-    except UnicodeDecodeError:
-        return False
-    finally:
-        file.seek(0)
-    return True
-
-
-def _detect_wide_encoding(head: bytes) -> str:
-    """Return the encoding of UTF-16 or UTF-32 text without a byte-order mark, or "".
-
-    The text must have no control characters in that encoding. If text with NUL bytes is also valid
-    UTF-8, such as the output of `find -print0`, it counts as UTF-16 only if all of it is ASCII.
-    """
-    found = {}
-    separated = is_text(head.replace(b"\0", b"\n"), "utf-8")
-    for encoding in _WIDE:
-        if is_text(head, encoding):
-            text = head.decode(encoding, "ignore")
-            ascii_share = sum(map(str.isascii, text)) / len(text)
-            if ascii_share == 1 or not separated:
-                found[encoding] = ascii_share
-    # In the wrong byte order, spaces and line ends are not ASCII characters.
-    return max(found, key=found.__getitem__, default="")
-
-
-def is_text(head: bytes, encoding: str) -> bool:
-    """Return whether `head` decodes to text without control characters; the end may be cut off."""
-    from unicodedata import category
-
-    try:
-        text = codecs.getincrementaldecoder(encoding)().decode(head)
-    except UnicodeDecodeError:
-        return False
-    unusual = [c for c in text if not (c.isprintable() or c.isspace())]
-    unassigned = sum(category(c) in ("Cn", "Co") for c in unusual)
-    return bool(text) and unassigned * 50 <= len(text) and "Cc" not in map(category, unusual)
 
 
 # --- detection -----------------------------------------------------------------------------------
@@ -184,6 +74,10 @@ class Decoding(Record):
     """A zip file may contain several texts, which are concatenated."""
     binary: bool = False
     """The input is only decompressed, since it is not a text."""
+    verbatim: bool = False
+    """The input is not even decompressed; it is only downloaded."""
+    source: str = ""
+    """See `InputFile.source`."""
 
 
 def detect_decoding(entry: InputFile, job: Job, encoding: str = "") -> Decoding | None:
@@ -192,32 +86,47 @@ def detect_decoding(entry: InputFile, job: Job, encoding: str = "") -> Decoding 
     `encoding` is a result of `check_encoding`, or "". Raises UsageError for files without plain
     text, and JobFailed for damaged ones.
     """
-    if not entry.size or job.records == "fixed":
-        return None
-    lines = needs_line_ends(job)
-    fd = os.open(entry.path, os.O_RDONLY | os.O_CLOEXEC)
+    kind = record_type(job, entry.path)
+    decoding = Decoding(
+        entry.path,
+        entry.identity,
+        encoding,
+        lines=needs_line_ends(job, entry.path),
+        several=job.native == "words",
+        binary=kind in BINARY_TYPES,
+        verbatim=kind == "fixed",
+        source=entry.source,
+    )
+    return decoding if is_url(entry.source) or _is_needed(decoding) else None
+
+
+def _is_needed(decoding: Decoding) -> bool:
+    """Return whether the decoding of a local file changes it."""
+    path, size, encoding = decoding.path, decoding.identity[0], decoding.encoding
+    if not size or decoding.verbatim:
+        return False
+    fd = os.open(decoding.source or path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         head = os.pread(fd, HEAD_BYTES, 0)
-        tail = os.pread(fd, HEAD_BYTES, max(entry.size - HEAD_BYTES, 0))
-        returns = lines and b"\n" not in head and _only_carriage_returns(fd, head)
+        tail = os.pread(fd, HEAD_BYTES, max(size - HEAD_BYTES, 0))
+        returns = decoding.lines and b"\n" not in head and _only_carriage_returns(fd, head)
     finally:
         os.close(fd)
-    known = is_known_format(head)
-    if job.records == "pairs":
-        return Decoding(entry.path, entry.identity, "", False, False, True) if known else None
+    if decoding.binary:
+        return is_compressed(head)
+    known = is_known_format(head) or type_by_name(path) == "pairs"
     if not (known or returns or b"\0" in head + tail or head.startswith(_UTF16_MARKS)):
-        small = entry.size <= len(head) and head.isascii()
-        if not encoding or (small and not _is_ambiguous_with_utf8(encoding)):
-            return None
-    decoding = Decoding(entry.path, entry.identity, encoding, lines, job.native == "words")
-    with explain_damage(entry.path):
+        small = size <= len(head) and head.isascii()
+        if not encoding or (small and not is_ambiguous_with_utf8(encoding)):
+            return False
+    with explain_damage(path):
         found = [detect_encoding(*text, encoding) for text in open_input_texts(decoding)]
     if not known and _mixes_utf16(head, tail, found[0]):
         raise UsageError(
-            f"{entry.path} is UTF-16 in one part and not in another, as >> of Windows PowerShell "
+            f"{path} is UTF-16 in one part and not in another, as >> of Windows PowerShell "
             "makes it; write the file again in one encoding."
         )
-    return decoding if known or returns or found != ["utf-8"] else None
+    return known or returns or found != ["utf-8"]
 
 
 def _mixes_utf16(head: bytes, tail: bytes, encoding: str) -> bool:
@@ -235,7 +144,9 @@ def _mixes_utf16(head: bytes, tail: bytes, encoding: str) -> bool:
 
 def open_input_texts(decoding: Decoding) -> Iterator[tuple[IO[bytes], bytes]]:
     """Yield a reader and the first bytes of each text in an input; see `open_texts`."""
-    return open_texts(decoding.path, several=decoding.several)
+    return open_texts(
+        decoding.path, decoding.source, several=decoding.several, binary=decoding.binary
+    )
 
 
 def _only_carriage_returns(fd: int, head: bytes) -> bool:
@@ -305,7 +216,9 @@ def _copy_name(decoding: Decoding) -> str:
             boot = file.read()
     except OSError:  # macOS
         boot = ""
-    what = repr((os.fsencode(decoding.path), *decoding.identity, *decoding[2:], boot))
+    what = repr(
+        (os.fsencode(decoding.path), *decoding.identity, *decoding._replace(source="")[2:], boot)
+    )
     digest = blake2b(what.encode(), digest_size=16).hexdigest()
     own = os.fsencode(os.path.basename(decoding.path))[-_NAME_BYTES_MAX:]
     return f"{digest}-{os.fsdecode(own)}"
@@ -318,8 +231,9 @@ def _make_copy(decoding: Decoding, copy: str, stop: Event) -> int:
     except FileNotFoundError:
         pass
     private = f"{copy}.{os.urandom(4).hex()}.part"
+    write = _download_copy if is_url(decoding.source) else _write_copy
     try:
-        if not stop.is_set() and _write_copy(decoding, private, stop):
+        if not stop.is_set() and write(decoding, private, stop):
             os.rename(private, copy)
             return os.stat(copy).st_size
     except BaseException:
@@ -328,6 +242,23 @@ def _make_copy(decoding: Decoding, copy: str, stop: Event) -> int:
     finally:
         unlink_if_exists(private)
     return 0
+
+
+def _download_copy(decoding: Decoding, path: str, stop: Event) -> bool:
+    """Download an input to `path`, and decode it if it needs that; see `_write_copy`."""
+    from engine.mapreduce.remote_files import download
+
+    size, version, _ = decoding.identity
+    local = decoding._replace(source=f"{path}.download")
+    try:
+        if not download(decoding.source, (size, version, 0), local.source, stop.is_set):
+            return False
+        if _is_needed(local):
+            return _write_copy(local, path, stop)
+        os.rename(local.source, path)
+        return True
+    finally:
+        unlink_if_exists(local.source)
 
 
 def _write_copy(decoding: Decoding, path: str, stop: Event) -> bool:

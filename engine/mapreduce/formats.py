@@ -15,7 +15,8 @@ from sys import version_info
 from typing import IO, TYPE_CHECKING
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce.splits import HEAD_BYTES, is_hidden
+from engine.mapreduce.input_files import HEAD_BYTES, is_hidden
+from engine.mapreduce.record_types import type_by_name
 
 if TYPE_CHECKING:
     from zipfile import ZipFile, ZipInfo
@@ -63,7 +64,7 @@ UNSUPPORTED: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"\x04\x22\x4d\x18",), "compressed with lz4", DECOMPRESS),
     ((b"LZIP\x01",), "compressed with lzip", DECOMPRESS),
     ((b"\xff\x06\0\0sNaPpY",), "compressed with snappy", DECOMPRESS),
-    ((b"PAR1\x15",), "a Parquet file", AS_CSV),
+    ((b"PAR1\x15",), "a Parquet file", 'read it with a job that has records = "parquet"'),
     ((b"Obj\x01",), "an Avro file", AS_CSV),
     ((b"SQLite format 3\0",), "an SQLite database", "export its tables as CSV"),
 )
@@ -93,6 +94,11 @@ def is_known_format(head: bytes) -> bool:
     return head.startswith(_KNOWN_PREFIXES) or (b"\0" in head and _is_tar(head))
 
 
+def is_compressed(head: bytes) -> bool:
+    """Return whether a file that begins with `head` is compressed or a zip file."""
+    return head.startswith(ZIP) or any(head.startswith(prefixes) for prefixes, _ in COMPRESSED)
+
+
 def _is_tar(head: bytes) -> bool:
     """Return whether `head` begins with a tar header, which contains the sum of its own bytes."""
     header, field = head[:TAR_HEADER_BYTES], head[148:156]
@@ -108,6 +114,8 @@ def _check_supported(path: str, head: bytes) -> None:
             raise _unsupported(path, what, advice)
     if b"\0" in head and _is_tar(head):
         raise _unsupported(path, "a tar archive", UNPACK)
+    if head.startswith(b"\x92") and type_by_name(path) == "pairs":
+        raise _unsupported(path, "a file of pairs", 'read it with a job that has records = "pairs"')
 
 
 def _unsupported(path: str, what: str, advice: str) -> UsageError:
@@ -117,24 +125,27 @@ def _unsupported(path: str, what: str, advice: str) -> UsageError:
 # --- reading -------------------------------------------------------------------------------------
 
 
-def open_texts(path: str, *, several: bool) -> Iterator[tuple[IO[bytes], bytes]]:
+def open_texts(
+    path: str, source: str = "", *, several: bool, binary: bool = False
+) -> Iterator[tuple[IO[bytes], bytes]]:
     """Yield a reader of each text in a file, decompressed, with the text's first bytes.
 
     Only a zip file can contain several texts; unless `several` is set, they raise a UsageError, and
     so do documents and archives. Damaged data raises various errors when it is read, here and in
-    the readers, so run the loop in `explain_damage`.
+    the readers, so run the loop in `explain_damage`. If the data is at `source`, `path` is only for
+    messages. `binary`: the content is not expected to be text.
     """
-    with open(path, "rb") as file:
+    with open(source or path, "rb") as file:
         head = _read_head(file)
         if not head.startswith(ZIP):
-            yield _open_decompressed(path, file, head)
+            yield _open_decompressed(path, file, head, binary)
             return
         from zipfile import ZipFile
 
         with ZipFile(file) as archive:
             for member in _zip_members(path, archive, several):
                 with archive.open(member) as text:
-                    yield _open_decompressed(path, text, _read_head(text))
+                    yield _open_decompressed(path, text, _read_head(text), binary)
 
 
 def _read_head(file: IO[bytes]) -> bytes:
@@ -143,11 +154,14 @@ def _read_head(file: IO[bytes]) -> bytes:
     return head
 
 
-def _open_decompressed(path: str, file: IO[bytes], head: bytes) -> tuple[IO[bytes], bytes]:
+def _open_decompressed(
+    path: str, file: IO[bytes], head: bytes, binary: bool
+) -> tuple[IO[bytes], bytes]:
     for _ in range(LAYERS_MAX + 1):
         module = next((name for prefixes, name in COMPRESSED if head.startswith(prefixes)), "")
         if not module:
-            _check_supported(path, head)
+            if not binary:
+                _check_supported(path, head)
             return file, head
         try:
             file = import_module(module).open(file)

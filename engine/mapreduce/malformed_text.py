@@ -17,13 +17,14 @@ from engine.mapreduce.decoding import (
     Decoding,
     decode_to_utf8,
     detect_decoding,
-    detect_encoding,
-    is_text,
     open_input_texts,
 )
+from engine.mapreduce.input_files import HEAD_BYTES, InputFile, is_url
 from engine.mapreduce.job import Job
+from engine.mapreduce.record_types import BINARY_TYPES, record_type
 from engine.mapreduce.request import limit_warnings
-from engine.mapreduce.splits import HEAD_BYTES, InputFile
+from engine.mapreduce.store_url import is_store_url
+from engine.mapreduce.text_encodings import detect_encoding, is_text
 from engine.record import Record
 
 _CHUNK_BYTES = 1 << 20
@@ -52,17 +53,27 @@ def describe_malformed(inputs: Iterable[InputFile], job: Job, encoding: str = ""
     the option of the job.
     """
     lines: list[str] = []
+    remote: list[str] = []
     for entry in inputs:
+        source = entry.source or entry.path
+        if record_type(job, source if entry.is_stream else entry.path) in BINARY_TYPES:
+            continue
+        if is_url(source):
+            remote.append(entry.path)  # its copy is deleted, and not worth a second download
+            continue
         try:
-            decoding = detect_decoding(entry, job, encoding)
-            if decoding is None and not bad_bytes(entry.path, 0, entry.size):
+            decoding = None if is_store_url(entry.path) else detect_decoding(entry, job, encoding)
+            if decoding is None and not bad_bytes(source, 0, entry.size):
                 continue
-            chunks = decode_to_utf8(decoding) if decoding else _read_chunks(entry.path, entry.size)
+            chunks = decode_to_utf8(decoding) if decoding else _read_chunks(source, entry.size)
             statistics = _measure(chunks)
             if statistics.malformed_bytes:
                 lines.append(f"{entry.path}: {_describe_input(entry, decoding, statistics)}.")
         except (OSError, EngineError):
             continue  # removed or changed after the job had read it
+    if remote and not lines:
+        which = remote[0] + (" or another input at a URL" if len(remote) > 1 else "")
+        lines.append(f"{which} has malformed text; name its encoding with --encoding.")
     return limit_warnings(lines, "with malformed text")
 
 
@@ -101,6 +112,8 @@ def _describe_input(
     count = statistics.malformed_bytes
     if read_as == "utf-8":
         wrong = "1 byte is" if count == 1 else f"{count:,} bytes are"
+        if is_store_url(entry.path):
+            return f'{wrong} not UTF-8; a job with records = "pairs" gets such values as bytes'
         return f"{wrong} not UTF-8; {_advice(head, statistics)}"
     wrong = f"{count:,} {'place' if count == 1 else 'places'} cannot be decoded as {read_as}"
     if decoding is not None and decoding.encoding == read_as:
@@ -111,7 +124,7 @@ def _describe_input(
 def _read_beginning(entry: InputFile, decoding: Decoding | None) -> tuple[bytes, str]:
     """Return the first bytes of an input's first text, and the encoding in which it was read."""
     if decoding is None:
-        return next(_read_chunks(entry.path, HEAD_BYTES), b""), "utf-8"
+        return next(_read_chunks(entry.source or entry.path, HEAD_BYTES), b""), "utf-8"
     for file, head in open_input_texts(decoding):
         return head, detect_encoding(file, head, decoding.encoding)
     return b"", "utf-8"

@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
 from engine.mapreduce import splits
 from engine.mapreduce.apps import BUILT_IN
+from engine.mapreduce.input_copies import Copier, make_input_copies, spool_streams
+from engine.mapreduce.input_files import is_local
 from engine.mapreduce.job import shipped_paths
 from engine.mapreduce.job_loader import JOB_PREFIX, absolute_job_name, create_job, find_job_class
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
@@ -27,12 +29,8 @@ from engine.mapreduce.scheduler_types import RecoveredJob
 from engine.record import Record
 
 if TYPE_CHECKING:
-    from engine.mapreduce.decoding import Decoding
     from engine.mapreduce.job import Job
     from engine.mapreduce.program_state import ProgramState
-
-    Copier = Callable[[list[Decoding], str], splits.Copies]
-    """(inputs that need a decoded copy, folder of the copies) -> the copies"""
 
 MEMORY_BYTES = 512 << 20
 """Memory for the table and sort buffers of a worker: enough for five million distinct words."""
@@ -145,19 +143,22 @@ def make_plan(
             )
     elif resume:
         output.reset_job()
+    inputs = spool_streams(
+        inputs, job, output.job_path, planned=bool(records), resume=request.resume
+    )
     number = int.from_bytes(os.urandom(8), "little")
     scratch = records[0].scratch if records else _scratch_path(request, output, number)
     copies: splits.Copies = {}
     if not from_e89d710:  # that version read all inputs as they were
         encoding = dict(extra)["encoding"]
-        copies = _make_decoded_copies(inputs, job, encoding, scratch, copier, keep=bool(records))
+        copies = make_input_copies(inputs, job, encoding, scratch, copier, keep=bool(records))
     if records:
         _check_same_job(request, inputs, records[0], copies)
         planned = records[0]
         names = _original_names(inputs, journaled)
     else:
         names = splits.distinct_names(inputs)
-        extra += (("given", _input_arguments(request)),) if names else ()
+        extra += (("given", _encode_names(names)),) if names else ()
         cut = splits.make_splits(inputs, job, workers, copies)
         if job.total_order is True:
             from engine.mapreduce.total_order import sample_ranges
@@ -171,46 +172,12 @@ def make_plan(
     return Plan(request, job, inputs, planned, recovered, memory, state, copies, options, names)
 
 
-def _make_decoded_copies(
-    inputs: list[splits.InputFile],
-    job: Job,
-    encoding: str,
-    scratch: str,
-    copier: Copier | None,
-    *,
-    keep: bool,
-) -> splits.Copies:
-    """Decode the inputs that need it. Unless `keep` is set, an error deletes the scratch files."""
-    if job.records == "fixed":
-        return {}
-    lines = splits.needs_line_ends(job)
-    if not encoding:
-        inputs = [entry for entry in inputs if not splits.looks_plain(entry, lines=lines)]
-    if not inputs:
-        return {}
-    from engine.mapreduce.decoding import detect_decoding, make_copies
-    from engine.storage.files import remove_tree
-
-    wanted = [found for entry in inputs if (found := detect_decoding(entry, job, encoding))]
-    if not wanted:
-        return {}
-    from engine.runtime.limits import usable_cores
-
-    folder = os.path.join(scratch, "texts")
-    try:
-        return copier(wanted, folder) if copier else make_copies(wanted, folder, usable_cores())
-    except BaseException:
-        if not keep:
-            remove_tree(scratch)
-        raise
-
-
 def _check_inputs_outside_output(inputs: list[splits.InputFile], output: OutputDirectory) -> None:
     inside = os.path.realpath(output.path) + os.sep
     own = (inside + STEPS + os.sep, inside + ".job" + os.sep)
     for entry in inputs:
         path = os.path.realpath(entry.path)
-        if path.startswith(inside) and not path.startswith(own):
+        if is_local(entry.path) and path.startswith(inside) and not path.startswith(own):
             raise UsageError(
                 f"{entry.path} is inside --out {output.path}: the job would read its own output; "
                 "name an --out outside the inputs."
@@ -228,11 +195,11 @@ def _add_hidden_files(
     return list(found.values())
 
 
-def _input_arguments(request: Request) -> str:
-    """Return the INPUT arguments with their absolute paths, as the journal has them."""
+def _encode_names(names: dict[str, str]) -> str:
+    """Return the journal entry "given": paths of files or folders, each with its name."""
     import json
 
-    return json.dumps([[os.path.abspath(name), name] for name in request.inputs])
+    return json.dumps(list(names.items()))
 
 
 def _original_names(inputs: list[splits.InputFile], extra: dict[str, str]) -> dict[str, str]:
@@ -334,7 +301,7 @@ def _job_fingerprint(
     extra.append(("output", " ".join(output_format_of(request, job))))
     encoding = request.encoding
     if encoding:
-        from engine.mapreduce.decoding import check_encoding
+        from engine.mapreduce.text_encodings import check_encoding
 
         encoding = check_encoding(encoding)
     return (*extra, ("encoding", encoding))
@@ -428,8 +395,8 @@ def default_memory(workers: int) -> int:
 
 
 def inputs_for_manifest(inputs: list[splits.InputFile]) -> list[dict[str, Any]]:
-    """Return the inputs in the format of the manifest."""
-    return [{"path": entry.path, "bytes": entry.size} for entry in inputs]
+    """Return the inputs in the format of the manifest. Streams have no size to compare."""
+    return [{"path": one.path, "bytes": None if one.is_stream else one.size} for one in inputs]
 
 
 def build_manifest(plan: Plan, publish: Publish) -> dict[str, Any]:

@@ -4,7 +4,8 @@ A split is a byte range of a file, or of the file's decoded copy (`engine.mapred
 native job counts the words that begin in it, and a job of lines gets the lines that begin in it, so
 the result does not depend on the boundaries. A file is identified by (size, modification time,
 inode). Workers compare these when they read a split, so a file that changes during a job fails the
-job instead of giving a wrong result.
+job instead of giving a wrong result. Splits of CSV, Parquet and records of a fixed size begin
+with a record.
 """
 
 from __future__ import annotations
@@ -13,12 +14,27 @@ import os
 import stat
 from codecs import utf_8_decode
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
+from typing import Any
 
 from engine.errors import JobFailed, NotFoundError, UsageError
+from engine.mapreduce.input_files import (
+    HEAD_BYTES,
+    STDIN,
+    Identity,
+    is_hidden,
+    is_hidden_match,
+    is_local,
+    is_url,
+    order_outputs,
+    stream_input,
+)
+from engine.mapreduce.input_files import InputFile as InputFile
 from engine.mapreduce.job import Job
 from engine.mapreduce.output_committer import MANIFEST, read_manifest
-from engine.record import Record
+from engine.mapreduce.record_types import COMPRESSED_SUFFIXES, record_type
+from engine.mapreduce.store_url import is_store_url, parse_store_url
 
 NATIVE_SPLIT_BYTES = 8 << 20
 """The kernel reads 8 MB in about 8 ms: long compared with a message, short compared with a job."""
@@ -28,35 +44,12 @@ SPLIT_BYTES_MIN = 64 << 10
 SPLITS_MAX = 1 << 20
 """Limit of the journal and of attempt numbers; with 8 MB each it is 8 TB."""
 
-HEAD_BYTES = 4096
-"""Number of bytes that are read to detect a format."""
 _MAGIC = (b"PK", b"BZh", b"%PDF", b"{\\rtf", b"7z", b"Rar!", b"LZIP", b"PAR1", b"Obj", b"SQLite")
 """First bytes of the known formats that could also be text."""
 
-_COMPRESSED = (".gz", ".bz2", ".xz", ".lzma", ".zst", ".zip")
-_SYSTEM_FILES = ("desktop.ini", "thumbs.db")
-"""Files that Windows adds to directories, in lower case."""
-
-Identity = tuple[int, int, int]
 Split = tuple[str, int, int, Identity]
 Copies = Mapping[str, tuple[str, int]]
 """(path, size) of the decoded copies, by the input's path."""
-
-
-class InputFile(Record):
-    """An input file and its identity."""
-
-    path: str
-    identity: Identity
-    given_path: str = ""
-    """Path as the user has given it: the INPUT, followed by the relative path of the file."""
-    warning: str = ""
-    """Warning that a file in a directory may be unintended, or ""."""
-
-    @property
-    def size(self) -> int:
-        """Return the size in bytes."""
-        return self.identity[0]
 
 
 def file_identity(path: str) -> Identity:
@@ -67,6 +60,8 @@ def file_identity(path: str) -> Identity:
 
 def check_unchanged(path: str, identity: Identity) -> None:
     """Raise `JobFailed` if the file has changed since the job began."""
+    if not is_local(path):
+        return  # tasks read the job's own copy
     try:
         now = file_identity(path)
     except OSError as error:
@@ -78,34 +73,98 @@ def check_unchanged(path: str, identity: Identity) -> None:
         )
 
 
+# --- finding inputs ------------------------------------------------------------------------------
+
+
 def find_inputs(inputs: Iterable[str]) -> list[InputFile]:
-    """Return all files of the inputs: files in the given order, directories sorted by path.
+    """Return all files of the inputs: in the given order, directories and patterns sorted by path.
 
     In directories, hidden files are left out (`is_hidden`), and so is the manifest of another job's
     output. A file that can be reached in several ways (links, nested directories) is read once.
-    Errors name the file.
+    Errors name the file. Neither standard input nor the data at a URL is read.
     """
-    found: list[InputFile] = []
-    seen: dict[tuple[int, int], str] = {}
+    found: dict[object, InputFile] = {}
+    paths: Counter[str] = Counter()
     for name in inputs:
-        absolute = os.path.abspath(name)
-        files = dict(_walk(absolute, set())) if os.path.isdir(absolute) else {absolute: ""}
-        if not files:
-            raise NotFoundError(f"{name}: no files in it to read.")
-        only_outputs = all(files.values())
-        for path, output in files.items():
-            device, entry = _stat_input(path)
-            first = seen.setdefault((device, entry.identity[2]), path)
-            if first is path:
-                given = name.rstrip(os.sep) + path.removeprefix(absolute)
-                warning = _input_warning(path, "" if only_outputs else output, files)
-                found.append(entry._replace(given_path=given, warning=warning))
-            elif path == absolute:
-                also = f" (also as {first})" if first != path else ""
-                raise UsageError(f"{path} is given twice{also}; name it once.")
+        name = _path_of_file_url(name)
+        is_file = name != "-" and not is_url(name)
+        for key, entry in _find_local(name) if is_file else _find_other(name):
+            if key not in found:
+                paths[entry.path] += 1
+                if paths[entry.path] > 1:  # URLs that differ only in their queries
+                    numbered = f"{entry.path}#{paths[entry.path]}"
+                    entry = entry._replace(path=numbered, given_path=numbered)
+                found[key] = entry
+            elif entry.path == os.path.abspath(name) or name in ("-", entry.source):
+                first = found[key].path
+                also = f" (also as {first})" if first != entry.path else ""
+                raise UsageError(f"{entry.path} is given twice{also}; name it once.")
     if not found:
         raise UsageError("No inputs: name at least one file or directory.")
-    return found
+    return list(found.values())
+
+
+def _path_of_file_url(name: str) -> str:
+    if not name.startswith("file://"):
+        return name
+    from urllib.parse import unquote
+
+    return unquote(name.removeprefix("file://").removeprefix("localhost"))
+
+
+def _find_other(name: str) -> list[tuple[object, InputFile]]:
+    """Return the inputs of `-` or a URL, each with a key that is equal for the same data."""
+    if name == "-":
+        return [(STDIN, stream_input(STDIN))]
+    if is_store_url(name):
+        path = str(parse_store_url(name))
+        return [(path, stream_input(path, name))]
+    from engine.mapreduce.remote_files import find_remote
+
+    return [(entry.source, entry) for entry in find_remote(name)]
+
+
+def _find_local(name: str) -> Iterator[tuple[object, InputFile]]:
+    """Yield the inputs of a path or pattern, each with its device and inode."""
+    is_pattern = any(mark in name for mark in "*?[") and not os.path.lexists(name)
+    matches = _match_pattern(name) if is_pattern else [name]
+    given: dict[str, str] = {}
+    outputs: dict[str, str] = {}
+    for match in matches:
+        absolute = os.path.abspath(match)
+        for path, output in _walk(absolute, set()) if os.path.isdir(absolute) else [(absolute, "")]:
+            given.setdefault(path, match.rstrip(os.sep) + path.removeprefix(absolute))
+            outputs.setdefault(path, output)
+    paths = list(given)
+    if is_pattern or paths != [os.path.abspath(name)]:
+        paths = order_outputs(sorted(paths) if is_pattern else paths, _read_manifests(paths))
+    if not paths:
+        what = "no file matches this pattern" if is_pattern else "no files in it to read"
+        raise NotFoundError(f"{name}: {what}.")
+    only_outputs = all(outputs.values())
+    for path in paths:
+        device, entry = _stat_input(path)
+        warning = _input_warning(path, "" if only_outputs else outputs[path], given)
+        yield (device, entry.identity[2]), entry._replace(given_path=given[path], warning=warning)
+
+
+def _match_pattern(pattern: str) -> list[str]:
+    """Return the paths that match. Existing folders at its beginning are not taken as patterns."""
+    import glob
+
+    root, rest = "", pattern
+    while os.sep in rest and os.path.isdir(folder := root + rest[: rest.index(os.sep) + 1]):
+        root, rest = folder, pattern.removeprefix(folder)
+    matches = glob.glob(rest, root_dir=root or None, recursive=True)
+    return sorted(root + match for match in matches if not is_hidden_match(match, rest))
+
+
+def _read_manifests(paths: list[str]) -> dict[str, dict[str, Any]]:
+    """Return the manifests beside those files that may belong to an output, by their paths."""
+    marks = (f"{os.sep}mr-out-", f"{os.sep}{MANIFEST}")
+    folders = {os.path.dirname(path) for path in paths if marks[0] in path or marks[1] in path}
+    found = {os.path.join(folder, MANIFEST): read_manifest(folder) for folder in folders}
+    return {path: manifest for path, manifest in found.items() if manifest is not None}
 
 
 def _input_warning(path: str, output: str, files: Container[str]) -> str:
@@ -120,21 +179,12 @@ def _input_warning(path: str, output: str, files: Container[str]) -> str:
             "INPUT; if that is unintended, name the others without it."
         )
     plain, extension = os.path.splitext(path)
-    if extension.lower() in _COMPRESSED and plain in files:
+    if extension.lower() in COMPRESSED_SUFFIXES and plain in files:
         return (
             f"{path} may be a compressed copy of {os.path.basename(plain)}, and both were read; "
             "if one is enough, remove the other."
         )
     return ""
-
-
-def is_hidden(name: str) -> bool:
-    """Return whether a file or directory is left out of a directory that is an input.
-
-    These are names that begin with "." or "_", as for Hadoop and Spark, backup copies of editors
-    ("notes.txt~"), lock files of Office ("~$notes.docx") and the files that Windows adds.
-    """
-    return name.startswith((".", "_", "~$")) or name.endswith("~") or name.lower() in _SYSTEM_FILES
 
 
 def is_excluded(path: str, inputs: Iterable[str]) -> bool:
@@ -191,25 +241,15 @@ def _stat_input(path: str) -> tuple[int, InputFile]:
         status = os.stat(path)
         readable = os.access(path, os.R_OK)
     except OSError as error:
-        if os.path.basename(path) == "-":
-            raise UsageError(
-                "Standard input (-) cannot be an INPUT, since it cannot be read again after a "
-                "crash; write it to a file first."
-            ) from error
         raise NotFoundError(f"{path}: cannot be read ({error.strerror}).") from error
     if not stat.S_ISREG(status.st_mode):
         raise UsageError(
             f"{path}: not a regular file, so it cannot be read again after a crash; "
-            "write its data to a file first."
+            "write its data to a file first, or pipe it to the INPUT -."
         )
     if not readable:
         raise NotFoundError(f"{path}: cannot be read (Permission denied).")
     return status.st_dev, InputFile(path, (status.st_size, status.st_mtime_ns, status.st_ino))
-
-
-def needs_line_ends(job: Job) -> bool:
-    """Return whether the records of a job are lines of text, and not words or whole files."""
-    return job.records == "lines" and job.native != "words"
 
 
 def looks_plain(entry: InputFile, *, lines: bool) -> bool:
@@ -219,7 +259,7 @@ def looks_plain(entry: InputFile, *, lines: bool) -> bool:
     imported otherwise, since its import takes longer than a small job. `lines`: the job needs
     newlines.
     """
-    with open(entry.path, "rb", buffering=0) as file:
+    with open(entry.source or entry.path, "rb", buffering=0) as file:
         head = file.read(HEAD_BYTES)
         if entry.size > len(head) > 0:
             file.seek(-min(HEAD_BYTES, entry.size - len(head)), os.SEEK_END)
@@ -232,6 +272,9 @@ def looks_plain(entry: InputFile, *, lines: bool) -> bool:
     except UnicodeDecodeError:
         return False
     return True
+
+
+# --- splits --------------------------------------------------------------------------------------
 
 
 def text_sizes(inputs: Iterable[InputFile], copies: Copies) -> dict[str, int]:
@@ -253,23 +296,36 @@ def make_splits(
     wanted = NATIVE_SPLIT_BYTES if job.native else job.split_bytes
     share = -(-total // (SPLITS_PER_WORKER * max(workers, 1)))
     step = int(max(SPLIT_BYTES_MIN, min(wanted, share)))
-    if job.records == "fixed":
-        _check_whole_records(sizes, job.record_bytes)
-        step = max(step - step % job.record_bytes, job.record_bytes)
-    cut = tuple(
-        (i.path, start, min(start + step, sizes[i.path]), i.identity)
-        for i in inputs
-        for start in range(0, sizes[i.path], step)
-    )
-    if len(cut) > SPLITS_MAX:
-        raise UsageError(f"{len(cut)} splits are more than {SPLITS_MAX}: run it in several jobs.")
-    return cut
+    cut: list[Split] = []
+    for entry in inputs:
+        path, size = entry.path, sizes[entry.path]
+        source = copies[path][0] if copies and path in copies else path
+        try:
+            ends = _split_ends(job, source, size, step) if size else ()
+        except (UsageError, JobFailed) as error:  # it names the copy
+            raise type(error)(str(error).replace(source, path)) from error
+        if len(cut) + len(ends) > SPLITS_MAX:
+            raise UsageError(f"The inputs have over {SPLITS_MAX} splits: run it in several jobs.")
+        cut += [(path, start, end, entry.identity) for start, end in pairwise((0, *ends))]
+    return tuple(cut)
 
 
-def _check_whole_records(sizes: Mapping[str, int], record_bytes: int) -> None:
-    for path, size in sizes.items():
-        if size % record_bytes:
+def _split_ends(job: Job, path: str, size: int, step: int) -> Sequence[int]:
+    """Return the ends of the splits of one file, which are about `step` bytes apart."""
+    kind = record_type(job, path)
+    if kind == "csv":
+        from engine.mapreduce.csv_records import cut_csv
+
+        return cut_csv(path, size, step, job.csv_delimiter)
+    if kind == "parquet":
+        from engine.mapreduce.parquet_records import cut_parquet
+
+        return cut_parquet(path, size, step, max(SPLIT_BYTES_MIN, job.split_bytes))
+    if kind == "fixed":
+        if size % job.record_bytes:
             raise UsageError(
-                f"{path} has {size} bytes, which is not a multiple of the {record_bytes} bytes of "
-                "a record; check the record size, and that the file is complete and not compressed."
+                f"{path} has {size} bytes, which is not a multiple of the {job.record_bytes} bytes "
+                "of a record; check that size, and that the file is complete and not compressed."
             )
+        step = max(step - step % job.record_bytes, job.record_bytes)
+    return [*range(step, size, step), size]

@@ -20,7 +20,15 @@ from threading import main_thread
 import pytest
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce import Job, decoding, formats, malformed_text, record_reader, splits
+from engine.mapreduce import (
+    Job,
+    decoding,
+    formats,
+    malformed_text,
+    record_reader,
+    splits,
+    text_encodings,
+)
 
 TEXT = "Zoë's café — “naïve”\nЖук, 語 and 𝄞\n\na rose is a rose\n"
 CLEAN = TEXT.encode()
@@ -171,7 +179,7 @@ def test_8_bit_encoding_leaves_utf_8_as_it_is(tmp_path: Path) -> None:
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-7", "iso-2022-jp", "hz"])
 def test_encoding_that_passes_for_utf_8_decodes_every_file(tmp_path: Path, encoding: str) -> None:
     text = "~ 日本 ~\n"
-    name = decoding.check_encoding(encoding)
+    name = text_encodings.check_encoding(encoding)
     entry = save(tmp_path, text.encode(encoding))
     assert content(tmp_path, entry, Lines(), name) == text.encode()
 
@@ -189,7 +197,7 @@ def test_byte_order_mark_goes_before_the_option(tmp_path: Path) -> None:
 )
 def test_unknown_encoding_is_refused_with_a_suggestion(name: str, suggested: str) -> None:
     with pytest.raises(UsageError, match=f"--encoding .*{suggested or 'common'}"):
-        decoding.check_encoding(name)
+        text_encodings.check_encoding(name)
 
 
 # --- unsupported files ---------------------------------------------------------------------------

@@ -64,7 +64,7 @@ def test_errors_name_the_file(tmp_path):
         ([], UsageError, "No inputs"),
         ([str(file), str(file)], UsageError, "a is given twice; name it once"),
         ([str(tmp_path / "pipe")], UsageError, "regular file.* write its data to a file first"),
-        (["-"], UsageError, "Standard input .* write it to a file first"),
+        (["-", "-"], UsageError, "<stdin> is given twice"),
     ]
     for inputs, error, text in cases:
         with pytest.raises(error, match=text):

@@ -1,0 +1,117 @@
+"""`InputFile`, one input of a job, and the rules that local and remote folders have in common.
+
+An input is a local file, a file at a URL, standard input or the keys of a store. Tasks read all but
+the first through a local copy.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from engine.mapreduce.store_url import is_store_url
+from engine.record import Record
+
+HEAD_BYTES = 4096
+"""Number of bytes that are read to detect a format."""
+STDIN = "<stdin>"
+"""Path of the INPUT `-` in messages and for `map`."""
+UNKNOWN_SIZE = 1 << 30
+"""Size that is assumed for a stream before it is read, so that its job gets all workers."""
+
+_SYSTEM_FILES = ("desktop.ini", "thumbs.db")
+"""Files that Windows adds to directories, in lower case."""
+
+Identity = tuple[int, int, int]
+
+
+class InputFile(Record):
+    """An input file and its identity."""
+
+    path: str
+    """Absolute path, URL without credentials, or `STDIN`."""
+    identity: Identity
+    """(size, mtime in ns, inode), or (size, hash of the version, 0) of a remote file."""
+    given_path: str = ""
+    """Path as the user has given it: the INPUT, followed by the relative path of the file."""
+    warning: str = ""
+    """Warning that a file in a directory may be unintended, or ""."""
+    source: str = ""
+    """Where the data is, unless it is at `path`: the whole URL, which may contain credentials, or
+    the path of a spooled stream."""
+    is_stream: bool = False
+    """A second read may give other data, so the input is spooled before the job starts."""
+
+    @property
+    def size(self) -> int:
+        """Return the size in bytes."""
+        return self.identity[0]
+
+
+def stream_input(path: str, source: str = "") -> InputFile:
+    """Return an input that has not been spooled yet."""
+    return InputFile(path, (UNKNOWN_SIZE, 0, 0), path, "", source, True)
+
+
+def is_url(text: str) -> bool:
+    """Return whether an INPUT or a path begins with a scheme, such as `s3://`."""
+    return "://" in text and re.match(r"(\w+::)*[A-Za-z][\w+.-]*://", text) is not None
+
+
+def is_local(path: str) -> bool:
+    """Return whether the path of an input is that of a file on this computer."""
+    return path != STDIN and not is_url(path)
+
+
+def public_name(text: str) -> str:
+    """Return an INPUT without the parts of a URL that may be secret: user, password and query."""
+    if not is_url(text) or is_store_url(text):
+        return text
+    scheme, _, rest = text.partition("://")
+    if scheme.lower() in ("http", "https"):
+        rest = re.split("[?#]", rest)[0]
+    # The second form is a password with a slash, which is no valid URL but still a secret.
+    return f"{scheme}://{re.sub(r'^[^/]*@|^[^/:@]*:(?![0-9]+/)[^@]*@', '', rest)}"
+
+
+def is_hidden(name: str) -> bool:
+    """Return whether a file or directory is left out of a directory that is an input.
+
+    These are names that begin with "." or "_", as for Hadoop and Spark, backup copies of editors
+    ("notes.txt~"), lock files of Office ("~$notes.docx") and the files that Windows adds.
+    """
+    return name.startswith((".", "_", "~$")) or name.endswith("~") or name.lower() in _SYSTEM_FILES
+
+
+def is_hidden_match(relative: str, pattern: str) -> bool:
+    """Return whether a match of a pattern has a hidden part that the pattern does not ask for."""
+    from fnmatch import fnmatchcase
+
+    asked = [part for part in pattern.split("/") if is_hidden(part)]
+    hidden = filter(is_hidden, relative.split("/"))
+    return not all(any(fnmatchcase(name, part) for part in asked) for name in hidden)
+
+
+def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]]) -> list[str]:
+    """Return the paths without manifests, and with the files of a job's output in their order.
+
+    `manifests` has the content of each by its path. Plain outputs that are not sorted as a whole
+    stay in the order of their names (mr-out-10 before mr-out-2), as released versions read them.
+    """
+    ordered = [path for path in paths if path not in manifests]
+    numbered = {
+        os.path.dirname(path)
+        for path, manifest in manifests.items()
+        if manifest.get("sorted") is True or "output" in manifest
+    }
+    places: dict[str, list[tuple[int, int, str]]] = {}
+    for place, path in enumerate(ordered if numbered else ()):
+        folder, name = os.path.split(path)
+        if folder in numbered and (found := re.match(r"mr-out-(\d+)", name)):
+            places.setdefault(folder, []).append((int(found[1]), place, path))
+    for files in places.values():
+        for (_, place, _), (_, _, path) in zip(files, sorted(files), strict=True):
+            ordered[place] = path
+    return ordered

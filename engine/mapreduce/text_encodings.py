@@ -1,0 +1,131 @@
+"""Encodings of texts: checks the name that the user gives, and detects the encoding of a file.
+
+The byte-order mark determines the encoding of a text. Without one, it is UTF-16 or UTF-32 if only
+these are possible, then the encoding that the user has given, then UTF-8.
+"""
+
+from __future__ import annotations
+
+import codecs
+import re
+from functools import cache
+from typing import IO
+
+from engine.errors import UsageError
+
+_CHUNK_BYTES = 1 << 20
+_WIDE = ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be")
+_UNICODE_MARKS = (
+    (codecs.BOM_UTF8, "utf-8"),
+    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark is a prefix of it
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+
+
+def check_encoding(name: str) -> str:
+    """Return Python's name of the encoding that the user has given. Raises UsageError."""
+    try:
+        found = codecs.lookup(name)
+        b"a".decode(name, "ignore")  # LookupError for codecs of other kinds, such as "hex"
+    except (LookupError, UnicodeError, ValueError):
+        raise UsageError(f"--encoding {name}: unknown encoding; {_suggestion(name)}") from None
+    if found.name in ("idna", "punycode"):
+        raise UsageError(f"--encoding {name}: not an encoding of files; {_suggestion(name)}")
+    return "utf-8" if found.name == "utf-8-sig" else found.name
+
+
+def _converts_bytes(codec: str) -> bool:
+    """Return whether a codec of Python converts bytes to bytes, such as hex_codec."""
+    return codec.endswith("_codec") or codec == "rot_13"
+
+
+def _suggestion(name: str) -> str:
+    """Return advice with the known encoding whose name is most similar."""
+    from difflib import get_close_matches
+    from encodings.aliases import aliases
+
+    def plain(alias: str) -> str:
+        return re.sub(r"[^a-z0-9]", "", alias.lower())
+
+    by_alias = {alias: codec for alias, codec in aliases.items() if not _converts_bytes(codec)}
+    names = (*by_alias, *by_alias.values())  # Python's own names replace aliases
+    known = {plain(alias): alias.replace("_", "-") for alias in names}
+    known |= {"ansi": "cp1252", "unicode": "utf-16-le", "sjis": "shift-jis"}
+    if close := get_close_matches(plain(name), known, n=1):
+        return f"did you mean {known[close[0]]}?"
+    return "common ones are cp1252, cp1251, shift-jis, gbk and utf-16-le."
+
+
+@cache
+def is_ambiguous_with_utf8(encoding: str) -> bool:
+    """Return whether text of this encoding can be well-formed UTF-8 with another meaning."""
+    for character in "aé日я한":
+        data = character.encode(encoding, "ignore")
+        try:
+            if data and data.decode("utf-8") != character:
+                return True
+        except UnicodeDecodeError:
+            if character == "a":  # EBCDIC
+                return False
+    return False
+
+
+def detect_encoding(file: IO[bytes], head: bytes, option: str) -> str:
+    """Return the encoding of a text that begins with `head`; leaves `file` at its beginning."""
+    for mark, encoding in _UNICODE_MARKS:
+        if head.startswith(mark):
+            return encoding
+    if option in ("utf-16", "utf-32"):
+        return _detect_wide_encoding(head) or f"{option}-le"
+    if option == "utf-8" or (option and is_ambiguous_with_utf8(option)):
+        return option
+    if b"\0" in head and (encoding := _detect_wide_encoding(head)):
+        return encoding
+    return "utf-8" if not option or _is_utf8(file) else option
+
+
+def _is_utf8(file: IO[bytes]) -> bool:
+    """Return whether a text is well-formed UTF-8; stops reading at the first error."""
+    decoder = codecs.getincrementaldecoder("utf-8")()
+    try:
+        while data := file.read(_CHUNK_BYTES):
+            decoder.decode(data)
+        decoder.decode(b"", True)
+    except UnicodeDecodeError:
+        return False
+    finally:
+        file.seek(0)
+    return True
+
+
+def _detect_wide_encoding(head: bytes) -> str:
+    """Return the encoding of UTF-16 or UTF-32 text without a byte-order mark, or "".
+
+    The text must have no control characters in that encoding. If text with NUL bytes is also valid
+    UTF-8, such as the output of `find -print0`, it counts as UTF-16 only if all of it is ASCII.
+    """
+    found = {}
+    separated = is_text(head.replace(b"\0", b"\n"), "utf-8")
+    for encoding in _WIDE:
+        if is_text(head, encoding):
+            text = head.decode(encoding, "ignore")
+            ascii_share = sum(map(str.isascii, text)) / len(text)
+            if ascii_share == 1 or not separated:
+                found[encoding] = ascii_share
+    # In the wrong byte order, spaces and line ends are not ASCII characters.
+    return max(found, key=found.__getitem__, default="")
+
+
+def is_text(head: bytes, encoding: str) -> bool:
+    """Return whether `head` decodes to text without control characters; the end may be cut off."""
+    from unicodedata import category
+
+    try:
+        text = codecs.getincrementaldecoder(encoding)().decode(head)
+    except UnicodeDecodeError:
+        return False
+    unusual = [c for c in text if not (c.isprintable() or c.isspace())]
+    unassigned = sum(category(c) in ("Cn", "Co") for c in unusual)
+    return bool(text) and unassigned * 50 <= len(text) and "Cc" not in map(category, unusual)
