@@ -4,6 +4,10 @@ A task can have many attempts, but only one is accepted. Three rules ensure that
 current from the moment it is sent until it is accepted, fails or is revoked. Its number is never
 used again, not even by a later coordinator. Only a report of current attempts, over the link to
 which they were sent, is accepted.
+
+A task with speculative copies has several current attempts. When one is accepted, the others are
+*superseded*. They stay current, so that the timeouts of their workers still apply, but their
+reports are rejected. Current attempts that are not superseded are *live*.
 """
 
 from __future__ import annotations
@@ -43,6 +47,7 @@ class WorkerState:
         self.node = node
         self.supervised = supervised
         self.link: Link | None = None
+        self.pid = 0
         self.dead = False
         self.unreachable = False
         self.unreachable_since: Nanos | None = None
@@ -58,6 +63,10 @@ class WorkerState:
         self.has_revoked_splits = False
         """Set if its table may hold splits that were revoked. They must be committed (and rejected)
         before it gets new ones."""
+        self.contested = False
+        """Set while it has a copy or a task that was copied. It gets no other task meanwhile."""
+        self.slow_since: Nanos | None = None
+        """Time since which it is known to be a straggler."""
         self.started_at = self.last_progress_at = self.record_started_at = now
         self.position = (0,) * progress.PAGE_WORDS
         self.current_record: tuple[int, int, int] = (0, 0, 0)
@@ -97,15 +106,21 @@ class AttemptTable:
 
     Invariants (`check`): an attempt is in `in_flight` or `uncommitted` of exactly one worker, the
     one it was sent to; an unreachable worker has none; each split or partition is either done,
-    current or free.
+    free, or has live attempts, which are on different workers.
     """
 
     def __init__(self, job_state: JobState) -> None:
         self.job_state = job_state
         self.current: dict[int, Attempt] = {}
-        self.outcome_counts = {"committed": 0, "failed": 0, "lost": 0, "stale": 0}
+        self.superseded: set[int] = set()
+        self.outcome_counts = {"committed": 0, "failed": 0, "lost": 0, "stale": 0, "superseded": 0}
         """Number of attempts by outcome; "stale" counts reports of attempts that were not current.
         """
+        self.copies = 0
+        """Number of attempts that were started while their task had a live one."""
+        self.partition_of: dict[int, int] = {}
+        """Partition of each attempt to reduce, past ones included."""
+        self._live: dict[tuple[str, int], list[Attempt]] = {}
         self.free_splits = SplitQueue(len(job_state.run_of))
         for task, run in enumerate(job_state.run_of):
             if run:
@@ -117,7 +132,12 @@ class AttemptTable:
     def start(self, worker: WorkerState, kind: str, item: int) -> int:
         """Start a new attempt and return its number."""
         self._last_number += 1
-        self.current[self._last_number] = Attempt(self._last_number, worker.node, kind, item)
+        attempt = Attempt(self._last_number, worker.node, kind, item)
+        self.current[attempt.number] = attempt
+        self.copies += (kind, item) in self._live
+        self._live.setdefault((kind, item), []).append(attempt)
+        if kind == REDUCE:
+            self.partition_of[attempt.number] = item
         worker.in_flight.append(self._last_number)
         worker.last_attempt = self._last_number
         worker.commit_requested = False
@@ -130,6 +150,14 @@ class AttemptTable:
             return None
         return attempt if attempt.kind == kind else None
 
+    def find_live(self, worker: WorkerState | None, number: int, kind: str) -> Attempt | None:
+        """Return the attempt if this worker's report of it can be accepted."""
+        return None if number in self.superseded else self.find_owned(worker, number, kind)
+
+    def live_attempts(self, kind: str, item: int) -> list[Attempt]:
+        """Return the live attempts of a task, oldest first."""
+        return list(self._live.get((kind, item), ()))
+
     def current_attempt(self, worker: WorkerState) -> Attempt | None:
         """Return the attempt on the worker's progress page, or else its first unreported one."""
         number = worker.position[progress.ATTEMPT]
@@ -139,16 +167,40 @@ class AttemptTable:
         return self.current.get(number)
 
     def complete(self, worker: WorkerState, number: int) -> int:
-        """End a current attempt successfully; return its split or partition."""
+        """End a live attempt successfully, and supersede the others of its task; return its split
+        or partition."""
+        attempt = self.current[number]
+        for rival in self.live_attempts(attempt.kind, attempt.item):
+            if rival != attempt:
+                for loser in self._reported_with(rival):
+                    self._supersede(loser)
         return self._end(worker, number, "committed").item
 
+    def _reported_with(self, attempt: Attempt) -> list[Attempt]:
+        """Return the live attempts that may be in one report with this one, itself included."""
+        if attempt.kind == REDUCE:
+            return [attempt]
+        live = (one for one in self.current.values() if one.number not in self.superseded)
+        return [one for one in live if one.node == attempt.node and one.kind == MAP]
+
+    def _supersede(self, attempt: Attempt) -> None:
+        self._retire(attempt, "superseded")
+        self.superseded.add(attempt.number)
+        self._release_if_abandoned(attempt)
+
     def fail(self, worker: WorkerState, number: int, outcome: str) -> None:
-        """End a current attempt without success, and free its split or partition."""
+        """End a current attempt without success, and free its task if it was the last live one."""
+        was_live = number not in self.superseded
         attempt = self._end(worker, number, outcome)
-        self.release(attempt.kind, attempt.item)
+        if was_live:
+            self._release_if_abandoned(attempt)
+
+    def _release_if_abandoned(self, attempt: Attempt) -> None:
+        if (attempt.kind, attempt.item) not in self._live:
+            self.release(attempt.kind, attempt.item)
 
     def release(self, kind: str, item: int) -> None:
-        """Make a split or partition free. It must have been done or current."""
+        """Make a split or partition free. It must have no live attempt."""
         if kind == REDUCE:
             heappush(self.free_partitions, item)
         else:
@@ -163,8 +215,20 @@ class AttemptTable:
     def _end(self, worker: WorkerState, number: int, outcome: str) -> Attempt:
         attempt = self.current.pop(number)
         (worker.in_flight if number in worker.in_flight else worker.uncommitted).remove(number)
-        self.outcome_counts[outcome] += 1
+        worker.contested = worker.contested and worker.busy
+        if number in self.superseded:
+            self.superseded.remove(number)
+        else:
+            self._retire(attempt, outcome)
         return attempt
+
+    def _retire(self, attempt: Attempt, outcome: str) -> None:
+        """Remove an attempt from the live ones, and count its outcome."""
+        task = attempt.kind, attempt.item
+        self._live[task].remove(attempt)
+        if not self._live[task]:
+            del self._live[task]
+        self.outcome_counts[outcome] += 1
 
     def check(self, workers: Iterable[WorkerState]) -> None:
         """Assert the invariants."""
@@ -172,14 +236,16 @@ class AttemptTable:
         owners = [(n, w.node) for w in workers for n in w.in_flight + w.uncommitted if w.usable]
         expected = [(attempt.number, attempt.node) for attempt in self.current.values()]
         assert sorted(owners) == sorted(expected), "an attempt without its owner"
-        current = [(attempt.kind, attempt.item) for attempt in self.current.values()]
-        assert len(set(current)) == len(current), "two current attempts of one task"
+        live = [attempt for attempts in self._live.values() for attempt in attempts]
+        numbers = [attempt.number for attempt in live] + list(self.superseded)
+        assert sorted(numbers) == sorted(self.current), "an attempt is neither live nor superseded"
+        assert len({attempt[1:] for attempt in live}) == len(live), "a worker has a task twice"
         free = self.free_partitions
         assert len(set(free)) == len(free), "a partition is free twice"
         for task, run in enumerate(self.job_state.run_of):
-            states = (bool(run), (MAP, task) in current, task in self.free_splits)
-            assert sum(states) == 1, f"split {task}: done, current, free: {states}"
+            states = (bool(run), (MAP, task) in self._live, task in self.free_splits)
+            assert sum(states) == 1, f"split {task}: done, live, free: {states}"
         for item in range(self.job_state.partitions):
             done = item in self.job_state.outputs
-            states = (done, (REDUCE, item) in current, item in free)
-            assert sum(states) == 1, f"partition {item}: done, current, free: {states}"
+            states = (done, (REDUCE, item) in self._live, item in free)
+            assert sum(states) == 1, f"partition {item}: done, live, free: {states}"

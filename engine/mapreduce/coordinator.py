@@ -17,6 +17,7 @@ from engine.kernels.fsync_thread import FsyncThread
 from engine.kernels.zmq_frames import Poller
 from engine.mapreduce import messages, progress
 from engine.mapreduce.job_environment import JobEnvironment, poll_timeout
+from engine.runtime.process_activity import maps_file
 from engine.runtime.progress_pages import ProgressPages
 from engine.runtime.supervisor import Supervisor
 from engine.sansio import Event, Job, Nanos, ProcessExited, ProgressChanged, Send, Synced, Write
@@ -40,6 +41,7 @@ class CoordinatorEnvironment(JobEnvironment):
         self._slots: dict[int, int] = {}
         self._free_slots = list(range(PROGRESS_PAGES - 1, -1, -1))
         self._positions: dict[int, tuple[int, ...]] = {}
+        self._local_nodes: set[int] = set()
         self._started = False
         self._exited: list[ProcessExited] = []
         self._fsync_thread = FsyncThread()
@@ -103,6 +105,17 @@ class CoordinatorEnvironment(JobEnvironment):
         """Kill a worker if it is supervised."""
         if self.supervisor is not None:
             self.supervisor.kill(node)
+
+    def is_local(self, node: int, pid: int) -> bool:
+        """Return whether a worker is supervised, or its pid is of a process with this job's pages.
+
+        A joined worker may run on another host or in a container, with pids of its own.
+        """
+        if node >= ASSIGNED_NODE_FIRST and node not in self._local_nodes:
+            if not maps_file(pid, self.output.pages_path):
+                return False
+            self._local_nodes.add(node)
+        return True
 
     # --- waiting ---
 

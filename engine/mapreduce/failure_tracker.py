@@ -120,6 +120,8 @@ class FailureTracker:
 
     def skip_record(self, kind: str, item: int, record: int) -> bool:
         """Skip a bad record from now on; return False if the limit is reached."""
+        if record in self.skipped_records(kind, item):
+            return True  # a copy of the task has met the same record
         if self.skipped_count >= self._skip_bad:
             return False
         skipped = {*self.skipped_records(kind, item), record}

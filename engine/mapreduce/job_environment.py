@@ -6,6 +6,7 @@ and the clock are the same everywhere.
 
 from __future__ import annotations
 
+import errno
 from collections import deque
 from collections.abc import Sequence
 from time import monotonic_ns
@@ -14,6 +15,7 @@ from typing import Any
 from engine.mapreduce import messages
 from engine.mapreduce.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
+from engine.runtime.process_activity import read_activity
 from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Synced, Write
 from engine.storage.files import remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
@@ -21,6 +23,7 @@ from engine.storage.journal import Journal
 PAGE_SAMPLE_NS = 50_000_000
 """Interval between reads of the progress pages: leases last seconds, and the progress bar is drawn
 five times a second."""
+REMOVE_TRIES = 100
 
 
 class JobEnvironment(Environment):
@@ -64,6 +67,9 @@ class JobEnvironment(Environment):
         if isinstance(work, messages.Publish):
             self.publish(job)
             return
+        if isinstance(work, messages.Probe):
+            self._finish(job, self._probe(work))
+            return
         self._finish(job)
         if isinstance(work, messages.Spawn):
             self.spawn(work.node)
@@ -73,7 +79,13 @@ class JobEnvironment(Environment):
             for path in work.paths:
                 unlink_if_exists(path)
         else:
-            remove_tree(self.plan.planned.scratch)
+            _remove_while_written(self.plan.planned.scratch)
+            _remove_while_written(self.output.parts_path)
+
+    def _probe(self, work: messages.Probe) -> tuple[messages.Activity, ...]:
+        local = ((node, pid) for node, pid in work.processes if self.is_local(node, pid))
+        found = ((node, read_activity(pid)) for node, pid in local)
+        return tuple(messages.Activity(node, *activity) for node, activity in found if activity)
 
     def publish(self, job: Job) -> None:
         """Carry out a `Publish` job; errors of the disk are the job's error."""
@@ -109,6 +121,10 @@ class JobEnvironment(Environment):
     def kill(self, node: int) -> None:
         """Kill the worker with this number."""
 
+    def is_local(self, node: int, pid: int) -> bool:
+        """Return whether the pid that a worker has reported is valid in this process."""
+        return True
+
     def bytes_read(self) -> int:
         """Return the input bytes that all workers, dead ones too, have read so far."""
         raise NotImplementedError
@@ -116,6 +132,17 @@ class JobEnvironment(Environment):
     def wait(self, deadline: Nanos | None) -> None:
         """Block until there is input or `deadline` passes."""
         raise NotImplementedError
+
+
+def _remove_while_written(path: str) -> None:
+    """Remove a directory in which superseded attempts may still create their few files."""
+    for tries_left in reversed(range(REMOVE_TRIES)):
+        try:
+            remove_tree(path)
+            return
+        except OSError as error:
+            if error.errno != errno.ENOTEMPTY or not tries_left:
+                raise
 
 
 def poll_timeout(deadline: Nanos | None, timeout_max: int) -> int:

@@ -320,6 +320,25 @@ class Kill(Record):
     node: int
 
 
+class Activity(Record):
+    """State and times of a worker's process, according to the operating system."""
+
+    node: int
+    state: str
+    """As `ps` shows it: "R" running or ready to run, "T" or "t" stopped; any other is asleep."""
+    running: int
+    """Nanoseconds on a core since its start; 0 if unknown."""
+    waiting: int
+    """Nanoseconds in which it was ready to run, but had no core."""
+
+
+class Probe(Record):
+    """Look up processes. Result: a tuple with the `Activity` of those on this computer."""
+
+    processes: tuple[tuple[int, int], ...]
+    """(node, pid)"""
+
+
 class Publish(Record):
     """fsync the parts, rename them into place, write the manifest last, fsync the directory.
 
@@ -338,7 +357,7 @@ class DeleteFiles(Record):
 
 
 class DeleteScratch(Record):
-    """Delete the job's scratch directory with all files in it, including unreported ones.
+    """Delete the directories of runs and parts with all files in them, including unreported ones.
 
     Started once, after the job is published. A suspended worker that continues later can no longer
     write there.

@@ -3,8 +3,9 @@
 It is protocol logic without I/O (see `engine.sansio`). Its inputs are messages from workers,
 completed journal syncs and process exits. Its outputs are messages, journal records and I/O jobs
 (start or kill a process, publish, delete files). Its parts: `job_state` (accepted runs and
-outputs), `attempts` (which worker has which task), `split_queue` (which split is next),
-`worker_pool` (processes and leases), `failure_tracker` (deaths and bad records), `outbox`.
+outputs), `attempts` (which worker has which task), `dispatcher` (which worker gets which task),
+`split_queue` (which split is next), `stragglers` (which worker is slow), `worker_pool` (processes
+and leases), `failure_tracker` (deaths and bad records), `output_comparison`, `outbox`.
 
 Phases of a job
 
@@ -26,8 +27,10 @@ Failures
   again at once, and a supervised process is replaced at once.
 * A worker's progress page does not change for a `lease` while it has tasks: the same, and a
   supervised worker is killed. A joined worker may only be suspended. Its tasks are taken away and
-  its later reports are rejected. When it makes progress again (or no other worker is left), it gets
+  its later reports are rejected. When it makes progress again (or only stragglers are left), it gets
   a `Commit` and then new tasks.
+* A worker is stopped or gets little CPU time, and another one is idle: that one gets a copy of its
+  task. The first report wins, and the job does not wait for the other. See `dispatcher`.
 * The same record crashes workers, or takes longer than `record_timeout`: see `failure_tracker`.
 * The coordinator dies: the next one reads the journal (`RecoveredJob`), gives its attempts higher
   numbers than all earlier ones, and continues. The last cleanup deletes files without a journal
@@ -43,28 +46,23 @@ page, which name the current record. It fills in the `pages_path` and `slot` of 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from heapq import heappop
 from random import Random
 from typing import Any
 
 from engine import sansio
 from engine.mapreduce import messages
 from engine.mapreduce.attempts import MAP, REDUCE, AttemptTable, WorkerState
+from engine.mapreduce.dispatcher import Dispatcher
 from engine.mapreduce.failure_tracker import BAD_FILES_MAX
 from engine.mapreduce.job_state import JobState
 from engine.mapreduce.outbox import Outbox
+from engine.mapreduce.output_comparison import OutputComparison
 from engine.mapreduce.scheduler_types import JobProgress, JobResult, RecoveredJob, SchedulerConfig
 from engine.mapreduce.worker_pool import WorkerPool
 from engine.sansio import Event, Link, Nanos, Ready
 
 __all__ = ["JobProgress", "JobResult", "RecoveredJob", "Scheduler", "SchedulerConfig"]
 
-IN_FLIGHT_MAX = 2
-"""Splits in flight per worker, so that the next one is there when one is done. With more, more work
-would be lost when a worker dies, and the last workers would finish later."""
-TAIL_SPLITS = 2
-"""With this many free splits per worker or fewer, each worker has only one in flight, so that no
-split waits at one worker while another worker is idle."""
 SAMPLES_MAX = 10
 """Skipped records that are kept as examples for the report."""
 
@@ -90,6 +88,8 @@ class Scheduler:
             self._resume_ticket = self._write_journal(messages.JobResumed(self.job_state.epoch + 1))
         self.attempts = AttemptTable(self.job_state)
         self.pool = WorkerPool(config, self.attempts, self._outbox)
+        self._dispatcher = Dispatcher(config, self.attempts, self.pool, self._outbox)
+        self._comparison = OutputComparison()
         self._now: Nanos = 0
         skipped = self.job_state.accepted_skipped_keys()
         self._samples = [text for keys in skipped for text in keys.samples][:SAMPLES_MAX]
@@ -114,11 +114,14 @@ class Scheduler:
             self._fail(*self._outbox.failure)
             return
         self.pool.start_missing(now)
-        self._assign_tasks()
+        if self._is_synced(self._resume_ticket):  # see `JobResumed`
+            self._dispatcher.dispatch(now, self._can_start_reduce())
 
     def ready(self) -> Ready:
         """Return the messages, journal records and I/O jobs to carry out: `engine.sansio.Ready`."""
-        return self._outbox.take_ready(None if self.outcome else self.pool.deadline())
+        probe_at = None if self.job_state.reduce_done else self._dispatcher.stragglers.probe_at
+        wake_at = sansio.earliest(self.pool.deadline(), probe_at)
+        return self._outbox.take_ready(None if self.outcome else wake_at)
 
     def check(self) -> None:
         """Assert the invariants."""
@@ -160,13 +163,14 @@ class Scheduler:
                 self.pool.on_loop_stalled(delay)
             case sansio.JobFinished(job, result, error):
                 self.pool.on_spawned(job, error)
+                self._dispatcher.stragglers.on_probed(self._now, job, result)
                 if job == self._publish_job:
                     self._publish_job = 0
                     self._on_published(tuple(result or ()), error)
 
     def _handle_message(self, link: Link, message: Any) -> None:
         if isinstance(message, messages.Join):
-            worker = self.pool.join(self._now, link)
+            worker = self.pool.join(self._now, link, message.pid)
             if worker is not None:
                 self._outbox.send(worker, self.config.job_config._replace(slot=worker.node))
             return
@@ -185,6 +189,7 @@ class Scheduler:
         if number in worker.in_flight and self.attempts.find_owned(worker, number, MAP):
             worker.in_flight.remove(number)
             worker.uncommitted.append(number)
+            self._dispatcher.on_scanned(self._now)
 
     def _on_committed(self, worker: WorkerState | None, message: messages.Committed) -> None:
         if worker is None or not self._can_accept_run(worker, message):
@@ -204,7 +209,7 @@ class Scheduler:
         numbers, accepted_paths = message.attempts, self.job_state.accepted_paths
         if not numbers or len(set(numbers)) < len(numbers) or message.path in accepted_paths:
             return False
-        attempts = [self.attempts.find_owned(worker, number, MAP) for number in numbers]
+        attempts = [self.attempts.find_live(worker, number, MAP) for number in numbers]
         return all(one is not None and not self.job_state.run_of[one.item] for one in attempts)
 
     def _check_skip_limit(self, keys: int, samples: tuple[str, ...]) -> bool:
@@ -220,7 +225,9 @@ class Scheduler:
         return False
 
     def _on_reduced(self, worker: WorkerState | None, message: messages.Reduced) -> None:
-        attempt = self.attempts.find_owned(worker, message.attempt, REDUCE)
+        if message.attempt in self.attempts.partition_of:
+            self._comparison.add(self.attempts.partition_of[message.attempt], message)
+        attempt = self.attempts.find_live(worker, message.attempt, REDUCE)
         if worker is None or attempt is None or message.path in self.job_state.accepted_paths:
             self._reject_report(worker, (message.attempt,), REDUCE, message.path)
             return
@@ -260,7 +267,12 @@ class Scheduler:
         """Handle a failed attempt. Attempt 0 is an error of the worker, such as a failed import."""
         attempt = self.attempts.current.get(message.attempt)
         if attempt is not None and attempt.node == worker.node:
+            superseded = attempt.number in self.attempts.superseded
             self.attempts.fail(worker, attempt.number, "failed")
+            if superseded:  # the job goes on, but the worker has emptied its table
+                for number in list(worker.uncommitted):
+                    self.attempts.fail(worker, number, "lost")
+                return
         elif message.attempt != 0:
             return
         if message.reason == "run" and message.run == messages.NO_RUN and attempt is not None:
@@ -324,56 +336,9 @@ class Scheduler:
                     f"before it could be published; check the disk of --out"
                 )
 
-    def _assign_tasks(self) -> None:
-        """Assign tasks to workers, first to those with the fewest in flight."""
-        if not self._is_synced(self._resume_ticket):
-            return  # see `JobResumed`
-        usable = self.pool.usable()
-        tail = TAIL_SPLITS * max(len(usable), self.config.workers)
-        for depth in range(IN_FLIGHT_MAX):
-            for worker in usable:
-                if len(worker.in_flight) > depth:
-                    continue
-                if self.attempts.free_splits.size > (tail if depth else 0):
-                    others = {other.preferred_split for other in usable if other is not worker}
-                    self._assign_split(worker, others)
-                elif depth == 0 and self.attempts.free_partitions and self._can_start_reduce():
-                    self._assign_partition(worker)
-        for worker in usable:
-            if worker.uncommitted and not worker.in_flight and not worker.commit_requested:
-                worker.commit_requested = True
-                self._outbox.send(worker, messages.Commit(worker.last_attempt))
-
     def _can_start_reduce(self) -> bool:
         """Return whether every split is in a run whose journal record is synced."""
         return self.job_state.map_done and self._is_synced(self._run_ticket)
-
-    def _assign_split(self, worker: WorkerState, preferred_by_others: set[int]) -> None:
-        task = self.attempts.free_splits.next_split(worker.preferred_split, preferred_by_others)
-        assert task is not None, "no split is free"
-        number = self._start_attempt(worker, MAP, task)
-        worker.preferred_split = task + 1
-        skip = self.pool.failures.skipped_records(MAP, task)
-        split = self.config.tasks[task]
-        copy = self.config.decoded_copies.get(split[0], "")
-        name = self.config.display_names.get(split[0], "")
-        self._outbox.send(worker, messages.Map(number, task, *split, skip, copy, name))
-
-    def _assign_partition(self, worker: WorkerState) -> None:
-        partition = heappop(self.attempts.free_partitions)
-        number = self._start_attempt(worker, REDUCE, partition)
-        runs = sorted(self.job_state.runs.values(), key=lambda run: run.tasks)
-        files = tuple((run.run, run.path, run.size, run.digest) for run in runs)
-        skip = self.pool.failures.skipped_records(REDUCE, partition)
-        self._outbox.send(worker, messages.Reduce(number, partition, files, skip))
-
-    def _start_attempt(self, worker: WorkerState, kind: str, item: int) -> int:
-        if worker.has_revoked_splits:
-            worker.has_revoked_splits = False
-            self._outbox.send(worker, messages.Commit(worker.last_attempt))
-        if not worker.busy:
-            worker.last_progress_at = worker.record_started_at = self._now
-        return self.attempts.start(worker, kind, item)
 
     def _fail(self, text: str, detail: str = "") -> None:
         """End the job with an error. Accepted files stay, so that the job can be resumed."""
@@ -384,12 +349,14 @@ class Scheduler:
             *self.job_state.totals(),
             ("runs", len(self.job_state.runs)),
             ("deaths", self.pool.deaths),
+            ("copies", self.attempts.copies),
             *self.attempts.outcome_counts.items(),
         )
         self.outcome = result._replace(
             counters=counters,
             samples=tuple(self._samples),
             job_counters=self.job_state.job_counters(),
+            warnings=self._comparison.warnings(),
         )
         for worker in self.pool.workers.values():
             if worker.link is not None and not worker.dead:

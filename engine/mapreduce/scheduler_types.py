@@ -30,6 +30,8 @@ class SchedulerConfig(Record):
     """Decoded copies of inputs, by the input's path; see `Map.decoded_path`."""
     display_names: Mapping[str, str] = {}
     """Names of inputs in outputs and messages, by path; see `Map.display_name`."""
+    probe_interval: Nanos = SECOND // 50
+    """Time between two probes for stragglers; see `engine.mapreduce.stragglers`."""
 
     def describe_split(self, task: int) -> str:
         """Return the file and byte range of a split, for messages to the user."""
@@ -55,7 +57,7 @@ class JobResult(Record):
     detail: str = ""
     """A traceback, or ""."""
     counters: tuple[tuple[str, int], ...] = ()
-    """Totals of the job, then the number of runs, deaths, and attempts by outcome."""
+    """Totals of the job, then the number of runs, deaths, copies, and attempts by outcome."""
     samples: tuple[str, ...] = ()
     """Some of the records that were skipped."""
     job_counters: Mapping[str, int] = {}

@@ -57,7 +57,7 @@ class WorkerPool:
         worker.unreachable = False
         return worker
 
-    def join(self, now: Nanos, link: Link) -> WorkerState | None:
+    def join(self, now: Nanos, link: Link, pid: int) -> WorkerState | None:
         """Register a worker; None if it is dead or the message is a duplicate.
 
         Over a new link it counts as a new worker: attempts that were sent over the old one are
@@ -72,6 +72,7 @@ class WorkerPool:
         if worker.supervised:
             self._failed_starts = 0
         worker.link, worker.unreachable, worker.preferred_split = link, False, -1
+        worker.pid = pid
         return worker
 
     def on_link_change(self, link: Link, up: bool) -> None:
@@ -132,8 +133,9 @@ class WorkerPool:
                 if number < attempt.number:
                     before = self._attempts.current[number]
                     self.failures.reset_exits(before.kind, before.item)
+        in_record = self._names_attempt(worker, attempt)
         self._attempts.revoke(worker)
-        if attempt is None or was_killed(code) or not self._names_attempt(worker, attempt):
+        if attempt is None or was_killed(code) or not in_record:
             self._count_death(attempt, describe_exit(code))
         else:
             self._on_exit_in_user_code(worker, attempt, code)
@@ -166,10 +168,10 @@ class WorkerPool:
     # --- timeouts ---------------------------------------------------------------------------------
 
     def drop_timed_out(self, now: Nanos) -> None:
-        """Drop workers whose timeout has expired; retry unreachable ones if there are no others."""
-        none_usable = not self.usable()
+        """Drop workers whose timeout has expired; retry unreachable ones if none is healthy."""
+        none_healthy = self._none_healthy()
         for worker in list(self.workers.values()):
-            limit = self._deadline_of(worker, none_usable)
+            limit = self._deadline_of(worker, none_healthy)
             if limit is None or now < limit:
                 continue
             if worker.unreachable:
@@ -183,9 +185,27 @@ class WorkerPool:
 
     def deadline(self) -> Nanos | None:
         """Return the time at which the next timeout ends."""
-        none_usable = not self.usable()
-        limits = [self._deadline_of(worker, none_usable) for worker in self.workers.values()]
+        none_healthy = self._none_healthy()
+        limits = [self._deadline_of(worker, none_healthy) for worker in self.workers.values()]
         return earliest(*limits)
+
+    def needs_probes(self, now: Nanos) -> bool:
+        """Return whether a timeout depends on probes for stragglers.
+
+        That is so if a record has used a quarter of `record_timeout`, since time in which its
+        worker is stopped does not count, and if an unreachable worker could be retried.
+        """
+        timeout = self._config.record_timeout
+        for worker in self.workers.values():
+            if worker.unreachable and worker.unreachable_since is not None and not worker.dead:
+                return True
+            in_record = worker.busy and worker.in_user_code
+            if timeout is not None and in_record and now - worker.record_started_at >= timeout // 4:
+                return True
+        return False
+
+    def _none_healthy(self) -> bool:
+        return all(worker.slow_since is not None for worker in self.usable())
 
     def on_loop_stalled(self, delay: Nanos) -> None:
         """Extend all timeouts, because the coordinator itself did not run for this long."""
@@ -196,8 +216,8 @@ class WorkerPool:
                 worker.record_started_at += delay + margin
                 worker.started_at += delay + margin
 
-    def _deadline_of(self, worker: WorkerState, none_usable: bool) -> Nanos | None:
-        if worker.unreachable and none_usable and worker.unreachable_since is not None:
+    def _deadline_of(self, worker: WorkerState, none_healthy: bool) -> Nanos | None:
+        if worker.unreachable and none_healthy and worker.unreachable_since is not None:
             return worker.unreachable_since + self._config.lease
         if worker.dead or worker.unreachable:
             return None
@@ -216,6 +236,7 @@ class WorkerPool:
         record_time = now - worker.record_started_at
         hung = timeout is not None and worker.in_user_code and record_time >= timeout
         attempt = self._attempts.current_attempt(worker)
+        in_record = self._names_attempt(worker, attempt)
         self._attempts.revoke(worker)
         worker.dead, worker.unreachable = worker.supervised, not worker.supervised
         worker.unreachable_since = now
@@ -223,7 +244,7 @@ class WorkerPool:
             self.deaths += 1
         if worker.supervised or hung:
             self._outbox.start(Kill(worker.node))
-        if hung and attempt is not None and self._names_attempt(worker, attempt):
+        if hung and attempt is not None and in_record:
             reason = f"took longer than --record-timeout {(timeout or 0) / SECOND:g}"
             self._skip_or_fail(worker, attempt, reason)
         elif worker.supervised:
@@ -231,8 +252,13 @@ class WorkerPool:
 
     # --- causes of deaths ------------------------------------------------------------------------
 
-    def _names_attempt(self, worker: WorkerState, attempt: Attempt) -> bool:
-        """Return whether the worker's page shows user code, at a record of this attempt."""
+    def _names_attempt(self, worker: WorkerState, attempt: Attempt | None) -> bool:
+        """Return whether the worker's page shows user code, at a record of this live attempt.
+
+        A superseded attempt says nothing about its records: another attempt may have passed them.
+        """
+        if attempt is None or attempt.number in self._attempts.superseded:
+            return False
         return worker.in_user_code and worker.position[ATTEMPT] == attempt.number
 
     def _count_death(self, attempt: Attempt | None, reason: str) -> None:

@@ -29,6 +29,8 @@ REACHED = {
     "power": 200,
     "lost": 2000,
     "stale": 500,
+    "copies": 500,
+    "superseded": 250,
     "Kill": 200,
     "RunDropped": 300,
     "OutputDropped": 20,

@@ -1,4 +1,4 @@
-"""Bad records and keys of a simulated job: they crash the worker, or raise in the job's code."""
+"""Bad records and keys of a simulated job: they crash the worker, hang, or raise an exception."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Any
 SEGFAULT = -11
 EXIT_CODES = (SEGFAULT, 0, 1)
 """Exit codes of a worker that reads a bad record."""
+HANGS = 1001
+"""Marker instead of an exit code: the record never ends, and the worker's heartbeat goes on."""
 RAISES = 1000
 """Marker instead of an exit code: the job's code raises, and the worker skips the key by itself."""
 
@@ -25,7 +27,7 @@ class BadRecords:
         self.keys: dict[str, int] = {}
         if plan["poison"] and not plan["joined"]:
             task = rng.randrange(len(texts))
-            self.records[task, rng.randrange(len(texts[task]))] = rng.choice(EXIT_CODES)
+            self.records[task, rng.randrange(len(texts[task]))] = rng.choice((*EXIT_CODES, HANGS))
         code = rng.choice((RAISES, *EXIT_CODES))
         if plan["poison_key"] and (code == RAISES or not plan["joined"]):
             self.keys[rng.choice(rng.choice(texts))] = code

@@ -11,7 +11,8 @@ and as durable, and looks at the files.
   which must equal the expected one.
 * No attempt number is used twice, even by different coordinators; finished work is not assigned
   again.
-* Without faults, every task is assigned once.
+* Without faults, every task is assigned once, however long it takes.
+* The job's own counters count each record and key once, and no warning calls it nondeterministic.
 * Exactly the skipped records are missing from the output, and the report counts them.
 * At the end, the output is the expected one and there is no other file.
 """
@@ -19,6 +20,7 @@ and as durable, and looks at the files.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from typing import Any
 
 from engine.mapreduce.job_state import JobState
@@ -33,6 +35,7 @@ from engine.mapreduce.messages import (
     RunAccepted,
     Stop,
 )
+from engine.mapreduce.scheduler_types import JobResult
 from engine.testing.simulations.mapreduce.job_files import JOURNAL, MANIFEST, JobFiles, output_name
 from engine.testing.simulations.mapreduce.simulated_worker import format_counts, partition_of
 from engine.testing.simulator.runner import InvariantViolation
@@ -107,18 +110,31 @@ class InvariantChecker:
             _require(self.durable.publishing, "published before Publishing is durable")
             skipped, expected = dict(work.totals)["skipped"], self._count_skipped()
             _require(skipped == expected, "{} skipped records reported, not {}", skipped, expected)
+            self._check_job_counters(dict(work.totals).get("counters", {}))
         elif isinstance(work, DeleteScratch):
             _require(self.durable.published, "swept before Published is durable")
 
-    def _count_skipped(self) -> int:
-        """Return the number of records and keys that the expected output leaves out."""
-        kept_words = {
+    def _mapped_words(self) -> list[str]:
+        return [
             word
             for task, words in enumerate(self.texts)
             for record, word in enumerate(words)
             if (task, record) not in self.skipped
-        }
-        return len(self.skipped) + len(self.skipped_keys & kept_words)
+        ]
+
+    def _count_skipped(self) -> int:
+        """Return the number of records and keys that the expected output leaves out."""
+        return len(self.skipped) + len(self.skipped_keys.intersection(self._mapped_words()))
+
+    def _check_job_counters(self, counters: Mapping[str, int]) -> None:
+        words = self._mapped_words()
+        expected = {"mapped": len(words), "reduced": len(set(words) - self.skipped_keys)}
+        _require(counters == expected, "the job's counters are {}, not {}", counters, expected)
+
+    def check_result(self, result: JobResult) -> None:
+        """Check the counters and warnings of a job that has succeeded."""
+        self._check_job_counters(result.job_counters)
+        _require(not result.warnings, "false warnings: {}", result.warnings)
 
     def check_output(self) -> None:
         """Check that the durable output equals the expected one."""

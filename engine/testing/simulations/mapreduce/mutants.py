@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
-from engine.mapreduce.attempts import MAP, REDUCE, AttemptTable, WorkerState
+from engine.mapreduce.attempts import MAP, REDUCE, Attempt, AttemptTable, WorkerState
+from engine.mapreduce.dispatcher import Dispatcher
 from engine.mapreduce.failure_tracker import EXITS_MAX, FailureTracker
 from engine.mapreduce.job_state import JobState
-from engine.mapreduce.messages import Committed, KeysSkipped, RunAccepted, RunDropped
+from engine.mapreduce.messages import Committed, JobCounted, KeysSkipped, RunAccepted, RunDropped
 from engine.mapreduce.scheduler import Scheduler
 from engine.mapreduce.scheduler_types import JobResult
+from engine.mapreduce.stragglers import StragglerDetector
 from engine.mapreduce.worker_pool import WorkerPool
 from engine.testing.simulator.mutation import MutantTable
 
@@ -30,7 +33,7 @@ def _remember_attempts(original: Any, self: Any, worker: WorkerState, kind: str,
 def _accept_ended_attempt(original: Any, self: Any, worker: WorkerState, number: int) -> int:
     """Accept attempts that are no longer current."""
     attempt = self.current.get(number)
-    if attempt is not None and attempt.node == worker.node:
+    if attempt is not None and attempt.node == worker.node and number not in self.superseded:
         return int(original(self, worker, number))
     kind, item = self.all_started[number]
     if kind == MAP and item in self.free_splits:
@@ -143,6 +146,64 @@ def bad_keys_retried(original: Any, self: Any, kind: str, item: int) -> Any:
 def good_record_skipped(*_: Any) -> int:
     """Skip a record after a single exit."""
     return EXITS_MAX
+
+
+@MUTANTS.patch(JobState, "job_counters")
+def dropped_files_counted(_: Any, self: Any) -> dict[str, int]:
+    """Sum all counters in the journal, also those of files that were dropped or never accepted."""
+    sums: Counter[str] = Counter()
+    for counters in self._job_counters.values():
+        sums.update(dict(counters))
+    return dict(sums)
+
+
+@MUTANTS.patch(Scheduler, "_write_journal")
+def counters_not_journaled(original: Any, self: Any, record: Any) -> Any:
+    """Keep the job's counters only in memory."""
+    if not isinstance(record, JobCounted):
+        return original(self, record)
+    self.job_state.apply(record)
+    return self._outbox.ticket
+
+
+@MUTANTS.patch(Dispatcher, "_is_overdue")
+def no_copies(*_: Any) -> bool:
+    return False
+
+
+@MUTANTS.patch(Dispatcher, "_is_overdue")
+def healthy_worker_copied(*_: Any) -> bool:
+    """Copy the last tasks, whatever their workers do."""
+    return True
+
+
+@MUTANTS.patch(StragglerDetector, "_is_starved")
+def taken_core_ignored(*_: Any) -> bool:
+    return False
+
+
+@MUTANTS.patch(AttemptTable, "find_live")
+def both_copies_accepted(_: Any, self: AttemptTable, *attempt: Any) -> Attempt | None:
+    return self.find_owned(*attempt)
+
+
+@MUTANTS.patch(AttemptTable, "_release_if_abandoned")
+def copied_task_freed(_: Any, self: AttemptTable, attempt: Attempt) -> None:
+    """Free the task of every attempt that ends without success, even if another one is live."""
+    self.release(attempt.kind, attempt.item)
+
+
+@MUTANTS.patch(AttemptTable, "_supersede")
+def rest_of_lost_run_forgotten(_: Any, self: Any, attempt: Attempt) -> None:
+    """Do not read again the other splits of a run that has lost one split to a copy."""
+    self._retire(attempt, "superseded")
+    self.superseded.add(attempt.number)
+
+
+@MUTANTS.patch(Scheduler, "_advance_phase")
+def waits_for_loser(original: Any, self: Any) -> None:
+    if not self.attempts.current:
+        original(self)
 
 
 OLD_NAMES = {

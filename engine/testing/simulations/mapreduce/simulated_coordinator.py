@@ -8,10 +8,12 @@ from typing import Any
 from zlib import crc32
 
 from engine.mapreduce.messages import (
+    Activity,
     DeleteFiles,
     DeleteScratch,
     Kill,
     OutputAccepted,
+    Probe,
     Publish,
     Spawn,
 )
@@ -35,6 +37,9 @@ class CoordinatorHost(PlannedCluster):
         raise NotImplementedError
 
     def kill_worker(self, node: int) -> None:
+        raise NotImplementedError
+
+    def probe_workers(self, nodes: list[int]) -> tuple[Activity, ...]:
         raise NotImplementedError
 
 
@@ -89,6 +94,9 @@ class SimulatedCoordinator(Process):
             cluster.queue.schedule(MILLISECOND, cluster.spawn_worker, self, job.number, work.node)
         elif isinstance(work, Kill):
             cluster.kill_worker(work.node)
+        elif isinstance(work, Probe):
+            found = cluster.probe_workers([node for node, _ in work.processes])
+            self.deliver(JobFinished(job.number, found))
         elif isinstance(work, DeleteFiles):
             for path in work.paths:
                 disk.delete(path)

@@ -16,6 +16,7 @@ from typing import Any, Protocol
 from zlib import crc32
 
 from engine.mapreduce.messages import (
+    Activity,
     Commit,
     Committed,
     Failed,
@@ -27,9 +28,9 @@ from engine.mapreduce.messages import (
     Scanned,
     Stop,
 )
-from engine.mapreduce.progress import COMMITTING, IDLE, MAPPING, PAGE_WORDS, REDUCING
+from engine.mapreduce.progress import COMMITTING, HEARTBEAT, IDLE, MAPPING, PAGE_WORDS, REDUCING
 from engine.sansio import Link, Nanos
-from engine.testing.simulations.mapreduce.bad_records import RAISES, BadRecords
+from engine.testing.simulations.mapreduce.bad_records import HANGS, RAISES, BadRecords
 from engine.testing.simulations.mapreduce.job_files import JobFiles
 from engine.testing.simulator.event_queue import MILLISECOND, EventQueue
 
@@ -42,6 +43,7 @@ class WorkerHost(Protocol):
     texts: list[list[str]]
     partitions: int
     bad_records: BadRecords
+    heartbeat_interval: Nanos
 
     def report(self, worker: SimulatedWorker, message: Any) -> None: ...
     def on_progress(self, worker: SimulatedWorker) -> None: ...
@@ -62,12 +64,17 @@ def format_counts(counts: Counter[str]) -> bytes:
 
 
 class SimulatedWorker:
-    """Worker process: `alive` until it exits, `stopped` between SIGSTOP and SIGCONT."""
+    """Worker process: `alive` until it exits, `stopped` between SIGSTOP and SIGCONT.
+
+    A worker that *crawls* gets so little CPU time that its heartbeat goes on, but no task ends.
+    """
 
     def __init__(self, host: WorkerHost, node: int, link: Link, supervised: bool) -> None:
         self.host, self.node, self.link, self.supervised = host, node, link, supervised
         self.alive = True
         self.stopped = False
+        self.crawling_state = ""
+        """State of its process while it crawls: "T" (mostly stopped) or "R" (its core is taken)."""
         self.position: tuple[int, ...] = (0,) * PAGE_WORDS
         self._inbox: deque[Any] = deque()
         self._table: list[tuple[int, int, tuple[int, ...]]] = []
@@ -99,7 +106,32 @@ class SimulatedWorker:
     def stop(self) -> None:
         self.stopped = True
 
+    def crawl(self, state: str) -> None:
+        """Crawl for the rest of the process's life."""
+        self.stopped, self.crawling_state = True, state
+        self._beat()
+
+    def activity(self) -> Activity:
+        """Return what a probe finds."""
+        if self.crawling_state:
+            return Activity(self.node, self.crawling_state, 1, self.host.queue.now)
+        state = "T" if self.stopped else "R" if self._busy else "S"
+        return Activity(self.node, state, self.host.queue.now, 0)
+
+    def _beat(self) -> None:
+        """Update the heartbeat until the process ends."""
+        if not self.alive:
+            return
+        if self.crawling_state or not self.stopped:
+            words = list(self.position)
+            words[HEARTBEAT] += 1
+            self.position = tuple(words)
+            self.host.on_progress(self)
+        self.host.queue.schedule(self.host.heartbeat_interval, self._beat)
+
     def resume(self) -> None:
+        if self.crawling_state:
+            return
         self.stopped = False
         deferred, self._deferred = self._deferred, []
         for action in deferred:
@@ -166,6 +198,9 @@ class SimulatedWorker:
         exit_code = self.host.bad_records.records.get((task.task, record))
         if exit_code is None or record in task.skip:
             self._map_record(task, record + 1)
+        elif exit_code == HANGS:
+            self._busy = True
+            self._beat()
         else:
             self.exit(exit_code)
 
@@ -188,6 +223,7 @@ class SimulatedWorker:
         path = f"run-{attempts[0]}"
         counters = (len(data), sum(map(len, (host.texts[task] for _, task, _ in table))))
         done = Committed(attempts, path, len(data), crc32(data), (*counters, self._skipped), ())
+        done = done._replace(job_counters=(("mapped", sum(count.total() for count in counts)),))
         self._table, self._skipped = [], 0
         self._write_and_report(path, data, done)
 
@@ -223,7 +259,8 @@ class SimulatedWorker:
         data = format_counts(counts)
         path = f"part-{task.partition}-{task.attempt}"
         sizes = (len(data), crc32(data), len(counts), counts.total())
-        self._write_and_report(path, data, Reduced(task.attempt, path, *sizes, skipped))
+        report = Reduced(task.attempt, path, *sizes, skipped, (), (("reduced", len(counts)),))
+        self._write_and_report(path, data, report)
 
     def _write_and_report(self, path: str, data: bytes, report: Any) -> None:
         if self.host.disk.job_ended:

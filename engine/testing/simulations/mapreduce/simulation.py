@@ -2,8 +2,8 @@
 and files.
 
 One seed draws the job, the timings and the faults (`SHAPE`, `FAULTS`). `invariants` lists the
-checks, and `mutants` the bugs that they must find. Faults end after `FAULT_PERIOD`, and the job
-must end before `DEADLINE`.
+checks, and `mutants` the bugs that they must find. Faults end after `FAULT_PERIOD`, except for one
+worker that crawls, and the job must end before `DEADLINE`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ import random
 from collections.abc import Sequence
 from typing import Any
 
-from engine.mapreduce.messages import JobConfig, Stop
+from engine.mapreduce.failure_tracker import SPAWN_FAILURES_MAX
+from engine.mapreduce.messages import Activity, JobConfig, Stop
 from engine.mapreduce.progress import RECORD
 from engine.mapreduce.scheduler import SchedulerConfig
 from engine.sansio import (
@@ -25,7 +26,7 @@ from engine.sansio import (
     ProgressChanged,
     Received,
 )
-from engine.testing.simulations.mapreduce.bad_records import BadRecords
+from engine.testing.simulations.mapreduce.bad_records import HANGS, BadRecords
 from engine.testing.simulations.mapreduce.invariants import InvariantChecker
 from engine.testing.simulations.mapreduce.job_files import JOURNAL, JobFiles
 from engine.testing.simulations.mapreduce.mutants import MUTANTS, OLD_NAMES
@@ -78,6 +79,7 @@ FAULTS: dict[str, Sequence[Any]] = {
     "power": (0, 1, 2),
     "pause": (0, 1, 2),
     "damage": (0, 1, 3),
+    "crawl": (0, 1, 1),
 }
 """Fault rates per message or moment first, then the number of faults of each kind."""
 
@@ -94,6 +96,8 @@ class MapReduceCluster(CoordinatorHost):
         self.partitions = plan["partitions"]
         self.texts = [_make_text(rng) for _ in range(plan["tasks"])]
         self.bad_records = BadRecords(rng, plan, self.texts)
+        self.has_hang = HANGS in self.bad_records.records.values()
+        self.heartbeat_interval = plan["lease"] // 4
         self.disk = JobFiles(rng)
         self.checker = InvariantChecker(self.disk, self.texts, self.partitions)
         self.checker.skipped = set(self.bad_records.records)
@@ -105,6 +109,7 @@ class MapReduceCluster(CoordinatorHost):
         self.coordinator: SimulatedCoordinator | None = None
         self.next_joined_node = FIRST_JOINED_NODE
         self.job_done = False
+        self._failed_starts = 0
         self._stale_workers: list[SimulatedWorker] = []
         """Workers that outlive their coordinator for a moment."""
 
@@ -118,7 +123,9 @@ class MapReduceCluster(CoordinatorHost):
             job_config,
             workers=self.plan["supervised"],
             lease=self.plan["lease"],
+            record_timeout=3 * self.plan["lease"] if self.has_hang else None,
             skip_bad=self.bad_records.count,
+            probe_interval=self.plan["lease"] // 10,
         )
 
     # --- event loop ------------------------------------------------------------------------------
@@ -161,6 +168,7 @@ class MapReduceCluster(CoordinatorHost):
         self._add_counters(coordinator)
         if not outcome.ok:
             raise InvariantViolation(f"the job failed: {outcome.text}")
+        self.checker.check_result(outcome)
         coordinator.alive = False
         self.job_done, self.coordinator = True, None
         for worker in self.workers.values():
@@ -168,6 +176,7 @@ class MapReduceCluster(CoordinatorHost):
 
     def _add_counters(self, coordinator: SimulatedCoordinator) -> None:
         self.counters.update(coordinator.scheduler.attempts.outcome_counts)
+        self.counters["copies"] += coordinator.scheduler.attempts.copies
         self.counters["skipped"] += coordinator.scheduler.pool.failures.skipped_count
 
     # --- coordinator process ---------------------------------------------------------------------
@@ -244,7 +253,9 @@ class MapReduceCluster(CoordinatorHost):
         worker = self.workers[node] = SimulatedWorker(self, node, self._new_link(node), True)
         self._reset_pipes(node)
         self.deliver(JobFinished(job, node))
-        if self.queue.chance(self.plan["stillborn"]) and self.queue.now < FAULT_PERIOD:
+        may_fail = self.queue.now < FAULT_PERIOD and self._failed_starts + 1 < SPAWN_FAILURES_MAX
+        if self.queue.chance(self.plan["stillborn"]) and may_fail:
+            self._failed_starts += 1
             self.queue.schedule(MILLISECOND, worker.exit, 1)
         else:
             self.queue.schedule_random(2 * MILLISECOND, worker.join)
@@ -253,6 +264,11 @@ class MapReduceCluster(CoordinatorHost):
         worker = self.workers.get(node)
         if worker is not None:
             self.queue.schedule(1, worker.exit, -9)
+
+    def probe_workers(self, nodes: list[int]) -> tuple[Activity, ...]:
+        """Probe workers. Unless one may crawl, the joined ones run on other hosts."""
+        workers = [self.workers[node] for node in nodes if node in self.workers]
+        return tuple(one.activity() for one in workers if one.supervised or self.plan["crawl"])
 
     def _start_joining_worker(self) -> None:
         """Start a worker that joins by itself, as if started by hand."""
@@ -311,7 +327,7 @@ class MapReduceCluster(CoordinatorHost):
 
     def _schedule_faults(self) -> None:
         period = min(FAULT_PERIOD, 12 * MILLISECOND * (len(self.texts) + 4))
-        for name in ("kill", "stop", "cut", "crash", "power", "pause", "damage"):
+        for name in ("kill", "stop", "cut", "crash", "power", "pause", "damage", "crawl"):
             for _ in range(self.plan[name]):
                 self.queue.schedule_within(period, self._inject_fault, name)
 
@@ -341,6 +357,11 @@ class MapReduceCluster(CoordinatorHost):
             is_late = self.queue.chance(0.7)
             pause = lease + self.queue.exponential_delay(lease // 4) if is_late else lease // 2
             self.queue.schedule(pause, worker.resume)
+        elif worker is not None and name == "crawl":
+            # This fault never ends, so only copies on another worker can finish the job. A record
+            # on a taken core does exceed `record_timeout`.
+            if self.plan["supervised"] + self.plan["joined"] > 1:
+                worker.crawl("T" if self.has_hang else self.queue.rng.choice("TR"))
         elif worker is not None and name == "cut" and not worker.supervised:
             if self.queue.chance(0.5):
                 self.deliver(LinkChanged(worker.link, False))

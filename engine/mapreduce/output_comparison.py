@@ -1,0 +1,31 @@
+"""Compares the outputs of repeated attempts, to detect jobs that are not deterministic."""
+
+from __future__ import annotations
+
+from engine.mapreduce.messages import Reduced
+
+
+class OutputComparison:
+    """Size and digest of the first output of each partition, and the partitions that differed."""
+
+    def __init__(self) -> None:
+        self._first: dict[tuple[int, int], tuple[int, int]] = {}
+        self._differing: set[int] = set()
+
+    def add(self, partition: int, report: Reduced) -> None:
+        """Compare an output, accepted or not, with earlier ones that have skipped as many keys."""
+        content = (report.size, report.digest)
+        if self._first.setdefault((partition, report.skipped), content) != content:
+            self._differing.add(partition)
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return one sentence if any outputs have differed."""
+        if not self._differing:
+            return ()
+        others = len(self._differing) - 1
+        more = f" and of {others} more" if others else ""
+        return (
+            f"two attempts of partition {min(self._differing)}{more} wrote different outputs, of "
+            "which one was kept: the job is not deterministic; check whether it uses random "
+            "numbers, the clock or the order of a set.",
+        )
