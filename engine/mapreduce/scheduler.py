@@ -27,8 +27,8 @@ Failures
   again at once, and a supervised process is replaced at once.
 * A worker's progress page does not change for a `lease` while it has tasks: the same, and a
   supervised worker is killed. A joined worker may only be suspended. Its tasks are taken away and
-  its later reports are rejected. When it makes progress again (or only stragglers are left), it gets
-  a `Commit` and then new tasks.
+  its later reports are rejected. When it makes progress again (or only stragglers are left), it
+  gets a `Commit` and then new tasks.
 * A worker is stopped or gets little CPU time, and another one is idle: that one gets a copy of its
   task. The first report wins, and the job does not wait for the other. See `dispatcher`.
 * The same record crashes workers, or takes longer than `record_timeout`: see `failure_tracker`.

@@ -45,6 +45,8 @@ FAULT_PERIOD: Nanos = 400 * MILLISECOND
 DEADLINE: Nanos = 120_000 * MILLISECOND
 """Time by which the job must end; the longest timeout in it is that for a process that never
 joins."""
+CRAWL_DEADLINE: Nanos = 5_000 * MILLISECOND
+"""Time by which the job must end although a worker crawls."""
 FIRST_JOINED_NODE = 1_000_000
 """First node number of the workers that were started by hand."""
 WORDS = ("a", "bee", "cat", "dog", "eel", "fox", "gnu", "hen")
@@ -136,11 +138,11 @@ class MapReduceCluster(CoordinatorHost):
             self._start_joining_worker()
         self._schedule_faults()
         self.queue.schedule(FAULT_PERIOD, self._end_faults)
-        steps = 0
+        steps, deadline = 0, CRAWL_DEADLINE if self.plan["crawl"] else DEADLINE
         while self.queue.step():
             # Here every action counts as an event, since workers are no `Process`.
             steps = self.events = steps + 1
-            if self.queue.now > DEADLINE or self.events > EVENTS_MAX:
+            if self.queue.now > deadline or self.events > EVENTS_MAX:
                 raise InvariantViolation(
                     f"not finished after {self.queue.now // MILLISECOND} ms: {self.status_text()}"
                 )
