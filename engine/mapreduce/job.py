@@ -109,7 +109,10 @@ class Job:
         if type(amount) is not int or counter not in counters:
             _check_counter(counters, counter, amount)
             amount = int(amount)
-        counters[counter] = counters.get(counter, 0) + amount
+        total = counters.get(counter, 0) + amount
+        if not -(1 << 63) <= total < 1 << 63:
+            raise OverflowError(f"counter {counter!r} is beyond 64 bits; add smaller amounts")
+        counters[counter] = total
 
     @classmethod
     def shipped_path(cls, name: str) -> str:

@@ -58,8 +58,6 @@ def check_job(job: Job) -> None:
             raise UsageError(f"{where}: {wanted}, not {found!r:.80}.")
     if job.total_order is True and job.partition is not None:
         raise UsageError(f"{where}: total_order chooses the partitions; remove it or partition.")
-    if isinstance(job.shipped_files, str):
-        raise UsageError(f"{where}: shipped_files must be a list, such as [{job.shipped_files!r}].")
     if not isinstance(job.split_bytes, int | float):
         raise UsageError(f"{where}: split_bytes must be a number, not {job.split_bytes!r:.80}.")
 

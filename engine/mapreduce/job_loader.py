@@ -50,6 +50,8 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
     """Check the class attributes, convert the options, and create the job."""
     if not isinstance(cls.options, Mapping):
         raise UsageError(f"{app}: options must be a dict of defaults, not {cls.options!r:.80}.")
+    if isinstance(cls.shipped_files, str):
+        raise UsageError(f"{app}: shipped_files must be a list, such as [{cls.shipped_files!r}].")
     unknown = [name for name, _ in options if name not in cls.options]
     if unknown:
         known = ", ".join(sorted(cls.options)) or "none"

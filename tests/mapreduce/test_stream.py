@@ -1,0 +1,88 @@
+"""Streaming jobs: real shell commands as map and reduce."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from pathlib import Path
+from random import Random
+
+import pytest
+from support import eventually, is_running
+
+from engine.errors import JobFailed
+from engine.mapreduce import Pipeline, Stream, run
+from engine.mapreduce.apps.wordcount import WordCount
+
+WORDS = "tr -s ' ' '\\n'"
+SUM = "awk '{ n[$1]++ } END { for (word in n) print word \"\\t\" n[word] }' | sort"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("in.txt").write_text("b\t2\na\t3\tx\nb\t1\nc\n")
+
+
+def stream(*arguments, **options):
+    named = {name: options.pop(name) for name in ("map", "reduce") if name in options}
+    return run(Stream, *(arguments or ["in.txt"]), options=named, **options)
+
+
+def test_word_count_by_commands_with_spills():
+    random = Random(1)
+    words = [f"w{random.randrange(20_000)}" for _ in range(100_000)]
+    Path("in.txt").write_text("".join(word + random.choice(" \n") for word in words) + "end\n")
+    result = stream(map=WORDS, reduce=SUM, workers=2, memory=1 << 20, reducers=3)
+    assert {word: int(count) for word, count in result} == Counter([*words, "end"])
+
+
+def test_reduce_command_gets_lines_sorted_by_key_and_then_in_the_order_of_the_input():
+    wanted = ["a\t3\tx", "b\t2", "b\t1", "c"]
+    assert list(stream(reduce="cat", reducers=1, out="one")) == wanted
+    assert list(stream(map="cat", reducers=1, out="two")) == wanted
+
+
+def test_commands_have_variables_counters_and_stderr(capfd):
+    counter = "echo reporter:counter:tasks,$ENGINE_INPUT_NAME,2 >&2; echo note >&2; head -1"
+    result = stream(map=counter, reduce="echo part $ENGINE_PARTITION", reducers=1, on="inline")
+    assert (list(result), result.counters) == ([("part 0", None)], {"tasks,in.txt": 2})
+    assert capfd.readouterr().err == "note\n"
+
+
+def test_stream_as_a_step():
+    class Swap(Stream):
+        options = {"map": "awk '{ print $2 \"\\t\" $1 }'"}  # noqa: RUF012
+
+    class Steps(Pipeline):
+        steps = (WordCount, Swap)
+
+    assert sorted(run(Steps, "in.txt")) == [("1", "a"), ("1", "c"), ("1", "x"), ("2", "b")]
+
+
+@pytest.mark.parametrize(
+    ("options", "message", "detail"),
+    [
+        ({"map": "no-such-tool"}, r"exit code 127 for .*in.txt, bytes 0 to 16", "not found"),
+        ({"map": "grep z"}, r"append `\|\| true`", ""),
+        ({"reduce": "cat; echo bad >&2; exit 3"}, "reduce command .* 3 for partition", "bad"),
+    ],
+)
+def test_failed_command_is_named(options, message, detail):
+    with pytest.raises(JobFailed, match=message) as caught:
+        stream(**options)
+    assert detail in "".join(getattr(caught.value, "__notes__", ()))
+
+
+@pytest.mark.parametrize("skip_bad", [0, 5])
+def test_command_that_hangs_is_ended_by_the_record_timeout(skip_bad):
+    with pytest.raises(JobFailed, match="took longer than --record-timeout"):
+        stream(map="tail -f /dev/null", record_timeout=0.2, skip_bad=skip_bad)
+
+
+def test_commands_end_with_their_killed_worker():
+    once = "tail -f /dev/null & echo $! > pid; kill -9 $PPID; wait"
+    result = stream(map=f"if mkdir first 2> /dev/null; then {once}; fi; cat", workers=1)
+    assert (len(list(result)), result.summary.deaths) == (4, 1)
+    eventually(lambda: not is_running(int(Path("pid").read_text())))
+    assert os.path.isdir("first")
