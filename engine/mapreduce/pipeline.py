@@ -11,14 +11,14 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Callable
-from typing import Any
 
 from engine.errors import JobFailed, RefusedError
-from engine.mapreduce.job import Pipeline, shipped_paths
+from engine.mapreduce.job import Job, Pipeline, shipped_paths
 from engine.mapreduce.job_loader import STEP_MARK, absolute_job_name, step_classes
 from engine.mapreduce.job_sources import shipped_checksum, source_checksums
 from engine.mapreduce.output_committer import MANIFEST, STEPS, OutputDirectory, read_manifest
 from engine.mapreduce.request import Request, Summary
+from engine.mapreduce.splits import find_inputs
 from engine.storage.files import DirectoryLock, remove_tree, write_atomically
 
 RunJob = Callable[[Request], Summary]
@@ -50,7 +50,7 @@ def run_pipeline(request: Request, pipeline: type[Pipeline], run_job: RunJob) ->
     output.release(keep=state == "resume")
     keep = begun and request.resume
     try:
-        _check_definition(folder, pipeline, steps)
+        _check_definition(request, folder, pipeline, steps)
         summaries = _run_steps(request, steps, folder, run_job)
         summary = _combine_summaries(summaries)
         _complete_manifest(request, folder, summary, len(steps))
@@ -65,12 +65,18 @@ def run_pipeline(request: Request, pipeline: type[Pipeline], run_job: RunJob) ->
         lock.close()
 
 
-def _check_definition(folder: str, pipeline: type[Pipeline], steps: list[Any]) -> None:
-    """Record the checksums of the pipeline's files; refuse a resume if they have changed."""
+def _check_definition(
+    request: Request, folder: str, pipeline: type[Pipeline], steps: list[type[Job]]
+) -> None:
+    """Record the pipeline's code and input files; refuse a resume if they have changed.
+
+    The manifest of a finished step has less: the sizes of its inputs, and nothing of its code.
+    """
     shipped = [path for step in steps for path in shipped_paths(step).values()]
     sources = source_checksums(sys.modules[pipeline.__module__])
-    now = repr((sources, shipped_checksum(shipped))).encode()
-    path = os.path.join(folder, "checksums")
+    files = [(e.path, e.identity) for e in find_inputs(request.inputs) if os.path.isfile(e.path)]
+    now = ascii((sources, shipped_checksum(shipped), files)).encode()
+    path = os.path.join(folder, "definition")
     try:
         with open(path, "rb") as file:
             before = file.read()
@@ -79,11 +85,12 @@ def _check_definition(folder: str, pipeline: type[Pipeline], steps: list[Any]) -
         return
     if before != now:
         raise RefusedError(
-            f"{pipeline.__name__} has changed since the job began; start over with --force."
+            f"{pipeline.__name__} or one of its inputs has changed since the job began; "
+            "start over with --force."
         )
 
 
-def _run_steps(request: Request, steps: list[Any], folder: str, run_job: RunJob) -> list[Summary]:
+def _run_steps(request: Request, steps: list[type[Job]], folder: str, run_job: RunJob) -> list[Summary]:
     summaries: list[Summary] = []
     for number, cls in enumerate(steps, 1):
         step = request._replace(
@@ -118,8 +125,7 @@ def _combine_summaries(steps: list[Summary]) -> Summary:
         attempts.update(step.attempts)
         counters.update(step.counters)
     first, last = steps[0], steps[-1]
-    notes = {"native": False, **last.notes, "steps": len(steps)}
-    notes["native"] = first.notes.get("native", False)
+    notes = last.notes | {"native": first.notes.get("native", False), "steps": len(steps)}
     notes.pop("complete", None)
     return last._replace(
         seconds=sum(step.seconds for step in steps),

@@ -100,16 +100,16 @@ def test_join(folder: Path, flags: Flags) -> None:
     orders = [(random.randrange(30), f"p{i}, blue") for i in range(100)]
     write(
         folder,
-        users_csv=[f"{user},{name}" for user, name in users.items()],
-        orders_csv=[f"{user},{product}" for user, product in orders],
+        users_csv=["user,name", *(f"{user},{name}" for user, name in users.items())],
+        orders_csv=["user,product", *(f'{user},"{product}"' for user, product in orders)],
     )
-    wanted = [f"{users[user]},{product}" for user, product in orders if user in users]
+    wanted = [f"{users[user]} {product}" for user, product in orders if user in users]
     assert result("join", folder, flags) == sorted(wanted)
 
 
 def test_sessions(folder: Path, flags: Flags) -> None:
     lines = visits()
-    halves(folder, lines)
+    halves(folder, lines[250:] + lines[:250])
     wanted = []
     for user, requests in by_first([(line.split()[1], line) for line in lines]).items():
         times = [datetime.fromisoformat(line.split()[0]) for line in requests]
@@ -155,7 +155,7 @@ def test_keywords(folder: Path, flags: Flags) -> None:
     for name, text in texts().items():
         (folder / name).write_text(text)
     out = folder.parent / "keywords"
-    command = [sys.executable, JOBS / "keywords.py", folder, folder.parent / "weights", out]
+    command = [sys.executable, JOBS / "keywords.py", folder, "--out", out, "--set", "texts=3"]
     ran = run([*map(str, command), *flags])
     assert (ran.code, ran.err) == (0, "")
     wanted = []

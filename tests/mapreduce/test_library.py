@@ -138,7 +138,7 @@ def test_crash_does_not_end_the_program():
         def map(self, document, line):
             os.kill(os.getpid(), signal.SIGUSR1)
 
-    with pytest.raises(JobFailed, match="record 0 of .* ended 4 workers"):
+    with pytest.raises(JobFailed, match=r"record 0 of .* ended 4 workers"):
         run(Crashes, "books/a.txt")
 
 

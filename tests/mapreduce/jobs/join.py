@@ -1,25 +1,21 @@
-"""Join users.csv (lines: user,name) with orders.csv (lines: user,product) by the user's number."""
+"""Join users.csv (columns: user, name) with orders.csv (columns: user, product) by the user."""
 
-from engine.mapreduce import Job, main
+from engine.mapreduce import Join, main
 
 
-class Join(Job):
-    keys = "integer"
+class Purchases(Join):
+    records = "csv"
+    left_input = "users.csv"
 
-    def map(self, document, line):
-        user, text = line.split(",", 1)
-        yield int(user), (document, text)
+    def map_left(self, user):
+        yield int(user["user"]), user["name"]
 
-    def reduce(self, user, rows):
-        names = [text for document, text in rows if document == "users.csv"]
-        for document, text in rows:
-            if document == "orders.csv":
-                for name in names:
-                    yield name, text
+    def map_right(self, order):
+        yield int(order["user"]), order["product"]
 
-    def line(self, name, product):
-        return f"{name},{product}"
+    def join(self, user, name, product):
+        yield name, product
 
 
 if __name__ == "__main__":
-    raise SystemExit(main(Join))
+    raise SystemExit(main(Purchases))

@@ -1,24 +1,18 @@
-"""The five words of each text with the largest TF-IDF: python keywords.py TEXTS WEIGHTS KEYWORDS.
+"""The five words of each text with the largest TF-IDF; --set texts=N is the number of texts."""
 
-WEIGHTS and KEYWORDS are the output folders of the two steps.
-"""
-
-import json
-import os
 import re
-import sys
 from collections import Counter
 from heapq import nlargest
 from math import log
 
-from engine.mapreduce import Job, main
+from engine.mapreduce import Job, Pipeline, main
 
 
 class Weights(Job):
     """Step 1, grouped by word: the TF-IDF of the word in each text."""
 
     records = "files"
-    texts = 1
+    options = {"texts": 1}
 
     def map(self, document, text):
         words = re.findall(r"\w+", text.lower())
@@ -26,27 +20,21 @@ class Weights(Job):
             yield word, (document, count / len(words))
 
     def reduce(self, word, found):
-        idf = log(self.texts / len(found))
+        idf = log(self.settings["texts"] / len(found))
         for document, tf in found:
             yield document, (tf * idf, word)
 
-    def line(self, document, weight):
-        return json.dumps([document, weight])
 
-
-class Keywords(Job):
+class Largest(Job):
     """Step 2, grouped by text: its five words with the largest weights."""
-
-    def map(self, _, line):
-        yield json.loads(line)
 
     def reduce(self, document, weights):
         yield document, " ".join(word for _, word in nlargest(5, weights))
 
 
+class Keywords(Pipeline):
+    steps = [Weights, Largest]
+
+
 if __name__ == "__main__":
-    texts, weights, keywords, *flags = sys.argv[1:]
-    Weights.texts = len(os.listdir(texts))
-    if code := main(Weights, [texts, "--out", weights, *flags]):
-        raise SystemExit(code)
-    raise SystemExit(main(Keywords, [weights, "--out", keywords, *flags]))
+    raise SystemExit(main(Keywords))

@@ -7,7 +7,6 @@ from engine.mapreduce import Job, main
 
 class NGrams(Job):
     records = "files"
-    keys = "tuple"
     options = {"n": 3}
 
     def map(self, document, text):

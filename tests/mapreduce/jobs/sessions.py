@@ -1,7 +1,6 @@
 """The pages of each visit; a pause of more than 30 minutes ends a visit. Lines: time user page."""
 
 from datetime import datetime, timedelta
-from operator import itemgetter
 
 from engine.mapreduce import Job, main
 
@@ -11,18 +10,20 @@ class Sessions(Job):
 
     def map(self, document, line):
         time, user, page = line.split()
-        yield user, (time, page)
+        yield user, (datetime.fromisoformat(time), page)
+
+    def secondary_sort(self, request):
+        return request[0]
 
     def reduce(self, user, requests):
         pause = timedelta(minutes=self.settings["minutes"])
         pages, before = [], None
-        for time, page in sorted(requests, key=itemgetter(0)):
-            now = datetime.fromisoformat(time)
-            if pages and now - before > pause:
+        for time, page in requests:
+            if pages and time - before > pause:
                 yield user, " ".join(pages)
                 pages = []
             pages.append(page)
-            before = now
+            before = time
         yield user, " ".join(pages)
 
 
