@@ -90,7 +90,9 @@ def _check_definition(
         )
 
 
-def _run_steps(request: Request, steps: list[type[Job]], folder: str, run_job: RunJob) -> list[Summary]:
+def _run_steps(
+    request: Request, steps: list[type[Job]], folder: str, run_job: RunJob
+) -> list[Summary]:
     summaries: list[Summary] = []
     for number, cls in enumerate(steps, 1):
         step = request._replace(

@@ -318,7 +318,11 @@ def test_join_of_a_folder_with_a_file_of_the_same_name(how, unmatched):
 
 @pytest.mark.parametrize(
     ("attributes", "message"),
-    [({"left_input": ""}, "name the left input"), ({"how": "full"}, "how must be one of"), ({"map_right": Join.map_right}, "def map_right")],
+    [
+        ({"left_input": ""}, "name the left input"),
+        ({"how": "full"}, "how must be one of"),
+        ({"map_right": Join.map_right}, "def map_right"),
+    ],
 )
 def test_incomplete_join_is_refused(attributes, message):
     with pytest.raises(UsageError, match=message):
