@@ -25,6 +25,12 @@ $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) $(wildcard ext/*)
 	$(if $(filter-out ext/%,$?),$(INSTALL),$(PY) setup.py --quiet build_ext --inplace)
 	@touch $@
 
+# Spark, Arrow and an S3 server take a gigabyte, so only the tests install them.
+$(VENV)/.extras: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
+	$(PY) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"]["test-extras"], sep="\n")' > $@.txt
+	$(PY) $(PIP_INSTALL) --requirement $@.txt
+	@touch $@
+
 kernels: $(VENV)/.ready  ## rebuild the compiled loops after editing ext/
 
 wordcount: $(VENV)/.ready  ## fetch the books and count their words on every core
@@ -43,7 +49,7 @@ define all_tests
 	exit $$failed
 endef
 
-test: $(VENV)/.ready  ## all tests that fit in 15 minutes on two cores
+test: $(VENV)/.ready $(VENV)/.extras  ## all tests that fit in 15 minutes on two cores
 	$(call all_tests,$${ENGINE_DOSE:-ci},600)
 
 lint: $(VENV)/.ready  ## style, types, kernels
@@ -58,7 +64,7 @@ NEWEST := build/newest
 newest:  ## test and lint the last commit with the newest release of every tool
 	rm -rf $(NEWEST)
 	git clone --quiet . $(NEWEST)
-	$(MAKE) -C $(NEWEST) CONSTRAINTS= kernels
+	$(MAKE) -C $(NEWEST) CONSTRAINTS= kernels $(VENV)/.extras
 	$(NEWEST)/.venv/bin/python $(NEWEST)/.ci/constraints.py
 	$(MAKE) -C $(NEWEST) CONSTRAINTS= test lint
 
@@ -72,7 +78,7 @@ bench: $(VENV)/.ready  ## figures beside the peers, in one interleaved run
 	$(BENCH)/venv/bin/python -m pip install --quiet --force-reinstall --no-deps $$(ls -t $(BENCH)/dist/*.whl | head -1)
 	$(BENCH)/venv/bin/python benchmarks/wordcount.py $(BENCH_ARGS)
 
-soak: $(VENV)/.ready  ## the same tests at their full dose
+soak: $(VENV)/.ready $(VENV)/.extras  ## the same tests at their full dose
 	$(call all_tests,full,7200)
 
 lab: $(VENV)/.ready  ## make lab LAB=mr N=5 IMPL=mine:make: one lab's tests, N times, until one fails

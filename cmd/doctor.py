@@ -26,7 +26,13 @@ SYNC_SLOW_SECONDS = 0.020
 SYNCS = 21
 VOLATILE = ("tmpfs", "ramfs", "devtmpfs")
 REMOTE = ("nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs")
-EXTRAS = {"peers": ("duckdb", "polars", "dask", "pyspark", "mrjob"), "bench": ("matplotlib",)}
+EXTRAS = {
+    "parquet": ("pyarrow",),
+    "remote": ("fsspec", "s3fs"),
+    "spark": ("pyspark", "pandas"),
+    "peers": ("duckdb", "polars", "dask", "pyspark", "mrjob"),
+    "bench": ("matplotlib",),
+}
 
 
 class Finding(NamedTuple):
@@ -142,7 +148,7 @@ def extras() -> Finding:
         if (lacking := [name for name in modules if find_spec(name) is None])
     ]
     if missing:
-        return Finding(OK, f"only benchmarks need them: {'; '.join(missing)}")
+        return Finding(OK, f"optional: {'; '.join(missing)}")
     return Finding(OK, "all optional packages are installed")
 
 

@@ -262,7 +262,8 @@ def _run_child(
 
         first = receive()
         if isinstance(first, messages.JobConfig):
-            TaskRunner(make_executor(first, page, job), send).run(receive)
+            executor = make_executor(first, page[: progress.PAGE_WORDS], job)
+            TaskRunner(executor, send).run(receive)
         code = 0
     except BaseException:
         import traceback

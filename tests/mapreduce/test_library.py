@@ -58,11 +58,10 @@ class Places(Job):
         yield letter, documents
 
 
-@pytest.mark.parametrize("how", ["file", "-c", "stdin"])
+@pytest.mark.parametrize("how", ["program.py", '-c "$(cat program.py)"', "- < program.py"])
 def test_program_needs_no_main_guard(how):
     Path("program.py").write_text(PROGRAM)
-    words = {"file": ["program.py"], "-c": ["-c", PROGRAM], "stdin": ["-"]}[how]
-    ran = support.run([sys.executable, *words], input=PROGRAM)
+    ran = support.run(["sh", "-c", f'"$0" {how}', sys.executable])
     assert ran == (0, f"{LONGEST}\n", "")
 
 
