@@ -226,9 +226,13 @@ def job(app: str, workers: int, inputs: Inputs, *flags: str) -> Competitor:
 
 def compare_parts(folder: Path, inputs: Inputs) -> str:
     """Compare the parts of the output, in their order."""
+    return compare(output_parts(folder), inputs.expected)
+
+
+def output_parts(folder: Path) -> list[Path]:
+    """Return the files that engine has written, in the order of their numbers."""
     parts = (folder / "answer").glob("mr-out-*")
-    in_order = sorted(parts, key=lambda part: int(part.name.rsplit("-", 1)[1]))
-    return compare(in_order, inputs.expected)
+    return sorted(parts, key=lambda part: int(part.name.rsplit("-", 1)[1]))
 
 
 # --- selection ------------------------------------------------------------------------------------

@@ -40,10 +40,14 @@ class Target(NamedTuple):
     value: float | None
     bound: float
     unit: str
+    at_least: bool = False
+    """The bound is a minimum, not a maximum."""
 
     @property
     def met(self) -> bool | None:
-        return None if self.value is None else self.value <= self.bound
+        if self.value is None:
+            return None
+        return self.value >= self.bound if self.at_least else self.value <= self.bound
 
 
 class Results(NamedTuple):

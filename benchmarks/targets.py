@@ -90,6 +90,16 @@ def python_job(table: Table) -> Iterable[Target]:
         yield Target(f"{table.title} beside {name}", ratio(ours, find(table, "peer", name)), 1, "x")
 
 
+def sort(table: Table) -> Iterable[Target]:
+    gnu = find(table, "peer", "GNU sort")
+    for row in table.rows:
+        if row.kind == "engine" and not row.failed:
+            yield Target(row.name, row.bytes / MB / row.wall, 150, "MB/s", at_least=True)
+            yield Target(f"{row.name} beside GNU sort", ratio(row, gnu), 1, "x")
+            bound = round(table.figures["memory"] / MB)
+            yield Target(f"{row.name}, peak RSS of all processes", row.tree / MB, bound, "MB")
+
+
 RULES: dict[str, Callable[[Table], Iterable[Target]]] = {
     "start": start,
     "books": books,
@@ -99,4 +109,5 @@ RULES: dict[str, Callable[[Table], Iterable[Target]]] = {
     "killed natural": killed(1.1),
     "killed cardinal": killed(1.4),
     "python job": python_job,
+    "sort": sort,
 }

@@ -66,7 +66,8 @@ class NativeExecutor(Executor):
         return self._table.write_section(writer.fd, writer.position, config.job, task, attempt)
 
     def _free_table_memory(self) -> None:
-        if self._table.memory > RELEASE_BYTES:
+        # Keys in the table are those of splits that are not committed yet.
+        if not self.keys and self._table.memory > RELEASE_BYTES:
             self._table = self._new_table()
 
     def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
@@ -75,4 +76,8 @@ class NativeExecutor(Executor):
 
 def make_native_executor(config: JobConfig, job: Job, page: memoryview) -> Executor:
     """Return the executor of the kernel that a job names."""
+    if job.native == "sort":
+        from engine.mapreduce.sort_executor import SortExecutor
+
+        return SortExecutor(config, job, page)
     return NativeExecutor(config, job, page)

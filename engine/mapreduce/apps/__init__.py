@@ -3,12 +3,14 @@
 BUILT_IN = {
     "grep": "engine.mapreduce.apps.grep:Grep",
     "index": "engine.mapreduce.apps.index:Index",
+    "sort": "engine.mapreduce.apps.sort:Sort",
     "wordcount": "engine.mapreduce.apps.wordcount:WordCount",
 }
 
 SUMMARIES = {
     "grep": "lines that match a regular expression, by document: --set pattern=REGEX",
     "index": "inverted index: each word with the number and the names of its documents",
+    "sort": "lines in the order of their bytes, or binary records: --set record_bytes=N",
     "wordcount": "how often each word occurs; --set fold_case=yes ignores case",
 }
 """Short descriptions for `engine mr apps`."""

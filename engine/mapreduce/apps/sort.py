@@ -1,0 +1,74 @@
+"""Sort of lines, or of binary records of one size. The output files in their order are sorted.
+
+Records are compared byte by byte, and duplicates are kept: the result is that of `LC_ALL=C sort`.
+A compiled kernel sorts (`native`), and it changes no byte of a line. A carriage return before the
+newline, a byte-order mark of UTF-8 and malformed bytes are part of the line. A last line without a
+newline gets one. Records of a fixed size are written without separators.
+
+The functions here define the result, and supply the sample from which the ranges of the output
+files are chosen. Like any `map`, this one gets lines without carriage return and byte-order mark,
+and with U+FFFD for malformed bytes. For such lines the sample is approximate, which only affects
+the sizes of the files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import repeat
+from typing import Any, ClassVar
+
+from engine.errors import UsageError
+from engine.mapreduce.job import Job, Pair
+
+
+class Sort(Job):
+    """record -> None, once for each copy of the record.
+
+    `record_bytes`: the size of a binary record, or 0 for lines.
+    """
+
+    native = "sort"
+    total_order = True
+    options: ClassVar[dict[str, int]] = {"record_bytes": 0}
+
+    def __init__(self, **settings: int) -> None:
+        super().__init__(**settings)
+        size = self.settings["record_bytes"]
+        if size < 0:
+            raise UsageError(f"sort: record_bytes is a size, or 0 for lines, not {size}.")
+        if size:
+            vars(self).update(records="fixed", record_bytes=size, keys="bytes")
+
+    def map(self, document: str, record: str | bytes) -> Iterator[Pair]:
+        """Yield the record as a key, with 1."""
+        yield record, 1
+
+    def combine(self, key: str | bytes, values: Iterable[int]) -> Iterator[Pair]:
+        """Add up the copies of a record."""
+        yield key, sum(values)
+
+    def reduce(self, key: str | bytes, values: Iterable[int]) -> Iterator[Pair]:
+        """Yield each copy of a record."""
+        yield from repeat((key, None), sum(values))
+
+    def line(self, key: Any, value: None) -> str:
+        """Return the record itself."""
+        return key if isinstance(key, str) else str(key, "utf-8", "surrogateescape")
+
+    def native_pairs(self, path: str) -> Iterator[Pair]:
+        """Yield the records in an output file of the kernel; lines that are not UTF-8 as bytes."""
+        with open(path, "rb") as file:
+            if self.records == "fixed":
+                for record in iter(partial(file.read, self.record_bytes), b""):
+                    yield record, None
+            else:
+                for line in file:
+                    yield _text_or_bytes(line[:-1]), None
+
+
+def _text_or_bytes(line: bytes) -> str | bytes:
+    try:
+        return line.decode()
+    except UnicodeDecodeError:
+        return line
