@@ -24,7 +24,7 @@ SMALL = 64 << 10
 
 
 def temporary(folder, data=b""):
-    file = open(folder / "file", "w+b", buffering=0)  # noqa: SIM115
+    file = open(folder / "file", "w+b", buffering=0)
     os.unlink(file.name)
     file.write(data)
     return file
