@@ -1,10 +1,11 @@
-"""Small HTTP server for GET requests of browsers and programs on this computer.
+"""Small HTTP server for browsers and programs on this computer.
 
 It uses the standard library's server, since it serves some kilobytes per second to few clients, and
 closes the gaps that one leaves open. It listens on the loopback address only and checks the Host
 header, so that no external web page can read it through a browser under another name (DNS
-rebinding). A request changes nothing, has no body, and must be complete within seconds. The number
-of connections is limited.
+rebinding). A request has no body, and must be complete within seconds. The number of connections is
+limited. GET changes nothing. A server with actions, which are POST requests, requires a secret
+token in every address, because all users of the computer can connect to it.
 """
 
 from __future__ import annotations
@@ -15,13 +16,17 @@ import re
 import signal
 import socket
 import sys
+from base64 import b64encode
 from collections.abc import Callable, Mapping
+from hashlib import sha256
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from secrets import compare_digest, token_urlsafe
 from time import monotonic
 from typing import Any, NoReturn
+from urllib.parse import parse_qs
 
-from engine.errors import RefusedError, UsageError
+from engine.errors import EngineError, RefusedError, UsageError
 from engine.record import Record
 from engine.wire.addresses import describe_listener
 
@@ -30,6 +35,7 @@ CONNECTIONS_MAX = 32
 REQUEST_SECONDS = 5.0
 """Time limit for receiving a request and sending the response."""
 POLL_SECONDS = 0.25
+TOKEN_BYTES = 24
 POLICY = "default-src 'none'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 """Policy for responses other than pages: they may not load anything."""
 HEADERS = {
@@ -51,6 +57,15 @@ class Response(Record):
     policy: str = POLICY
 
 
+def page_policy(script: str, style: str) -> str:
+    """Return a policy that allows a page only this script and style, and requests to its server."""
+    script, style = (b64encode(sha256(text.encode()).digest()).decode() for text in (script, style))
+    return (
+        f"{POLICY}; script-src 'sha256-{script}'; style-src 'sha256-{style}'; "
+        "connect-src 'self'; img-src data:"
+    )
+
+
 ALLOWED_HOSTS = re.compile(r"(?i:127\.0\.0\.1|localhost)(:\d+)?", re.ASCII)
 """Accepted Host headers, with any port, since a tunnel may use a different one. An external page
 that resolves to this address uses its own name."""
@@ -66,13 +81,21 @@ class HttpRequestHandler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         """Respond with the content of the path."""
-        self._respond()
+        self._respond(self.server.paths)
 
     def do_HEAD(self) -> None:
         """Respond with the headers only."""
-        self._respond()
+        self._respond(self.server.paths)
 
-    def _respond(self) -> None:
+    def do_POST(self) -> None:
+        """Run the action of the path."""
+        if self.server.actions:
+            self._respond(self.server.actions)
+        else:
+            self.send_error(HTTPStatus.NOT_IMPLEMENTED)
+
+    def _respond(self, paths: Paths) -> None:
+        path, _, query = self.path.partition("?")
         hosts = self.headers.get_all("Host") or []
         origin = self.headers.get("Origin")
         if len(hosts) != 1 or not ALLOWED_HOSTS.fullmatch(hosts[0]):
@@ -81,11 +104,23 @@ class HttpRequestHandler(BaseHTTPRequestHandler):
             )
         elif origin not in (None, f"http://{hosts[0]}"):
             self.send_error(HTTPStatus.FORBIDDEN, "Requests from other pages are refused.")
-        elif (respond := self.server.paths.get(self.path.partition("?")[0])) is None:
-            paths = " and ".join(self.server.paths)
-            self.send_error(HTTPStatus.NOT_FOUND, f"Not found; available paths: {paths}.")
+        elif not self.server.accepts(query):
+            reason = "The token is missing or wrong: open the whole address that was printed."
+            self.send_error(HTTPStatus.FORBIDDEN, reason)
+        elif (respond := paths.get(path)) is None:
+            available = " and ".join(paths)
+            self.send_error(HTTPStatus.NOT_FOUND, f"Not found; available paths: {available}.")
+        elif self.command == "POST":
+            self._run_action(respond)
         else:
             self._send(HTTPStatus.OK, respond())
+
+    def _run_action(self, action: Callable[[], Response]) -> None:
+        try:
+            status, response = HTTPStatus.OK, action()
+        except EngineError as error:
+            status, response = HTTPStatus.CONFLICT, Response(PLAIN, f"{error}\n".encode())
+        self._send(status, response)
 
     def _send(self, status: int, response: Response) -> None:
         self.send_response(status)
@@ -95,7 +130,7 @@ class HttpRequestHandler(BaseHTTPRequestHandler):
         for name, value in HEADERS.items():
             self.send_header(name, value)
         if status == HTTPStatus.METHOD_NOT_ALLOWED:
-            self.send_header("Allow", "GET, HEAD")
+            self.send_header("Allow", "GET, HEAD, POST" if self.server.actions else "GET, HEAD")
         self.end_headers()
         if self.command != "HEAD":
             self.wfile.write(response.body)
@@ -104,7 +139,8 @@ class HttpRequestHandler(BaseHTTPRequestHandler):
         """Respond with the error as a sentence; the request is not repeated in it."""
         self.close_connection = True
         if code == HTTPStatus.NOT_IMPLEMENTED:  # the handler has no method for this verb
-            code, message = HTTPStatus.METHOD_NOT_ALLOWED, "Only GET and HEAD are allowed."
+            methods = "GET, HEAD and POST" if self.server.actions else "GET and HEAD"
+            code, message = HTTPStatus.METHOD_NOT_ALLOWED, f"Only {methods} are allowed."
         if self.request_version == "HTTP/0.9":
             return  # HTTP/0.9 has no headers
         text = message if code in OWN_ERROR_TEXTS and message else HTTPStatus(code).phrase
@@ -119,15 +155,20 @@ OWN_ERROR_TEXTS = (404, 405, 403, 421)
 
 
 class HttpServer(ThreadingHTTPServer):
-    """HTTP server; the functions in `paths` are called from threads. Raises RefusedError if the
-    port is in use."""
+    """HTTP server; the functions in `paths` (GET) and `actions` (POST) are called from threads.
+
+    With `actions`, every request needs the query `token=` with the server's `token`. An action that
+    raises an `EngineError` is answered with its message and status 409. Raises RefusedError if the
+    port is in use.
+    """
 
     daemon_threads = True
     block_on_close = False
     request_queue_size = CONNECTIONS_MAX
 
-    def __init__(self, port: int, paths: Paths) -> None:
-        self.paths = paths
+    def __init__(self, port: int, paths: Paths, actions: Paths | None = None) -> None:
+        self.paths, self.actions = paths, actions or {}
+        self.token = token_urlsafe(TOKEN_BYTES) if self.actions else ""
         self._open: dict[socket.socket, float] = {}
         """Open connections with their start times; changed by atomic operations from several
         threads."""
@@ -139,6 +180,13 @@ class HttpServer(ThreadingHTTPServer):
             raise RefusedError(reason) from None
         self.name = f"{HOST}:{self.server_port}"
         self.address = f"http://{self.name}"
+
+    def accepts(self, query: str) -> bool:
+        """Return whether the query of an address has the token, or none is required."""
+        if not self.token:
+            return True
+        given = parse_qs(query).get("token", [""])[0]
+        return compare_digest(given.encode(), self.token.encode())
 
     def server_bind(self) -> None:
         """Bind the socket without a DNS lookup of the address, which the base class does."""

@@ -242,3 +242,65 @@ def test_non_loopback_address_is_refused(listen: str) -> None:
 
 def test_port_is_parsed() -> None:
     assert (parse_port("0"), parse_port("127.0.0.1:0"), parse_port("9100")) == (0, 0, 9100)
+
+
+# --- actions and their token ---------------------------------------------------------------------
+
+
+@pytest.fixture
+def calls() -> list[str]:
+    return []
+
+
+@pytest.fixture
+def guarded(calls: list[str]) -> Iterator[HttpClient]:
+    """Return a client of a server with actions; `calls` gets each path that the server runs."""
+
+    def record(path: str) -> Response:
+        calls.append(path)
+        return Response("text/plain", b"done")
+
+    def refuse() -> Response:
+        raise RefusedError("Not at the moment.")
+
+    actions = {"/act": lambda: record("/act"), "/refuse": refuse}
+    with HttpServer(0, {"/": lambda: record("/")}, actions) as server:
+        thread = Thread(target=server.serve_forever, args=(0.02,))
+        thread.start()
+        try:
+            yield HttpClient(server)
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+def test_actions_run_on_post_only(guarded: HttpClient, calls: list[str]) -> None:
+    query = f"?token={guarded.server.token} HTTP/1.1"
+    assert [guarded(f"{method} /act{query}").code for method in ("GET", "HEAD")] == [404, 404]
+    assert guarded(f"PUT /act{query}").headers["Allow"] == "GET, HEAD, POST"
+    assert calls == []
+    assert guarded(f"POST /act{query}", f"Origin: {guarded.server.address}").body == "done"
+    assert guarded(f"GET /{query}").body == "done"
+    assert calls == ["/act", "/"]
+    refused = guarded(f"POST /refuse{query}")
+    assert (refused.code, refused.body) == (409, "Not at the moment.\n")
+
+
+@pytest.mark.parametrize("start", ["GET /", "HEAD /", "POST /act", "GET /missing"])
+def test_every_path_needs_the_token(start: str, guarded: HttpClient, calls: list[str]) -> None:
+    token = guarded.server.token
+    assert len(token) >= 32
+    for query in ("", "?token=", f"?token={token[:-1]}", f"?token={token}x", "?token=%ff\xe9"):
+        reply = guarded(f"{start}{query} HTTP/1.1")
+        assert reply.code == 403
+        assert token not in str(reply)
+        assert "/act" not in reply.body
+    assert calls == []
+
+
+def test_actions_from_other_pages_are_refused(guarded: HttpClient, calls: list[str]) -> None:
+    line = f"POST /act?token={guarded.server.token} HTTP/1.1"
+    assert guarded(line, "Origin: http://other.example").code == 403
+    assert guarded(line, "Origin: null").code == 403
+    assert guarded(line, host="other.example").code == 421
+    assert calls == []
