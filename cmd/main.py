@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from engine.mapreduce import Job
 
 VERBS = {
+    "playground": "kill replicas and workers from a web page, and see that nothing is lost",
     "mr": "run MapReduce jobs: run, sequential, coordinator, worker, apps",
     "data": "fetch the texts of the catalogue, or generate some",
     "lock": "locks on a primary and a backup: serve, acquire, release",
@@ -40,6 +41,7 @@ VERBS = {
 
 EXAMPLES = """\
 examples:
+  engine playground
   engine data fetch --to texts
   engine mr run wordcount texts --out out --top 10
   engine mr run my_job.py books/*.txt --out out --workers 4
@@ -149,7 +151,7 @@ def verb_main(verb: str) -> Callable[[list[str]], int]:
 
 def help_text() -> str:
     """Return the output of `engine --help`."""
-    verbs = "".join(f"  {verb:<10}{summary}\n" for verb, summary in VERBS.items())
+    verbs = "".join(f"  {verb:<12}{summary}\n" for verb, summary in VERBS.items())
     return f"usage: engine VERB …\n       engine --version\n\nverbs:\n{verbs}\n{EXAMPLES}"
 
 

@@ -47,7 +47,7 @@ ALIASES = {
     "engine.locks.trial",
     "engine.raft.trial_explorer",
 }
-TESTING_COMMANDS = {"engine_cmd.sim", "engine_cmd.chaos"}
+TESTING_COMMANDS = {"engine_cmd.sim", "engine_cmd.chaos", "engine_cmd.playground"}
 
 CORES = (
     "engine.backup.store_server",

@@ -1,0 +1,62 @@
+"""`engine playground`: a store and a word count, whose processes a web page kills and pauses."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from engine_cmd.flags import Parser, int_between, print_json
+from engine_cmd.main import run_guarded
+
+if TYPE_CHECKING:
+    from engine.testing.playground import Playground
+
+DESCRIPTION = """\
+Start a store of three replicas and a long word count, and serve one page for both. Its buttons
+kill, pause and restart their processes, and it shows whether a write or a count was lost.
+
+The page is reachable only from this machine, with the token in the printed address. All processes
+and files end with this command (Ctrl-C)."""
+
+
+def main(argv: list[str]) -> int:
+    """Run the playground until a signal ends it."""
+    parser = Parser(prog="engine playground", description=DESCRIPTION)
+    parser.option("--port", "PORT", "default: any free port", type=int_between(0, 65535), default=0)
+    help_text = "duration of an undisturbed round of the word count (default: 30)"
+    parser.option("--round-seconds", "S", help_text, type=int_between(1, 600), default=30)
+    parser.flag("--json", "print one JSON object when it serves, errors too")
+    flags = parser.parse_args(argv)
+    import os
+
+    from engine.testing.playground import run_playground
+    from engine.testing.process_group import StopRequest, run_in_process_group
+
+    announce = partial(_print_started, flags, os.getpid())
+
+    def serve(folder: str, stop: StopRequest) -> int:
+        def run(_: list[str]) -> int:
+            run_playground(folder, stop, flags.port, flags.round_seconds, announce)
+            return 0
+
+        code: int = run_guarded(run, argv)  # in a child process, which reports its own errors
+        return code
+
+    return run_in_process_group(serve, "engine: server of the playground")
+
+
+def _print_started(flags: Namespace, pid: int, playground: Playground, address: str) -> None:
+    """Print the address of the page, and commands for the store."""
+    if flags.json:
+        places = {"dir": playground.folder, "cluster": playground.replicas.folder}
+        print_json({"address": address, "pid": pid, **places, "error": None})
+        return
+    commands = "".join(f"  {command}\n" for command in playground.commands)
+    print(
+        "A store of three replicas and a word count are running. Open this page:\n\n"
+        f"  {address}\n\n"
+        f"Use the store from another terminal:\n\n{commands}\n"
+        "Ctrl-C ends all processes and removes their files.",
+        flush=True,
+    )

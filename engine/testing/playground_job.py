@@ -1,0 +1,28 @@
+"""Job of the playground: the word count in Python, slowed down so that there is time for faults."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from engine.mapreduce.apps.wordcount import WordCount
+from engine.mapreduce.job import Pair
+
+BYTES_PER_SECOND = 16 << 10
+STEP_BYTES = 1024
+"""Input between two pauses."""
+
+
+class SlowWordCount(WordCount):
+    """Word count in which each worker reads about `BYTES_PER_SECOND`, and sleeps in between."""
+
+    split_bytes = BYTES_PER_SECOND // 2
+    _bytes_since_pause = 0
+
+    def map(self, document: str, record: str) -> Iterator[Pair]:
+        """Yield each word of a line, with 1."""
+        self._bytes_since_pause += len(record) + 1
+        if self._bytes_since_pause >= STEP_BYTES:
+            time.sleep(self._bytes_since_pause / BYTES_PER_SECOND)
+            self._bytes_since_pause = 0
+        return super().map(document, record)
