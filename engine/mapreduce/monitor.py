@@ -152,10 +152,20 @@ class Monitor:
         elif isinstance(message, messages.Committed):
             self._timeline.committed(message.attempts, now)
         elif isinstance(message, messages.Failed) and (
-            message.attempt == 0 or message.attempt in self._timeline.open
+            message.attempt == 0 or self._is_needed(message.attempt)
         ):
-            self._add_error(now, node, message.text, message.detail)
+            self._add_error(now, "task", node, message.text, message.detail)
             self._close(message.attempt, now, "failed")
+
+    def _is_needed(self, number: int) -> bool:
+        """Return whether the attempt is current, and no other copy of its task was accepted."""
+        assert self._meter is not None
+        span, job_state = self._timeline.open.get(number), self._meter.scheduler.job_state
+        if span is None:
+            return False
+        return not (
+            job_state.run_of[span.task] if span.kind == MAP else span.task in job_state.outputs
+        )
 
     def _start(self, now: float, node: int, number: int, kind: str, task: int) -> None:
         backup = self._copies[kind, task] > 0
@@ -201,7 +211,7 @@ class Monitor:
                 task = describe(span.task) if span.kind == MAP else f"partition {span.task}"
                 text += f" while it worked on {task}"
                 break
-        self._add_error(now, node, text, "")
+        self._add_error(now, "death", node, text, "")
         dead = [number for number, one in self._workers.items() if one["died_at"] is not None]
         busy = {span.node for span in self._timeline.open.values()}
         for oldest in dead[:-DEAD_WORKERS_MAX]:
@@ -217,10 +227,11 @@ class Monitor:
         if len(open_spans) + sent > len(current):
             # The newest first, so that a split that waited behind another one counts as not begun.
             for number in sorted(open_spans.keys() - current.keys(), reverse=True):
-                self._close(number, now, "lost" if open_spans[number].node in died else "discarded")
+                lost = open_spans[number].node in died and self._is_needed(number)
+                self._close(number, now, "lost" if lost else "discarded")
 
-    def _add_error(self, now: float, node: int | None, text: str, detail: str) -> None:
-        error = {"seconds": round(now, 3), "step": self._fields["step"], "node": node}
+    def _add_error(self, now: float, kind: str, node: int | None, text: str, detail: str) -> None:
+        error = {"kind": kind, "seconds": round(now, 3), "step": self._fields["step"], "node": node}
         self._errors.append(error | {"text": _shorten(text), "detail": _shorten(detail)})
 
     def _add_rate(self, now: float) -> None:
@@ -262,7 +273,7 @@ class Monitor:
         text = _shorten(str(error) or type(error).__name__)
         self._fields |= {"phase": "failed", "seconds_left": None, "error": text}
         if all(one["text"] != text for one in self._errors):
-            self._add_error(now, None, text, "\n".join(getattr(error, "__notes__", ())))
+            self._add_error(now, "job", None, text, "\n".join(getattr(error, "__notes__", ())))
 
     # --- status ---
 

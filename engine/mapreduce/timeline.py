@@ -88,6 +88,8 @@ class Timeline:
     def forget(self, node: int) -> None:
         """Remove the spans of a worker without current attempts."""
         self._closed = [span for span in self._closed if span.node != node]
+        self._queues.pop(node, None)
+        self._free_at.pop(node, None)
 
     def spans(self, now: float) -> list[Span]:
         """Return all spans in the order of their starts; those that are running end `now`."""

@@ -73,11 +73,16 @@ def timeline(status: Status) -> str:
     if status["step_count"] > 1:
         marks = [(step["start"], str(step["step"])) for step in status["steps"]]
         rows.append(f"<span>step</span>{_axis(marks, seconds)}")
-    rows += [_lane(worker, by_node[worker["node"]], seconds) for worker in status["workers"]]
+    for worker in status["workers"]:
+        # In a pipeline, the worker of a later step continues the lane of a dead one.
+        errors = [error for error in status["errors"] if error["node"] == worker["node"]]
+        deaths = {error["seconds"] for error in errors if error["kind"] == "death"}
+        deaths |= {worker["died_at"]} - {None}
+        rows.append(_lane(worker, by_node[worker["node"]], sorted(deaths), seconds))
     return f'<div class="card lanes">{"".join(rows)}<span></span>{_time_axis(seconds)}</div>'
 
 
-def _lane(worker: Status, spans: list[Status], seconds: float) -> str:
+def _lane(worker: Status, spans: list[Status], deaths: list[float], seconds: float) -> str:
     # Failures are drawn last, so that merged neighbours do not hide them.
     spans = sorted(spans, key=lambda span: (span["outcome"] in _FAILURES, span["backup"]))
     shapes = [_span(span, seconds, len(spans)) for span in spans]
@@ -86,11 +91,11 @@ def _lane(worker: Status, spans: list[Status], seconds: float) -> str:
     failed = sum(span["tasks"] for span in tasks if span["outcome"] in _FAILURES)
     name, style, note = f"worker {worker['node']}", "", f"pid {worker['pid']}"
     label = f"{name}: {plural(done, 'task')} done, {failed:,} failed or lost"
-    if worker["died_at"] is not None:
-        text = f"died after {format_duration(worker['died_at'])}"
+    for died_at in deaths:
+        text = f"died after {format_duration(died_at)}"
         style, label = ' class="dead"', f"{label}; {text}"
         shapes.append(
-            f'<rect class="death" x="{_percent(worker["died_at"], seconds)}" y="-2" width="3" '
+            f'<rect class="death" x="{_percent(died_at, seconds)}" y="-2" width="3" '
             f'height="26"><title>{text}</title></rect>'
         )
     return (
