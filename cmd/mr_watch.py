@@ -20,6 +20,8 @@ def run_watched(request: Request, port: int | None, report: str | None) -> Summa
     path = default_report_path(request.out) if report is None else report
     check_report_path(path, request.out)
     path = os.path.abspath(path)  # an inline job may change the working directory
+    if os.path.dirname(path) in map(os.path.abspath, request.inputs):
+        _note(f"later jobs will read {path} as input; name another place with --report.")
     monitor = Monitor(job_title(request), request.out, request.on)
     with ExitStack() as stack:
         if port is not None:

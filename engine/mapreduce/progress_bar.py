@@ -52,7 +52,7 @@ class ProgressBar:
 def line_parts(estimate: Estimate, status: JobProgress, step: tuple[int, int]) -> list[str]:
     """Return the parts of the line, the most important first.
 
-    For example `step 1/2 map 62 %`, `12 s left`, `811 MB/s`, `82/133 splits`, `2 workers`.
+    For example `step 1/2 map 62 %`, `12 s left`, `811 MB/s`, `1 death`, ….
     """
     head = f"step {step[0]}/{step[1]} {status.phase}" if step[1] > 1 else status.phase
     if status.phase == "publish":
@@ -65,7 +65,7 @@ def line_parts(estimate: Estimate, status: JobProgress, step: tuple[int, int]) -
     if status.deaths:
         parts.append(plural(status.deaths, "death"))
     if status.phase == "map":
-        parts.append(f"{status.tasks_done}/{status.tasks} splits")
+        parts.append(f"{status.tasks_done}/{status.tasks} splits committed")
     else:
         parts.append(f"{status.partitions_done}/{status.partitions} partitions")
     return [*parts, plural(status.workers, "worker")]

@@ -17,6 +17,7 @@ SKEW_MIN = 2.0
 """Ratio of the largest partition to the mean from which it is highlighted."""
 LEGEND = {
     "map": "map",
+    "uncommitted": "not yet committed",
     "commit": "writing a run",
     "reduce": "reduce",
     "backup": "second copy",
@@ -85,7 +86,7 @@ def timeline(status: Status) -> str:
 def _lane(worker: Status, spans: list[Status], deaths: list[float], seconds: float) -> str:
     # Failures are drawn last, so that merged neighbours do not hide them.
     spans = sorted(spans, key=lambda span: (span["outcome"] in _FAILURES, span["backup"]))
-    shapes = [_span(span, seconds, len(spans)) for span in spans]
+    shapes = [_span(span, seconds) for span in spans]
     tasks = [span for span in spans if span["kind"] != "commit"]
     done = sum(span["tasks"] for span in tasks if span["outcome"] == "done")
     failed = sum(span["tasks"] for span in tasks if span["outcome"] in _FAILURES)
@@ -104,7 +105,7 @@ def _lane(worker: Status, spans: list[Status], deaths: list[float], seconds: flo
     )
 
 
-def _span(span: Status, seconds: float, neighbours: int) -> str:
+def _span(span: Status, seconds: float) -> str:
     length = span["end"] - span["start"]
     width = _percent(max(length, seconds / 500), seconds)
     place = f'x="{_percent(span["start"], seconds)}" width="{width}"'
@@ -115,7 +116,7 @@ def _span(span: Status, seconds: float, neighbours: int) -> str:
     what = f"second copy of {what}" if span["backup"] else what
     title = f"<title>{what}: {OUTCOMES[span['outcome']]}, {format_duration(length)}</title>"
     # Outlines separate tasks, but would cover narrow ones.
-    outline = " task" if neighbours < 60 or length > seconds / 100 else ""
+    outline = " task" if length > seconds / 150 else ""
     style = f"{span['kind']} {span['outcome']}{outline}"
     shape = f'<rect class="{style}" {place} height="22">{title}</rect>'
     if span["backup"]:
@@ -191,7 +192,8 @@ def partitions(sizes: list[int]) -> str:
 
 def rate(rates: list[list[float]], seconds: float) -> str:
     """Return the input rate over time. Each rate holds since the time of the one before."""
-    peak = max(value for _, value in rates)
+    rates = _averages(rates, max(seconds / 100, min(1.0, seconds / 10)))
+    peak = max(value for _, value in rates) or 1.0
     points, start = [], 0.0
     for end, value in rates:
         y = 100 - 98 * value / peak
@@ -204,3 +206,14 @@ def rate(rates: list[list[float]], seconds: float) -> str:
         f'<polygon class="area" points="0,100 {curve} {100 * start / seconds:.2f},100"/>'
         f'<polyline class="curve" points="{curve}"/></svg>{_time_axis(seconds)}</div>'
     )
+
+
+def _averages(rates: list[list[float]], interval: float) -> list[list[float]]:
+    """Return the rates over longer intervals, since workers read a whole split at a time."""
+    averages, amount, start, before = [], 0.0, 0.0, 0.0
+    for end, value in rates:
+        amount, before = amount + value * (end - before), end
+        if end > start and (end - start >= interval or end == rates[-1][0]):
+            averages.append([end, amount / (end - start)])
+            amount, start = 0.0, end
+    return averages

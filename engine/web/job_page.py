@@ -86,7 +86,7 @@ def render_page(status: Status, *, live: bool) -> bytes:
     tail = "</main>\n</body>\n</html>\n"
     if live:
         head += (
-            '<p id="lost" role="alert" hidden>The job does not answer: it was killed or suspended. '
+            '<p id="lost" role="alert" hidden>The job cannot be reached, and may have been killed. '
             "This is its last known state.</p>\n"
         )
         tail = f"</main>\n<script>{SCRIPT}</script>\n</body>\n</html>\n"
@@ -96,8 +96,8 @@ def render_page(status: Status, *, live: bool) -> bytes:
 def render_content(status: Status, *, live: bool) -> bytes:
     """Return the parts of the page that change: always the same elements, each with an ID."""
     sections = {
-        "errors": _errors(status),
         "timeline": _timeline(status),
+        "errors": _errors(status),
         "partitions": _partitions(status),
         "rate": _rate(status),
         "counters": _counters(status),
@@ -169,7 +169,7 @@ def _facts(status: Status) -> str:
     elif steps:
         step = steps[-1]
         name = "splits" if step["splits_done"] < step["splits"] else "partitions"
-        facts.append((name.title(), f"{step[f'{name}_done']}/{step[name]}", ""))
+        facts.append((f"{name.title()} done", f"{step[f'{name}_done']}/{step[name]}", ""))
         if not has_ended(status):
             facts.append(("Workers", f"{sum(one['alive'] for one in status['workers']):,}", ""))
     if summary or steps:

@@ -11,13 +11,14 @@ _JOB_STYLE = """
   :root { --map: #5b97f0; --reduce: #35b8a2; --commit: #a493e0; --idle: #69717e; --fail: #ff6259;
     --copy: #ffc247; }
 }
-[hidden], section:empty, .facts:empty { display: none; }
+[hidden], section:empty { display: none; }
 #verdict { display: block; margin-bottom: 1.2rem; }
 #verdict p { overflow-wrap: anywhere; unicode-bidi: isolate; }
 #verdict .good { color: var(--good); } #verdict .bad { color: var(--bad); }
 #verdict .care, #lost { color: var(--care); }
 #lost { margin-top: .8rem; font-weight: 600; }
 #verdict .meter { width: 100%; height: 8px; margin-top: .8rem; }
+#verdict .meter > rect { display: inline; }
 .meter { display: block; border-radius: 4px; background: var(--rail); }
 .facts dd { white-space: nowrap; }
 .facts .bad { color: var(--bad); } .facts .care { color: var(--care); }
@@ -29,6 +30,7 @@ _JOB_STYLE = """
 
 .map { fill: var(--map); } .reduce { fill: var(--reduce); } .commit { fill: var(--commit); }
 .running, .uncommitted { fill-opacity: .55; }
+.legend .uncommitted { fill: var(--map); }
 .discarded { fill: var(--idle); }
 .failed, .lost, .death { fill: var(--fail); }
 .backup { fill: var(--copy); }
@@ -62,7 +64,7 @@ _JOB_STYLE = """
 .messages, .pairs { padding-block: .4rem; }
 .messages li + li, .pairs > div + div { border-top: 1px solid var(--line); }
 .messages .small { display: block; }
-#errors .card { border-left: 4px solid var(--fail); }
+#errors .card { border-left: 4px solid var(--fail); max-height: 40rem; overflow-y: auto; }
 #skipped .card, #warnings .card { border-left: 4px solid var(--copy); }
 pre { margin: .5rem 0 0; padding: .6rem; white-space: pre-wrap; border-radius: 6px;
   font: 12.5px/1.45 ui-monospace, SFMono-Regular, Menlo, "DejaVu Sans Mono", monospace;
