@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from time import monotonic, time
+from time import monotonic, thread_time, time
 from typing import TYPE_CHECKING, Any
 
 from engine.mapreduce import messages
@@ -26,8 +26,9 @@ if TYPE_CHECKING:
 PUBLISH_SECONDS = 0.25
 """Interval between calls of the listener while no task begins."""
 PUBLISH_SHARE = 0.02
-"""Largest part of the time that is spent on the listener."""
+"""Largest part of a core that is spent on the listener."""
 PUBLISH_BURST_SECONDS = 0.05
+"""CPU time that the listener may use ahead of its share."""
 ERRORS_MAX = 50
 SAMPLES_MAX = 50
 COUNTERS_MAX = 1000
@@ -245,9 +246,10 @@ class Monitor:
         """Call the listener, unless it has used up its share of the time."""
         if self.listener is None or now < self._busy_until - PUBLISH_BURST_SECONDS / PUBLISH_SHARE:
             return
+        started_at = thread_time()
         self.listener(self.status())
         self._published_at = now
-        self._busy_until = max(now, self._busy_until) + (self._now() - now) / PUBLISH_SHARE
+        self._busy_until = max(now, self._busy_until) + (thread_time() - started_at) / PUBLISH_SHARE
 
     # --- the end of the job ---
 

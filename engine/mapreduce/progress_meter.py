@@ -116,7 +116,7 @@ class ProgressMeter:
         }
         total = sum(self.partition_bytes) + job_state.partitions
         left = self._reduce_seconds_left(now, weights)
-        return Estimate(phase, 1 - sum(weights.values()) / total, left, done, rate)
+        return Estimate(phase, (total - sum(weights.values())) / total, left, done, rate)
 
     def _weight(self, partition: int) -> int:
         """Return the amount of work in a partition; an empty one takes some time too."""

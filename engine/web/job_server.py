@@ -19,7 +19,7 @@ from engine.runtime.child_setup import lasting_parent
 from engine.runtime.interpreter import Interpreter, has_exited
 
 START_SECONDS = 60.0
-END_SECONDS = 10.0
+END_SECONDS = 15.0
 """Time for open pages to receive the final status, after which the server is killed."""
 
 

@@ -21,7 +21,7 @@ from engine.web.http_server import CONNECTIONS_MAX, HttpServer, Response
 from engine.web.job_page import POLICY, has_ended, render_content, render_page
 
 REFRESH_SECONDS = 0.5
-RETURN_SECONDS = 3.0
+RETURN_SECONDS = 5.0
 """A page that sends no further request within this time counts as closed."""
 HTML = "text/html; charset=utf-8"
 

@@ -1,4 +1,4 @@
-"""Layout checks of the dashboard: nothing is cut off, and all texts are readable."""
+"""Layout checks of a page: nothing is cut off, and all texts are readable."""
 
 from __future__ import annotations
 
@@ -40,12 +40,14 @@ CONTRAST = """
 """Script that returns [WCAG contrast, font size in pixels, text] of every visible text."""
 
 
-def check_layout(tab: Tab, width: int, *, dark: bool, name: str = "page") -> None:
+def check_layout(
+    tab: Tab, width: int, *, dark: bool, name: str = "page", texts_min: int = 50
+) -> None:
     """Check the page in a window of this width, and save a picture of it under this name."""
     wide = "Math.max(document.documentElement.scrollWidth, document.body.scrollWidth)"
     assert tab.run(wide) <= tab.run("window.innerWidth") == width
     texts = tab.run(CONTRAST)
-    assert len(texts) > 50
+    assert len(texts) > texts_min
     assert [one for one in texts if one[0] < 4.5 or one[1] < 12] == []
     paper = tab.run("getComputedStyle(document.body).backgroundColor")
     assert (sum(map(int, re.findall(r"\d+", paper))) < 200) == dark

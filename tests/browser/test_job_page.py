@@ -42,7 +42,9 @@ def start(tmp_path, monkeypatch):
     for name in "abcd":
         Path("in", name).write_text(f"{name}\n" + "hot\n" * 500)
     with programs(tmp_path) as run:
-        yield lambda *flags: run("mr", "run", "jobs.py:Count", "in", "--out", "out", "--status", *flags)
+        yield lambda *flags: run(
+            "mr", "run", "jobs.py:Count", "in", "--out", "out", "--status", *flags
+        )
 
 
 def wait_for_text(tab, selector, text):

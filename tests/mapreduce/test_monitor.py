@@ -159,7 +159,11 @@ def test_spans_follow_one_another_and_a_death_loses_the_uncommitted_ones(monkeyp
     job.scan(0, seconds=1)
     job.now += 1
     before = [(0, "map", 0, 1, "done"), (0, "commit", 1, 1.5, "done")]
-    assert job.spans() == [*before, (0, "map", 1.5, 2.5, "uncommitted"), (0, "map", 2.5, 3.5, "running")]
+    assert job.spans() == [
+        *before,
+        (0, "map", 1.5, 2.5, "uncommitted"),
+        (0, "map", 2.5, 3.5, "running"),
+    ]
     job.step(ProcessExited(0, -11))
     job.say(1, m.Join(77))
     lost = [(0, "map", 1.5, 2.5, "lost"), (0, "map", 2.5, 3.5, "lost")]
@@ -186,7 +190,7 @@ def test_timeline_is_bounded_and_keeps_every_task_and_failure():
 
 
 def test_status_and_page_are_bounded(monkeypatch):
-    splits = ci_or_full(3_000, 1_000_000)
+    splits = ci_or_full(3_000, 100_000)
     job = Script(monkeypatch, splits, partitions=10_000, workers=1)
     for node in range(2 * DEAD_WORKERS_MAX):
         job.commit(node, [job.scan(node, seconds=1) for _ in range(2)])

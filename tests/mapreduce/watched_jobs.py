@@ -74,7 +74,9 @@ class Gate:
 def address_of(job) -> str:
     """Return the address that a program with `--status` prints."""
     pattern = r"^engine: status page at (http://127\.0\.0\.1:\d+/)\n"
-    return eventually(lambda: re.search(pattern, job.stderr(), re.MULTILINE), description="address")[1]
+    return eventually(
+        lambda: re.search(pattern, job.stderr(), re.MULTILINE), description="address"
+    )[1]
 
 
 def status_at(address: str):
