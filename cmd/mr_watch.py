@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.mapreduce import client
+from engine.mapreduce.input_files import public_name
 from engine.mapreduce.monitor import Monitor, Status
 from engine.mapreduce.request import Request, Summary
 from engine.web.job_report import check_report_path, default_report_path, write_report
@@ -22,7 +23,7 @@ def run_watched(request: Request, port: int | None, report: str | None) -> Summa
     path = os.path.abspath(path)  # an inline job may change the working directory
     if os.path.dirname(path) in map(os.path.abspath, request.inputs):
         _note(f"later jobs will read {path} as input; name another place with --report.")
-    monitor = Monitor(job_title(request), request.out, request.on)
+    monitor = Monitor(job_title(request), public_name(request.out), request.on)
     with ExitStack() as stack:
         if port is not None:
             server = stack.enter_context(JobStatusServer(port, monitor.status()))

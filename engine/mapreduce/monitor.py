@@ -72,10 +72,6 @@ class Monitor:
         """Counts from the summary, which replace the sums of the steps."""
         self._timeline = Timeline()
         self._workers: dict[int, Status] = {}
-        self._copies = Counter[tuple[str, int]]()
-        """Number of current attempts of each task."""
-        self._deaths = 0
-        """Deaths in the current step."""
         self._errors: deque[Status] = deque(maxlen=ERRORS_MAX)
         self._samples: list[str] = []
         self._read: list[tuple[float, int]] = [(0.0, 0)]
@@ -95,7 +91,7 @@ class Monitor:
 
     def begin_step(self, meter: ProgressMeter, bytes_read: Callable[[], int]) -> None:
         """Follow a new scheduler. `bytes_read` is that of its environment."""
-        self._meter, self._bytes_read, self._deaths = meter, bytes_read, 0
+        self._meter, self._bytes_read = meter, bytes_read
         step, self._fields["step_count"] = meter.plan.request.step
         self._fields["step"] = step
         name = type(meter.plan.job).__name__
@@ -117,7 +113,7 @@ class Monitor:
                 report.attempts if isinstance(report, messages.Committed) else [report.attempt]
             )
             for number in numbers:
-                self._close(number, now, "done")
+                self._timeline.close(number, now, "done")
             self._samples += report.samples[: SAMPLES_MAX - len(self._samples)]
         died = self._update_workers(now, exits)
         self._close_revoked(now, died, ready)
@@ -136,7 +132,7 @@ class Monitor:
         """Keep the last figures of the current scheduler."""
         now = self._now()
         for number in reversed([*self._timeline.open]):
-            self._close(number, now, "discarded")
+            self._timeline.close(number, now, "discarded")
         self._update_step()
         self._add_rate(now)
         self._meter = None
@@ -147,55 +143,35 @@ class Monitor:
     def _on_message(self, now: float, node: int, message: Any) -> None:
         if isinstance(message, messages.Join):
             pid = message.pid or os.getpid()
-            self._workers[node] = {"node": node, "pid": pid, "alive": True, "died_at": None}
+            self._workers[node] = {"node": node, "pid": pid, "alive": False, "died_at": None}
         elif isinstance(message, messages.Scanned | messages.Reduced):
             self._timeline.reported(message.attempt, now)
         elif isinstance(message, messages.Committed):
             self._timeline.committed(message.attempts, now)
         elif isinstance(message, messages.Failed) and (
-            message.attempt == 0 or self._is_needed(message.attempt)
+            message.attempt == 0 or message.attempt in self._timeline.open
         ):
             self._add_error(now, "task", node, message.text, message.detail)
-            self._close(message.attempt, now, "failed")
-
-    def _is_needed(self, number: int) -> bool:
-        """Return whether the attempt is current, and no other copy of its task was accepted."""
-        assert self._meter is not None
-        span, job_state = self._timeline.open.get(number), self._meter.scheduler.job_state
-        if span is None:
-            return False
-        return not (
-            job_state.run_of[span.task] if span.kind == MAP else span.task in job_state.outputs
-        )
+            self._timeline.close(message.attempt, now, "failed")
 
     def _start(self, now: float, node: int, number: int, kind: str, task: int) -> None:
-        backup = self._copies[kind, task] > 0
-        self._copies[kind, task] += 1
+        assert self._meter is not None
+        rivals = self._meter.scheduler.attempts.live_attempts(kind, task)
+        backup = any(rival.number < number for rival in rivals)
         span = Span(self._fields["step"], node, kind, task, now, now, "running", backup)
         self._timeline.start(number, span)
-
-    def _close(self, number: int, now: float, outcome: str) -> None:
-        if (span := self._timeline.open.get(number)) is not None:
-            self._copies[span.kind, span.task] -= 1
-            if not self._copies[span.kind, span.task]:
-                del self._copies[span.kind, span.task]
-            self._timeline.close(number, now, outcome)
 
     def _update_workers(self, now: float, exits: dict[int, str]) -> set[int]:
         """Follow the worker pool; return the workers that have failed in this iteration."""
         assert self._meter is not None
-        pool = self._meter.scheduler.pool
-        died = set()
+        states, died = self._meter.scheduler.pool.workers, set()
         for node, worker in self._workers.items():
-            state = pool.workers.get(node)
-            alive = state is not None and state.usable
-            if alive:
+            state = states.get(node)  # None: a worker of an earlier step
+            was_alive, worker["alive"] = worker["alive"], state is not None and state.usable
+            if worker["alive"]:
                 worker["died_at"] = None
-            # The scheduler counts no death for a worker that it ends without a failure.
-            elif worker["alive"] and state and (state.unreachable or pool.deaths > self._deaths):
+            elif was_alive:
                 died.add(node)
-            worker["alive"] = alive
-        self._deaths = pool.deaths
         for node in sorted(died):
             self._on_death(now, node, exits.get(node, ""))
         return died
@@ -221,15 +197,16 @@ class Monitor:
                 self._timeline.forget(oldest)
 
     def _close_revoked(self, now: float, died: set[int], ready: Ready) -> None:
-        """Close the attempts that have ended without an accepted report."""
+        """Close the attempts that have ended, or were superseded, without an accepted report."""
         assert self._meter is not None
-        current, open_spans = self._meter.scheduler.attempts.current, self._timeline.open
+        attempts, spans = self._meter.scheduler.attempts, self._timeline.open
         sent = sum(isinstance(send.message, messages.Map | messages.Reduce) for send in ready.sends)
-        if len(open_spans) + sent > len(current):
-            # The newest first, so that a split that waited behind another one counts as not begun.
-            for number in sorted(open_spans.keys() - current.keys(), reverse=True):
-                lost = open_spans[number].node in died and self._is_needed(number)
-                self._close(number, now, "lost" if lost else "discarded")
+        if len(spans) + sent <= len(attempts.current) - len(attempts.superseded):
+            return
+        live = attempts.current.keys() - attempts.superseded
+        # The newest first, so that a split that waited behind another one counts as not begun.
+        for number in sorted(spans.keys() - live, reverse=True):
+            self._timeline.close(number, now, "lost" if spans[number].node in died else "discarded")
 
     def _add_error(self, now: float, kind: str, node: int | None, text: str, detail: str) -> None:
         error = {"kind": kind, "seconds": round(now, 3), "step": self._fields["step"], "node": node}

@@ -30,7 +30,7 @@ class Span(Record):
     """"running", "uncommitted", "done", "failed", "lost" (with its worker) or "discarded" (without
     a failure: another copy has won, or the job has ended)."""
     backup: bool = False
-    """The attempt began while another attempt of its task was current."""
+    """The attempt began while its task had another one: it is a speculative copy."""
     tasks: int = 1
 
 

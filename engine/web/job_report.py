@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import os
 from typing import Any
+from urllib.parse import unquote, urlsplit
 
 from engine.errors import UsageError
+from engine.mapreduce.input_files import is_url, public_name
 from engine.storage.files import write_atomically
 from engine.web.job_page import HEAD, render_page
 
@@ -15,18 +17,23 @@ _JSON_HEAD = '{"format": "engine job status 1"'
 
 def default_report_path(out: str) -> str:
     """Return `OUT-report.html`: beside a directory, or in the working directory for a URL."""
-    scheme, is_url, rest = out.partition("://")
-    if not is_url:
+    if not is_url(out := _local_path(out)):
         return f"{os.path.abspath(out)}-report.html"
-    name = rest.partition("?")[0].rstrip("/").rpartition("/")[2].rpartition("@")[2]
+    scheme, _, rest = public_name(out).partition("://")
+    name = rest.partition("?")[0].rstrip("/").rpartition("/")[2]
     return os.path.abspath(f"{name or scheme}-report.html")
+
+
+def _local_path(out: str) -> str:
+    """Return the path of a `file://` URL; any other output as it is."""
+    return unquote(urlsplit(out).path) if out.startswith("file://") else out
 
 
 def check_report_path(path: str, out: str) -> None:
     """Raise UsageError unless a report may be written to this path."""
     if not path or "://" in path or os.path.isdir(path) or path.endswith("/"):
         raise UsageError(f"--report {path}: give the name of a local file, such as report.html.")
-    real, output = os.path.realpath(path), os.path.realpath(out)
+    real, output = os.path.realpath(path), os.path.realpath(_local_path(out))
     if os.path.commonpath([real, output]) == output:
         raise UsageError(
             f"--report {path}: give a file outside of --out, which is only for results."

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.processes
 
 HOSTILE = '<img src=x onerror="window.planted=1"></pre></script>\x1b[31m\u202e&amp;' + "z" * 150
 COLOURS = "[...document.querySelectorAll('.lane {}')].map(one => getComputedStyle(one).fill)"
-RED = "rgb(214, 51, 44)"
+RED, ORANGE = "rgb(214, 51, 44)", "rgb(217, 138, 0)"
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +59,7 @@ def assert_harmless(tab):
 def test_page_follows_a_job_through_a_death_to_its_end(tab, start, tmp_path):
     Path("in/e").write_text(f"{HOSTILE[:50]}\nbad {HOSTILE}\n")
     with Gate(tmp_path, "a") as in_map, Gate(tmp_path, "hot", "reduce") as in_reduce:
-        job = start("--workers", "2", "--skip-bad", "1")
+        job = start("--workers", "1", "--skip-bad", "1")
         address = address_of(job)
         tab.open(address)
         victim = in_map.wait_for_worker()
@@ -99,6 +99,23 @@ def test_page_follows_a_job_through_a_death_to_its_end(tab, start, tmp_path):
         tab.size(width, 900, dark=dark)
         check_layout(tab, width, dark=dark, name="job", texts_min=30)
     assert_harmless(tab)
+
+
+def test_second_copy_is_marked_and_its_loser_is_no_failure(tab, start, tmp_path):
+    with Gate(tmp_path, "a") as gate:
+        job = start("--workers", "2")
+        tab.open(address_of(job))
+        os.kill(gate.wait_for_worker(), signal.SIGSTOP)
+        job.succeed()
+    wait_for_text(tab, "#verdict", "Done in")
+    titles = tab.run("[...document.querySelectorAll('.lane title')].map(one => one.textContent)")
+    outcomes = {title.partition(",")[0] for title in titles}
+    assert "split 0: not needed" in outcomes or "second copy of split 0: not needed" in outcomes
+    assert any(title.startswith("second copy of split 0") for title in titles)
+    assert "second copy" in tab.text(".legend")
+    assert set(tab.run(COLOURS.format(".backup"))) == {ORANGE}
+    assert RED not in tab.run(COLOURS.format("rect"))
+    check_layout(tab, 1280, dark=False, name="copied-job", texts_min=20)
 
 
 def test_open_page_shows_the_error_with_its_record(tab, start, tmp_path):

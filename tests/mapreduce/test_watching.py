@@ -142,8 +142,10 @@ def test_wrong_report_path_is_refused_before_the_job(path, reason, capsys):
 
 def test_default_report_is_beside_the_output_or_in_the_working_directory(folder):
     outs = ("a/out/", "s3://bucket/x/index/", "kv://store/words?x=1", "s3://key:secret@bucket")
+    outs += (f"file://{folder}/a/b%20c",)
     names = [os.path.relpath(default_report_path(out), folder) for out in outs]
-    assert names == [f"{name}-report.html" for name in ("a/out", "index", "words", "bucket")]
+    expected = ("a/out", "index", "words", "bucket", "a/b c")
+    assert names == [f"{name}-report.html" for name in expected]
 
 
 def test_report_without_a_scheduler_has_summary_counters_and_errors(monkeypatch, capsys):
@@ -195,7 +197,7 @@ def test_status_is_served_while_an_inline_job_holds_the_gil(folder):
 
 @pytest.mark.processes
 def test_killed_job_ends_its_server_and_resumes_with_the_earlier_figures(folder):
-    flags = ("--on", "local", "--workers", "2", "--report", "r.json")
+    flags = ("--on", "local", "--workers", "1", "--report", "r.json")
     assert mr("jobs.py:Count", "--on", "inline", "--report", "whole.json") == 0
     with programs(folder) as start, Gate(folder, "hot", "reduce") as gate:
         job = start("mr", "run", "jobs.py:Count", "in", "--out", "o", "--status", *flags)
