@@ -1,4 +1,4 @@
-"""Runs a job in this process, in one supervised child process, or on worker processes."""
+"""Runs a job in this process, in one supervised child process, on worker processes or on Spark."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.job_loader import JOB_PREFIX, find_job_class, is_native
 from engine.mapreduce.output_committer import OutputDirectory
-from engine.mapreduce.planner import HASH_SEED, Plan, make_job_config, make_plan
+from engine.mapreduce.planner import HASH_SEED, MEMORY_BYTES, Plan, make_job_config, make_plan
 from engine.mapreduce.request import Request, Summary, limit_warnings
 from engine.mapreduce.splits import find_inputs
 from engine.sansio import SECOND
@@ -36,6 +36,9 @@ LEASE_SECONDS = 10.0
 """Timeout of a worker whose progress page does not change; the value of MIT's labs."""
 NO_LEASE = 1 << 62
 """Inline, the worker is the caller itself, so it has no timeout."""
+SPARK_PLANNED_WORKERS = 64
+"""Workers for which the splits of a job on Spark are cut, while its session is still starting. The
+splits are then grouped into tasks for the cores that the cluster really has."""
 
 
 # --- the job's class -----------------------------------------------------------------------------
@@ -73,6 +76,10 @@ def _capture_state(request: Request) -> ProgramState | None:
 
 def choose_runner(request: Request) -> tuple[Runner, Request]:
     """Return the function that runs the job, and the request with the job's class if loaded."""
+    if request.on.startswith("spark://"):
+        return run_spark, request
+    if request.spark_settings:
+        raise UsageError("--conf configures a Spark session; add --on spark://HOST:PORT.")
     if request.on == "inline":
         return run_inline, request
     if request.fork and request.on in ("", "local"):
@@ -178,6 +185,30 @@ def run_local(request: Request, output: OutputDirectory, resume: bool, start: fl
     return _summary(environment, result, start, workers)
 
 
+def run_spark(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
+    """Run the job on the executors of a Spark cluster; see `engine.mapreduce.spark_job`."""
+    from engine.mapreduce.program_state import encode_state
+    from engine.mapreduce.spark_archive import JobArchive
+    from engine.mapreduce.spark_job import SparkJob
+    from engine.mapreduce.spark_session import open_session
+
+    if request.listen is not None:
+        raise UsageError("On Spark the executors are the workers, so others cannot join.")
+    state = _capture_state(request)
+    cls = request.job or request.loaded or find_job_class(request.app)
+    # The default of a local job depends on the memory of this computer.
+    request = request._replace(loaded=cls, memory=request.memory or MEMORY_BYTES)
+    archive = JobArchive(cls, b"" if state is None else encode_state(state))
+    with open_session(request) as session:
+        job = SparkJob(session, request, output, archive.write(session.folder))
+        workers, copier = SPARK_PLANNED_WORKERS, job.make_copies
+        plan = make_plan(request, output, resume, workers, seeded=True, state=state, copier=copier)
+        with _open_journal(plan, output):
+            result = job.run(plan)
+    _raise_if_failed(result)
+    return _summary_of(plan, output, result, start, session.cores, job.peak_memory)
+
+
 def _create_token(output: OutputDirectory, request: Request) -> str | None:
     """Return the path of the token or key file for TCP; None for ipc, which needs none."""
     if request.listen is None or not request.listen.startswith("tcp://"):
@@ -248,16 +279,28 @@ def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> Job
 
 def _summary(environment: JobEnvironment, result: JobResult, start: float, workers: int) -> Summary:
     """Return the summary of a job that has ended. Raises JobFailed if it has failed."""
+    _raise_if_failed(result, environment.user_error)
+    plan, output = environment.plan, environment.output
+    return _summary_of(plan, output, result, start, workers, environment.peak_memory)
+
+
+def _raise_if_failed(result: JobResult, cause: BaseException | None = None) -> None:
     if not result.ok:
         error = JobFailed(result.text)
         if result.detail:
             error.add_note(result.detail)
-        raise error from environment.user_error
+        raise error from cause
+
+
+def _summary_of(
+    plan: Plan, output: OutputDirectory, result: JobResult, start: float, workers: int, peak: int
+) -> Summary:
+    """Return the summary of a successful job; `peak` is the largest memory of a worker."""
     from engine.runtime.limits import peak_memory_of
 
     # Linux's ru_maxrss includes the memory of the parent process.
     own_peak = peak_memory_of(os.getpid()) or resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    plan, counters = environment.plan, dict(result.counters)
+    counters = dict(result.counters)
     attempts = {name: counters[name] for name in ("committed", "failed", "lost", "stale")}
     return Summary(
         monotonic() - start,
@@ -266,8 +309,8 @@ def _summary(environment: JobEnvironment, result: JobResult, start: float, worke
         counters["keys"],
         workers,
         attempts,
-        max(own_peak, environment.peak_memory),
-        environment.output.path,
+        max(own_peak, peak),
+        output.path,
         counters["skipped"],
         result.samples,
         counters["deaths"],

@@ -1,0 +1,126 @@
+"""Jobs of the tests on Spark, which copy this file beside the modules and files that it uses."""
+
+import os
+import signal
+import sys
+import time
+from collections import Counter
+from datetime import date
+from decimal import Decimal
+from pathlib import Path
+from zlib import crc32
+
+from engine.mapreduce import Job, Pipeline, Stream
+
+
+class Ordered(Job):
+    """A checksum of the values of each key, which depends on their order and on the hash seed."""
+
+    shipped_files = ("../tables",)
+
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        self.left_out = set(Path(self.shipped_path("../tables/stop.txt")).read_text().split())
+
+    def map(self, document, line):
+        from words.splitting import split
+
+        self.increment("lines")
+        for word in split(line):
+            if word not in self.left_out:
+                yield word, f"{self.input_name} {line}"
+
+    def reduce(self, word, lines):
+        self.increment("words")
+        yield word, (crc32("\n".join(lines).encode()), hash(word))
+
+
+class Origin(Job):
+    """The files from which the job, the engine and a kernel were imported."""
+
+    def map(self, document, line):
+        yield __file__, None
+
+    def reduce(self, file, _):
+        yield file, ""
+        for name in ("engine", "engine.kernels.shuffle", "msgpack"):
+            yield sys.modules[name].__file__, ""
+
+
+class Count(Job):
+    def map(self, document, line):
+        yield from Counter(line.split()).items()
+
+    def combine(self, word, counts):
+        yield word, sum(counts)
+
+    def reduce(self, word, counts):
+        self.increment("words")
+        yield word, sum(counts)
+
+
+class ByCount(Job):
+    total_order = True
+    secondary_sort = True
+
+    def map(self, word, count):
+        yield (-count, date(2000, 1, len(word) % 28 + 1), Decimal(count) / 8), word
+
+    def reduce(self, key, words):
+        yield key, " ".join(words)
+
+
+class Ranking(Pipeline):
+    steps = (Count, ByCount)
+
+
+class Shell(Stream):
+    shipped_files = ("first.sh",)
+    options = {"map": "./first.sh", "reduce": "uniq -c"}
+
+
+class Bad(Job):
+    """Fails at the line `bad`, in the way that an option names, and logs each such call."""
+
+    options = {"how": "raise", "log": os.devnull}
+
+    def map(self, document, line):
+        if line == "bad":
+            with open(self.settings["log"], "a") as log:
+                log.write("called\n")
+            if self.settings["how"] == "crash":
+                os.kill(os.getpid(), signal.SIGSEGV)
+            while self.settings["how"] == "hang":
+                signal.pause()
+            int(line)
+        yield line, 1
+
+    def reduce(self, line, ones):
+        yield line, sum(ones)
+
+
+class Gated(Job):
+    """Logs its tasks in the folder `gates`. Maps wait for a second executor, reduces for `open`."""
+
+    options = {"gates": ""}
+    has_waited = False
+
+    def wait(self, task, is_open):
+        gates = Path(self.settings["gates"])
+        if self.settings["gates"] and not self.has_waited:
+            self.has_waited = True
+            worker = next(part for part in Path(__file__).parts if part.startswith("work-"))
+            (gates / f"{task} {worker} {os.getpid()}").touch()
+            while not is_open([name.split() for name in os.listdir(gates)]):
+                time.sleep(0.02)
+
+    def map(self, document, line):
+        self.wait(f"map {document}", lambda log: len({entry[-2] for entry in log}) > 1)
+        self.increment("lines")
+        for word in line.split():
+            yield word, line
+
+    def reduce(self, word, lines):
+        self.wait("reduce -", lambda log: ["open", "-", "-"] in log)
+        self.increment("words")
+        yield word, crc32("\n".join(lines).encode())

@@ -1,0 +1,136 @@
+"""A standalone Spark cluster on 127.0.0.1, from the pip package, whose Python lacks the engine."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sysconfig
+import urllib.request
+import venv
+from pathlib import Path
+
+import psutil
+import pytest
+from support import IN_CI, eventually, is_running
+
+PACKAGES = ("pyspark", "py4j", "pyarrow", "pandas", "numpy", "dateutil", "pytz", "tzdata", "six")
+"""What PySpark needs for Arrow."""
+JVM_FLAGS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -Xshare:auto"
+"""For short-lived JVMs: these flags halve the processor time of their start."""
+START_SECONDS = 300
+
+
+def spark_home() -> Path:
+    """Return the folder of PySpark. Without it or Java the test is skipped, or fails in CI."""
+    spec = importlib.util.find_spec("pyspark")
+    if spec is None or not shutil.which("java"):
+        advice = "Spark needs Java 17 and pip install -e '.[spark]'"
+        (pytest.fail if IN_CI else pytest.skip)(advice)
+    return Path(spec.origin).parent
+
+
+def make_python(folder: Path, packages=PACKAGES) -> Path:
+    """Return the interpreter of a new environment that has links to these packages only."""
+    venv.create(folder, symlinks=True)
+    site = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))
+    for spec in filter(None, map(importlib.util.find_spec, packages)):
+        source = Path((spec.submodule_search_locations or [spec.origin])[0])
+        for path in (source, source.with_suffix(".libs")):
+            if path.exists():
+                (site / path.name).symlink_to(path)
+    return folder / "bin" / "python"
+
+
+class SparkCluster:
+    """A master, and workers with one core each. Each process has a process group of its own."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder, self._home = folder, spark_home()
+        self.python = make_python(folder / "python")
+        self._processes: list[subprocess.Popen] = []
+        self.address = self._page = ""
+
+    def start(self, workers: int) -> None:
+        """Start the master and its workers."""
+        log = self._start("master.Master")
+        pattern = r"(?s)master at (spark://\S+).*MasterWebUI.* started at (http://\S+)"
+        found = eventually(lambda: re.search(pattern, log.read_text()), START_SECONDS, "the master")
+        self.address, self._page = found.groups()
+        for _ in range(workers):
+            self._start_worker()
+
+    def _start_worker(self) -> None:
+        """Start a worker, which registers in the background."""
+        work = self._folder / f"work-{len(self._processes)}"
+        self._start("worker.Worker", "-c", "1", "-m", "1g", "-d", str(work), self.address)
+
+    def _start(self, name: str, *arguments: str) -> Path:
+        folder = self._folder / f"process-{len(self._processes)}"
+        folder.mkdir()
+        environment = {name: value for name, value in os.environ.items() if "PYTHON" not in name}
+        environment |= {
+            "SPARK_HOME": str(self._home),
+            "SPARK_LOCAL_IP": "127.0.0.1",
+            "SPARK_LOCAL_DIRS": str(folder),
+            "JAVA_TOOL_OPTIONS": f"{JVM_FLAGS} -Djava.io.tmpdir={folder}",
+            "SPARK_MASTER_OPTS": "-Dspark.master.rest.enabled=false",
+        }
+        command = [self._home / "bin" / "spark-class", f"org.apache.spark.deploy.{name}"]
+        command += ["--host", "127.0.0.1", "--port", "0", "--webui-port", "0", *arguments]
+        with open(folder / "log", "wb") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            process = subprocess.Popen(
+                command, cwd=folder, env=environment, start_new_session=True, **streams
+            )
+        self._processes.append(process)
+        return folder / "log"
+
+    def settings(self) -> dict[str, str]:
+        """Return the settings of a session on this cluster."""
+        return {
+            "spark.pyspark.python": str(self.python),
+            "spark.executor.memory": "512m",
+            "spark.driver.extraJavaOptions": JVM_FLAGS,
+        }
+
+    def state(self) -> dict:
+        """Return the master's own description of its workers and applications."""
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"{self._page}/json/") as answer:
+            return json.load(answer)
+
+    def executor_processes(self) -> list[psutil.Process]:
+        """Return the executors with their Python workers and tasks."""
+        running = [psutil.Process(one.pid) for one in self._processes if one.poll() is None]
+        return [child for process in running for child in process.children(recursive=True)]
+
+    def kill_worker_of(self, pid: int) -> None:
+        """Kill the worker below which a process runs, with its executor, and delete its disk."""
+        above = {process.pid for process in psutil.Process(pid).parents()}
+        (number,) = [n for n, process in enumerate(self._processes) if process.pid in above]
+        _kill_tree(self._processes[number])
+        shutil.rmtree(self._folder / f"process-{number}")
+
+    def close(self) -> None:
+        """Kill all processes, and delete their files."""
+        for process in reversed(self._processes):
+            if process.poll() is None:
+                _kill_tree(process)
+        shutil.rmtree(self._folder)
+
+
+def _kill_tree(process: subprocess.Popen) -> None:
+    below = psutil.Process(process.pid).children(recursive=True)
+    os.killpg(process.pid, signal.SIGKILL)
+    for child in below:  # Spark's Python daemon has a process group of its own
+        try:
+            child.kill()
+        except psutil.NoSuchProcess:
+            continue
+    process.wait()
+    eventually(lambda: not any(map(is_running, below)), description="the end of the executor")

@@ -1,0 +1,349 @@
+"""Jobs on a real Spark cluster have the output of a local run, byte for byte.
+
+The start of a session takes long, so most tests share one; those that need another run in the soak.
+"""
+
+from __future__ import annotations
+
+import gzip
+import os
+import random
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import psutil
+import pytest
+from code_rules import ROOT
+from documented_examples import blocks_of, run_page
+from spark_cluster import PACKAGES, START_SECONDS, SparkCluster, make_python
+from support import ci_or_full, engine, eventually, is_running, run, scaled_timeout
+
+from engine.errors import JobFailed
+from engine.mapreduce import client, spark_job
+from engine.mapreduce.request import Request
+from engine.mapreduce.spark_session import close_idle_session, shared_session
+
+pytestmark = pytest.mark.processes
+in_soak = pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+
+RESULT_BYTES_MAX = 128 << 10
+"""Spark fails any job of these tests whose tasks send more than this to the driver."""
+SETTINGS = {"spark.driver.maxResultSize": str(RESULT_BYTES_MAX), "spark.shuffle.io.maxRetries": "0"}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    running = SparkCluster(tmp_path_factory.mktemp("cluster"))
+    try:
+        running.start(workers=2)
+        with shared_session():
+            yield running
+    finally:
+        running.close()
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    """Work in a folder with inputs and `code`, which is hidden while Spark runs a job."""
+    files = {
+        "code/jobs/jobs.py": (ROOT / "tests/processes/apps/on_spark.py").read_text(),
+        "code/jobs/words/__init__.py": "",
+        "code/jobs/words/splitting.py": "from letters import split",
+        "code/jobs/letters.py": "split = str.split",
+        "code/jobs/first.sh": "#!/bin/sh\ncut -d' ' -f1\n",
+        "code/tables/stop.txt": "w1 w2",
+        "few/a.txt": "one\ntwo\nbad\nthree\n",
+    }
+    rng = random.Random(1)
+    for name in ("texts/a.txt", "texts/b.txt", "texts/c.txt", "texts/d.txt"):
+        lines = (" ".join(f"w{rng.randrange(3000)}" for _ in range(12)) for _ in range(2500))
+        files[name] = "\n".join(lines) + "\n"
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    (tmp_path / "code/jobs/first.sh").chmod(0o755)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr(sys, "path_importer_cache", {})
+    run_job = spark_job.SparkJob.run
+
+    def run_without_code(job, plan):
+        os.rename("code", "hidden")
+        try:
+            return run_job(job, plan)
+        finally:
+            os.rename("hidden", "code")
+
+    monkeypatch.setattr(spark_job.SparkJob, "run", run_without_code)
+    yield tmp_path
+    for name in ("words", "words.splitting", "letters"):
+        sys.modules.pop(name, None)
+
+
+def job(name):
+    return f"code/jobs/jobs.py:{name}"
+
+
+def on_spark(cluster, app, *inputs, **fields):
+    settings = tuple((cluster.settings() | SETTINGS).items())
+    fields = {"reducers": 3, "spark_settings": settings} | fields
+    return client.run(Request(app, inputs, "spark", on=cluster.address, **fields))
+
+
+def locally(app, *inputs, **fields):
+    fields = {"reducers": 3} | fields
+    return client.run(Request(app, inputs, "local", on="local", workers=2, **fields))
+
+
+def files_of(folder):
+    return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
+
+
+def compare(cluster, app, *inputs, **fields):
+    """Run a job in both places; return the summary from Spark if all files and counts are equal."""
+    here, there = locally(app, *inputs, **fields), on_spark(cluster, app, *inputs, **fields)
+    assert files_of("spark") == files_of("local")
+    assert "manifest.json" in files_of("spark")
+    for name in ("bytes", "words", "distinct", "skipped", "samples", "counters"):
+        assert getattr(there, name) == getattr(here, name), name
+    return there
+
+
+def flags_of(cluster, **more):
+    settings = cluster.settings() | SETTINGS | more
+    return [
+        "--on",
+        cluster.address,
+        *(f"--conf={name}={value}" for name, value in settings.items()),
+    ]
+
+
+# --- the same output -----------------------------------------------------------------------------
+
+
+def test_word_count_runs_its_kernel_and_decodes_on_executors(cluster, project, monkeypatch):
+    Path("texts/e.txt.gz").write_bytes(gzip.compress("Grüße aus Köln\n".encode("utf-16")))
+    locally("wordcount", "texts")
+    monkeypatch.setattr("engine.mapreduce.decoding.make_copies", None)  # not in this process
+    summary = on_spark(cluster, "wordcount", "texts")
+    assert files_of("spark") == files_of("local")
+    assert "Grüße 1\n".encode() in b"".join(files_of("spark").values())
+    assert summary.notes["native"]
+
+
+def test_values_keep_the_order_of_the_input_and_bypass_the_driver(cluster, project):
+    summary = compare(cluster, job("Ordered"), "texts", memory=1 << 20)  # tasks spill
+    assert summary.counters == {"lines": 10_000, "words": 2998}
+    assert summary.notes["splits"] > summary.notes["runs"] > 1
+    assert summary.bytes > 4 * RESULT_BYTES_MAX  # and the shuffle has each line twelve times
+
+
+def test_executors_import_everything_from_the_archive(cluster, project):
+    for module in ("engine", "msgpack"):
+        ran = run([str(cluster.python), "-c", f"import {module}"])
+        assert f"No module named '{module}'" in ran.err
+    on_spark(cluster, job("Origin"), "few")  # two partitions are empty
+    assert sorted(files_of("spark")) == ["manifest.json", "mr-out-0", "mr-out-1", "mr-out-2"]
+    paths = b"".join(path.read_bytes() for path in Path("spark").glob("mr-out-*")).decode().split()
+    assert len(paths) == 4
+    assert all("/work-" in path and ".tgz/" in path for path in paths), paths
+
+
+def test_pipeline_with_typed_keys_total_order_and_secondary_sort(cluster, project):
+    summary = compare(cluster, job("Ranking"), "texts", compress="gzip")
+    assert (summary.notes["steps"], summary.counters) == (2, {"words": 3000})
+
+
+def test_streaming_job_runs_a_shipped_script(cluster, project):
+    assert compare(cluster, job("Shell"), "texts/a.txt", reducers=2).distinct > 1000
+
+
+@in_soak
+@pytest.mark.parametrize("form", ["csv", "jsonl", "parquet", "pairs"])
+def test_output_formats(cluster, project, form):
+    compare(cluster, job("Count"), "texts", output_format=form)
+
+
+@in_soak
+def test_empty_input(cluster, project):
+    Path("empty.txt").touch()
+    assert compare(cluster, job("Count"), "empty.txt").distinct == 0
+
+
+# --- errors --------------------------------------------------------------------------------------
+
+
+def failures_of(cluster, *inputs, **fields):
+    """Return the sentence and the notes of the job `Bad`: on Spark, and of a local run."""
+    found = []
+    for runner in (locally, lambda *words, **more: on_spark(cluster, *words, **more)):
+        Path("log").write_text("")
+        with pytest.raises(JobFailed) as caught:
+            runner(job("Bad"), *inputs, **fields)
+        found.insert(0, (str(caught.value), getattr(caught.value, "__notes__", [])))
+    assert not Path("spark").exists()
+    return found
+
+
+def test_error_in_map_is_the_local_sentence_and_is_not_retried(cluster, project):
+    there, here = failures_of(cluster, "few", options=(("log", str(project / "log")),), reducers=1)
+    assert there == here
+    assert there[0].startswith("code/jobs/jobs.py, line ")
+    assert Path("log").read_text() == "called\n"
+
+
+def test_record_that_crashes_its_task_is_skipped(cluster, project):
+    summary = compare(
+        cluster, job("Bad"), "few", options=(("how", "crash"),), skip_bad=1, reducers=1
+    )
+    assert (summary.skipped, summary.distinct) == (1, 3)
+
+
+@in_soak
+@pytest.mark.parametrize(("how", "timeout"), [("crash", None), ("hang", 2.0)])
+def test_record_that_crashes_or_hangs_is_named(cluster, project, how, timeout):
+    there, here = failures_of(cluster, "few", options=(("how", how),), record_timeout=timeout)
+    assert there == here
+    assert there[0].startswith("record 2 of ")
+
+
+@in_soak
+def test_skip_bad_limits_the_whole_job(cluster, project):
+    shutil.copy("few/a.txt", "few/b.txt")
+    with pytest.raises(JobFailed, match="2 bad records, more than the 1 that --skip-bad allows"):
+        on_spark(cluster, job("Bad"), "few", skip_bad=1)
+    assert compare(cluster, job("Bad"), "few", skip_bad=2).skipped == 2
+
+
+@in_soak
+def test_input_that_executors_cannot_reach(cluster, project):
+    shutil.copytree("few", "code/few")
+    with pytest.raises(JobFailed, match=r"cannot read .*a\.txt .* under the same path"):
+        on_spark(cluster, "wordcount", "code/few")
+
+
+# --- the manual ----------------------------------------------------------------------------------
+
+
+def test_documented_examples(cluster, tmp_path, monkeypatch, capsys):
+    settings = cluster.settings() | SETTINGS
+    text = (ROOT / "docs/spark.md").read_text()
+    text = text.replace("--on spark://master:7077", shlex.join(flags_of(cluster)))
+    text = text.replace('"spark://master:7077"', f"{cluster.address!r}, conf={settings!r}")
+    page = tmp_path / "spark.md"
+    page.write_text(text)
+    monkeypatch.chdir(tmp_path)
+    programs = [block for _, block in blocks_of(page) if block.startswith("$ python")]
+    run_page(page, capsys, left_out=programs)
+    if ci_or_full(False, True):
+        release_cores(cluster)
+        ran = run([sys.executable, "examples.py"], START_SECONDS)
+        assert (ran.out, ran.err) == (programs[0].partition("\n")[2], "")
+
+
+# --- sessions of their own -----------------------------------------------------------------------
+
+
+def release_cores(cluster):
+    """End the shared session; the next job in this process starts another."""
+    close_idle_session()
+    eventually(lambda: not cluster.state()["activeapps"], START_SECONDS, "the end of the session")
+
+
+def start_command(cluster, *arguments, **settings):
+    release_cores(cluster)
+    command = [sys.executable, "-m", "engine_cmd.main", "mr", "run", *arguments, "--out", "spark"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    return subprocess.Popen([*command, *flags_of(cluster, **settings)], **pipes)
+
+
+@in_soak
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["ctrl-c", "kill"])
+def test_interrupted_job_leaves_no_process(cluster, project, number):
+    options = ("--set", "how=hang", "--set", f"log={project / 'log'}", "--skip-bad", "1")
+    with start_command(cluster, job("Bad"), "few", *options) as command:
+        try:
+            eventually(Path("log").exists, START_SECONDS, "the record that hangs")
+            below = psutil.Process(command.pid).children(recursive=True)
+            assert "java" in {process.name() for process in below}
+            below += cluster.executor_processes()
+        finally:
+            command.send_signal(number)
+        assert command.communicate(timeout=scaled_timeout(START_SECONDS)) == ("", "")
+    eventually(lambda: not any(map(is_running, below)), START_SECONDS, "the end of all processes")
+    if number == signal.SIGINT:
+        assert (command.returncode, Path("spark").exists()) == (130, False)
+        return
+    flags = (*options, "--record-timeout", "2", "--resume", *flags_of(cluster))
+    ran = engine("mr", "run", job("Bad"), "few", "--out", "spark", *flags, seconds=START_SECONDS)
+    assert (ran.code, "started over" in ran.err, "3 distinct" in ran.out) == (0, True, True), ran
+
+
+@in_soak
+def test_cluster_without_resources_gives_a_notice(cluster, project):
+    with start_command(cluster, "wordcount", "few", **{"spark.executor.memory": "64g"}) as command:
+        try:
+            assert "has no executor for this job" in command.stderr.readline()
+        finally:
+            command.send_signal(signal.SIGINT)
+    assert command.returncode == 130
+
+
+@in_soak
+@pytest.mark.parametrize("problem", ["cannot start", "lacks a version of pyarrow", "run Python 3"])
+def test_unsuitable_python_of_executors_is_one_sentence(cluster, project, problem):
+    python = project / "nothing"
+    if "pyarrow" in problem:
+        python = make_python(project / "python", set(PACKAGES) - {"pyarrow"})
+    elif "Python 3" in problem:
+        others = [f"python3.{minor}" for minor in range(11, 15) if minor != sys.version_info.minor]
+        usable = [one for one in map(shutil.which, others) if one and not run([one, "-V"]).code]
+        python = usable[0] if usable else pytest.skip("there is no other version of Python")
+    with start_command(cluster, "wordcount", "few", **{"spark.pyspark.python": python}) as command:
+        _, error = command.communicate()
+    assert (command.returncode, error.count("\n")) == (1, 1), error
+    assert problem in error
+
+
+# --- the loss of a worker, which comes last ------------------------------------------------------
+
+
+def test_worker_is_killed_while_it_holds_shuffle_data(cluster, project):
+    gates = project / "gates"
+    gates.mkdir()
+
+    def logged(task):
+        return [name.split()[1:] for name in os.listdir(gates) if name.startswith(task)]
+
+    def kill_a_worker():
+        """Kill one when all maps have ended, two reduces wait and two have not begun."""
+        try:
+            eventually(lambda: len(logged("reduce")) == 2, START_SECONDS, "two reduce tasks")
+            _, worker, pid = logged("reduce")[0]
+            maps = logged("map")
+            cluster.kill_worker_of(int(pid))
+            return worker, maps
+        finally:
+            (gates / "open - -").touch()
+
+    with ThreadPoolExecutor(1) as pool:
+        killed = pool.submit(kill_a_worker)
+        summary = on_spark(
+            cluster, job("Gated"), "texts", options=(("gates", str(gates)),), reducers=4
+        )
+    victim, maps = killed.result()
+    lost = {document for document, worker, _ in maps if worker == victim}
+    repeated = [entry[0] for entry in logged("map") if entry not in maps]
+    assert lost
+    assert lost <= set(repeated)  # Spark may drop all map output of the worker's host
+    assert (summary.deaths, summary.attempts["lost"]) == (1, len(repeated))
+    assert summary.counters == locally(job("Gated"), "texts", reducers=4).counters
+    assert summary.counters == {"lines": 10_000, "words": 3000}
+    there, here = files_of("spark"), files_of("local")
+    del there["manifest.json"], here["manifest.json"]  # it has the option with the gates
+    assert there == here
