@@ -27,6 +27,7 @@ import pyarrow as pa
 from engine.errors import EngineError
 from engine.mapreduce import python_executor  # noqa: F401  # before the fork
 from engine.mapreduce.executor import AttemptFailed, Executor
+from engine.mapreduce.input_files import Identity, is_local
 from engine.mapreduce.messages import NO_RUN, Committed, JobConfig, Map, Reduce, Reduced
 from engine.mapreduce.shuffle_reader import ShuffleReader
 from engine.mapreduce.spark_archive import UnpackedArchive
@@ -44,7 +45,6 @@ from engine.mapreduce.spark_messages import (
     unpack,
 )
 from engine.mapreduce.spark_supervisor import TaskSupervisor
-from engine.mapreduce.splits import Identity
 from engine.mapreduce.task_runner import make_executor
 from engine.storage.external_merge import Merge
 from engine.storage.files import read_at, write_atomically
@@ -244,7 +244,7 @@ def _scratch_folder() -> tempfile.TemporaryDirectory[str]:
 
 def _identity_here(path: str, identity: Identity) -> Identity:
     """Return an input's identity with its inode on this computer, since mounts may differ in it."""
-    if not os.path.isabs(path):
+    if not is_local(path):
         return identity
     try:
         return (*identity[:2], os.stat(path).st_ino)
