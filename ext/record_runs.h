@@ -15,7 +15,7 @@
 
 enum { RECORDS_ARRAY_OF_ONE = 0x91, RECORDS_FIXINT_MAX = 0x7f, RECORDS_UINT32 = 0xce };
 
-/* --- writing ----------------------------------------------------------------------------------- */
+/* --- writing ---------------------------------------------------------------------------------- */
 
 /* Return the number of records in a sorted table that are less than `key`. */
 static size_t records_rank(const records_table *table, const uint8_t *key, size_t size) {
@@ -66,7 +66,7 @@ static int records_write_segment(const records_table *table, size_t from, size_t
     return groups_end_block(to, failure);
 }
 
-/* --- merging ----------------------------------------------------------------------------------- */
+/* --- merging ---------------------------------------------------------------------------------- */
 
 typedef struct {
     blocks_output output;

@@ -191,7 +191,7 @@ cdef class RecordTable:
 
     def write_section(self, int fd, int64_t offset, ranges, *, uint32_t partitions, uint64_t job,
                       uint32_t task, uint32_t attempt):
-        """Sort and write all records, and drop them: (offset, length, records) of each partition."""
+        """Sort, write and drop all records: (offset, length, records) of each partition."""
         cdef list keys = list(ranges)
         cdef groups_builder builder
         cdef blocks_failure failure

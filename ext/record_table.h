@@ -83,7 +83,7 @@ static inline int records_continue(uint64_t prefix) {
     return (prefix & 0xff) == 8;
 }
 
-/* --- reading ----------------------------------------------------------------------------------- */
+/* --- reading ---------------------------------------------------------------------------------- */
 
 static inline ssize_t records_pread(records_table *table, int fd, uint8_t *to, size_t size,
                                     uint64_t offset) {
@@ -112,7 +112,7 @@ static records_result records_find_line(records_table *table, int fd, uint64_t *
     return RECORDS_DONE;
 }
 
-/* Give a table without records its buffer, or a larger one for the `pending` bytes of a huge one. */
+/* Give an empty table its buffer, or a larger one for the `pending` bytes of a huge record. */
 static int records_grow(records_table *table, size_t pending) {
     size_t capacity = table->bytes ? 2 * table->capacity : table->usual;
     uint8_t *bytes = memory_map(capacity);
@@ -190,7 +190,7 @@ static records_result records_read(records_table *table, int fd, uint64_t *posit
     return RECORDS_DONE;
 }
 
-/* --- sorting ----------------------------------------------------------------------------------- */
+/* --- sorting ---------------------------------------------------------------------------------- */
 
 #define RECORDS_FEW 24
 /* Common bytes that are skipped at once. Without a limit, the search could be repeated in vain. */
@@ -202,7 +202,7 @@ static inline void records_beat(uint64_t *page) {
         blocks_move_page(page, page[BLOCKS_PAGE_OFFSET]);
 }
 
-/* In all of these functions, the records agree in `depth` bytes, after which their prefixes begin. */
+/* In these functions, all records agree in `depth` bytes, after which their prefixes begin. */
 static inline int records_before(const uint8_t *bytes, records_item a, records_item b,
                                  size_t depth) {
     if (usually(a.prefix != b.prefix) || !records_continue(a.prefix))
@@ -292,7 +292,8 @@ static void records_sort(const uint8_t *bytes, records_item *items, size_t count
             continue;
         }
         uint32_t ends[256];
-        records_distribute(items, count, differing < 256 ? 0 : 56 - __builtin_clzll(differing), ends);
+        int shift = differing < 256 ? 0 : 56 - __builtin_clzll(differing);
+        records_distribute(items, count, shift, ends);
         size_t largest = 0, largest_count = 0;
         for (size_t bucket = 0, start = 0; bucket < 256; start = ends[bucket++]) {
             size_t other = start, other_count = ends[bucket] - start;

@@ -37,8 +37,15 @@ class Sort(Job):
         size = self.settings["record_bytes"]
         if size < 0:
             raise UsageError(f"sort: record_bytes is a size, or 0 for lines, not {size}.")
+        if self.records not in ("lines", "fixed") and type(self).map is Sort.map:
+            raise UsageError(
+                f"sort reads lines or records of a fixed size, not {self.records}; "
+                "to sort by other keys, give a job `total_order = True`."
+            )
         if size:
-            vars(self).update(records="fixed", record_bytes=size, keys="bytes")
+            vars(self).update(records="fixed", record_bytes=size)
+        if self.records == "fixed":
+            vars(self)["keys"] = "bytes"
 
     def map(self, document: str, record: str | bytes) -> Iterator[Pair]:
         """Yield the record as a key, with 1."""
