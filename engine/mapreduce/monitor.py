@@ -117,6 +117,8 @@ class Monitor:
             self._samples += report.samples[: SAMPLES_MAX - len(self._samples)]
         died = self._update_workers(now, exits)
         self._close_revoked(now, died, ready)
+        if self._meter is not None and self._meter.scheduler.outcome is not None:
+            self._discard_all(now)
         for link, message in ready.sends:
             if isinstance(message, messages.Map):
                 self._start(now, link.node, message.attempt, MAP, message.task)
@@ -131,14 +133,17 @@ class Monitor:
     def end_step(self) -> None:
         """Keep the last figures of the current scheduler."""
         now = self._now()
-        for number in reversed([*self._timeline.open]):
-            self._timeline.close(number, now, "discarded")
+        self._discard_all(now)
         self._update_step()
         self._add_rate(now)
         self._meter = None
         for worker in self._workers.values():
             worker["alive"] = False
         self._publish(now)
+
+    def _discard_all(self, now: float) -> None:
+        for number in reversed([*self._timeline.open]):
+            self._timeline.close(number, now, "discarded")
 
     def _on_message(self, now: float, node: int, message: Any) -> None:
         if isinstance(message, messages.Join):
@@ -236,9 +241,7 @@ class Monitor:
         self._fields |= {"phase": "done", "fraction": 1.0, "seconds_left": None, "summary": result}
         self._fields |= {"warnings": list(summary.warnings), "output": summary.output}
         self._fields |= {"bytes_done": summary.bytes, "bytes_total": summary.bytes}
-        if not self._steps or len(self._steps) > 1:
-            rate = summary.bytes / summary.seconds if summary.seconds else 0.0
-            self._fields["mb_per_second"] = round(rate / 1e6, 3)
+        self._fields["mb_per_second"] = result["mb_per_second"]
         self._totals = {"deaths": summary.deaths, "skipped": summary.skipped}
         self._totals["counters"] = summary.counters
         self._samples = list(dict.fromkeys([*self._samples, *summary.samples]))[:SAMPLES_MAX]

@@ -83,7 +83,8 @@ class Timeline:
             span = self._until(span, now)
             del queue[0]
             self._free_at[span.node] = now
-        self._add(span._replace(outcome=outcome))
+        if span.end > span.start or outcome != "discarded":
+            self._add(span._replace(outcome=outcome))
 
     def forget(self, node: int) -> None:
         """Remove the spans of a worker without current attempts."""

@@ -79,6 +79,8 @@ def timeline(status: Status) -> str:
         errors = [error for error in status["errors"] if error["node"] == worker["node"]]
         deaths = {error["seconds"] for error in errors if error["kind"] == "death"}
         deaths |= {worker["died_at"]} - {None}
+        if status["step_count"] > 1 and not worker["alive"]:
+            worker = worker | {"pid": None}  # the lane is that of several processes
         rows.append(_lane(worker, by_node[worker["node"]], sorted(deaths), seconds))
     return f'<div class="card lanes">{"".join(rows)}<span></span>{_time_axis(seconds)}</div>'
 
@@ -90,7 +92,8 @@ def _lane(worker: Status, spans: list[Status], deaths: list[float], seconds: flo
     tasks = [span for span in spans if span["kind"] != "commit"]
     done = sum(span["tasks"] for span in tasks if span["outcome"] == "done")
     failed = sum(span["tasks"] for span in tasks if span["outcome"] in _FAILURES)
-    name, style, note = f"worker {worker['node']}", "", f"pid {worker['pid']}"
+    name, style = f"worker {worker['node']}", ""
+    note = f"pid {worker['pid']}" if worker["pid"] else ""
     label = f"{name}: {plural(done, 'task')} done, {failed:,} failed or lost"
     for died_at in deaths:
         text = f"died after {format_duration(died_at)}"

@@ -64,7 +64,8 @@ _JOB_STYLE = """
 .messages, .pairs { padding-block: .4rem; }
 .messages li + li, .pairs > div + div { border-top: 1px solid var(--line); }
 .messages .small { display: block; }
-#errors .card { border-left: 4px solid var(--fail); max-height: 40rem; overflow-y: auto; }
+#errors .card { border-left: 4px solid var(--fail); }
+#errors .card:has(li:nth-child(6)) { max-height: 32rem; overflow-y: auto; }
 #skipped .card, #warnings .card { border-left: 4px solid var(--copy); }
 pre { margin: .5rem 0 0; padding: .6rem; white-space: pre-wrap; border-radius: 6px;
   font: 12.5px/1.45 ui-monospace, SFMono-Regular, Menlo, "DejaVu Sans Mono", monospace;

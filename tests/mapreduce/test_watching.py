@@ -104,13 +104,14 @@ def test_report_has_all_steps_of_a_pipeline(capsys):
 
 def test_failed_job_has_a_report_with_its_record():
     Path("in/b").write_text("fine\nbad <i>record\n")
-    assert mr("jobs.py:Count", "--report", "r.json") == 1
+    assert mr("jobs.py:Count", "--on", "inline", "--report", "r.json") == 1
     status = report()
     [error] = status["errors"]
     assert (status["phase"], status["error"]) == ("failed", error["text"])
     assert "bad <i>record" in error["text"]
     assert "Traceback" in error["detail"]
     assert [span["task"] for span in status["timeline"] if span["outcome"] == "failed"] == [1]
+    assert 2 not in [span["task"] for span in status["timeline"]], "it has not begun"
     assert not Path("out").exists()
 
 
