@@ -1,0 +1,78 @@
+"""Jobs that show which records they get, and functions to run them, for the tests of inputs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import ClassVar
+
+import pytest
+
+from engine.mapreduce import Job, runners
+from engine.mapreduce.client import Request, run
+from engine.mapreduce.output_committer import OutputDirectory
+from engine.mapreduce.pair_files import read_pairs
+
+
+class Collect(Job):
+    """Yields (document, record) for all records, in the order of the input."""
+
+    options: ClassVar = {"records": "auto", "record_bytes": 0, "csv_delimiter": ""}
+    output_format = "pairs"
+
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        vars(self).update(self.settings)
+
+    def map(self, document, record):
+        yield "", (document, record)
+
+    def reduce(self, key, values):
+        yield from values
+
+
+def request(*inputs, skip_bad=0, resume=False, encoding="", **options) -> Request:
+    """Return the request to run `Collect` in this process, with `out` in the working directory."""
+    return Request(
+        "input_jobs:Collect",
+        tuple(map(str, inputs)),
+        "out",
+        on="inline",
+        reducers=1,
+        job=Collect,
+        force=not resume,
+        resume=resume,
+        skip_bad=skip_bad,
+        encoding=encoding,
+        options=tuple((name, str(value)) for name, value in options.items()),
+    )
+
+
+def collected() -> list:
+    """Return the pairs that `Collect` has written."""
+    return list(
+        read_pairs("out/mr-out-0.pairs" if Path("out/mr-out-0.pairs").exists() else "out/mr-out-0")
+    )
+
+
+def records(*inputs, **options) -> list:
+    """Return the records that a job gets from the inputs."""
+    run(request(*inputs, **options))
+    return [record for _, record in collected()]
+
+
+def leave_killed_job(job_request: Request) -> None:
+    """Leave the files of a job that was killed when its plan was in the journal."""
+
+    class Killed(BaseException):
+        pass
+
+    def die(*_, **__):
+        raise Killed
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(runners, "_run_scheduler", die)
+        patch.setattr(runners, "remove_tree", lambda path: None)
+        patch.setattr(OutputDirectory, "release", lambda self, keep=False: self._unlock())
+        with pytest.raises(Killed):
+            run(job_request)
+    assert Path(job_request.out, ".job", "journal").exists()

@@ -1,0 +1,164 @@
+"""CSV inputs: dialects, unreadable records, and splits that agree with the `csv` module."""
+
+from __future__ import annotations
+
+import csv
+import gzip
+import io
+import random
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+from mapreduce.input_jobs import Collect, records, request
+from support import ci_or_full
+
+from engine.errors import JobFailed, UsageError
+from engine.mapreduce import csv_records
+from engine.mapreduce.client import run
+from engine.mapreduce.record_reader import read_records, record_offset
+
+pytestmark = pytest.mark.usefixtures("folder")
+ROWS = [{"name": "Lovelace, Ada", "note": 'a "b"'}, {"name": "Zoë", "note": ""}]
+TEXT = 'name,note\n"Lovelace, Ada","a ""b"""\nZoë,\n'
+SEMICOLONS = 'name;note\nLovelace, Ada;"a ""b"""\nZoë;\n'
+SAVED = {
+    "plain": TEXT.encode(),
+    "no last newline": TEXT.encode()[:-1],
+    "Excel": SEMICOLONS.replace("\n", "\r\n").encode("utf-8-sig"),
+    "sep line": ("sep=:\r\n" + SEMICOLONS.replace(";", ":")).encode("utf-8-sig"),
+    "Unicode text": SEMICOLONS.replace(";", "\t").replace("\n", "\r\n").encode("utf-16"),
+    "bars": SEMICOLONS.replace(";", "|").encode(),
+    "old Mac": TEXT.replace("\n", "\r").encode(),
+    "doubled returns": TEXT.replace("\n", "\r\r\n").encode(),
+    "gzip": gzip.compress(TEXT.encode("utf-16")),
+    "empty rows": ("\n,\n" + TEXT.replace("\n", "\n\n,\n")).encode(),
+    "empty columns": TEXT.replace("\n", ",,\n").encode(),
+    "spaces": 'name, note\n"Lovelace, Ada", "a ""b"""\nZoë, \n'.encode(),
+    "concatenated": TEXT.replace("Zoë", "\ufeffname,note\nZoë").encode("utf-8-sig"),
+}
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def save(data: str | bytes, name: str = "a.csv") -> str:
+    Path(name).write_bytes(data.encode() if isinstance(data, str) else data)
+    return name
+
+
+def read_in_splits(path: str, step: int) -> tuple[list, dict[int, str]]:
+    """Return the records of a file, and the reasons of the unreadable ones by their offsets."""
+    job, found, reasons = Collect(), [], {}
+    ends = csv_records.cut_csv(path, Path(path).stat().st_size, step, "")
+    for span in pairwise([0, *ends]):
+        bad = {}
+        part = read_records(job, path, *span, None, None, bad.__setitem__)
+        prefix = read_records(job, path, span[0], (span[0] + span[1]) // 2)
+        assert prefix == part[: len(prefix)]
+        reasons |= {record_offset(job, path, *span, index): bad[index] for index in bad}
+        found += part
+    return found, reasons
+
+
+@pytest.mark.parametrize("form", SAVED)
+def test_table_gives_the_same_records_however_it_was_saved(form):
+    assert records(save(SAVED[form])) == ROWS
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", []),
+        ("a,b", []),
+        ("\n\n", []),
+        ("a\n1\n\na\n", [{"a": "1"}, {"a": "a"}]),
+        ('"a\nb",c\n"1\r\n2",5" disk\n', [{"a\nb": "1\r\n2", "c": '5" disk'}]),
+        ("a;b, EUR\n1;2,5\n", [{"a": "1", "b, EUR": "2,5"}]),
+        ("a,b;c\n1,2\n", [{"a": "1", "b;c": "2"}]),
+        (",a,a,a_2\n1,2,3,4\n", [{"column_1": "1", "a": "2", "a_3": "3", "a_2": "4"}]),
+        ("a,b,\n1,2,x\n3,4\n", [{"a": "1", "b": "2", "column_3": "x"}, {"a": "3", "b": "4"}]),
+        (f"a,b\n{'x' * 200_000},\0\n", [{"a": "x" * 200_000, "b": "\0"}]),
+    ],
+    ids=range(10),
+)
+def test_unusual_tables(text, expected):
+    limit = csv.field_size_limit()
+    assert records(save(text)) == expected
+    assert csv.field_size_limit() == limit
+
+
+def test_delimiter_of_the_job_replaces_detection():
+    assert records(save("a:b,c\n1:2,3\n"), csv_delimiter=":") == [{"a": "1", "b,c": "2,3"}]
+    with pytest.raises(UsageError, match="csv_delimiter must be one ASCII character"):
+        records("a.csv", csv_delimiter="\\t")
+
+
+def test_output_of_a_job_is_read_verbatim():
+    rows = records(save("key,value\n,\nkey,value\n", "mr-out-0.csv"), csv_delimiter=";")
+    assert rows == [{"key": "", "value": ""}, {"key": "key", "value": "value"}]
+
+
+def test_splits_agree_with_the_csv_module_for_any_quotes(monkeypatch):
+    monkeypatch.setattr(csv_records, "_WINDOW_BYTES", 12)
+    monkeypatch.setattr(csv_records, "_CHUNK_BYTES", 7)
+    for seed in range(ci_or_full(200, 20_000)):
+        rng = random.Random(seed)
+        body = "".join(rng.choices('",\nx ', [rng.randint(1, 6), 4, 3, 4, 1], k=100))
+        spaces = bool(seed % 2)
+        text = ("a, b\n" if spaces else "a,b\n") + body
+        # Without `strict`, the module continues after an error, and shows where records end.
+        lines = text.splitlines(keepends=True)
+        reader = csv.reader(lines, skipinitialspace=spaces)
+        expected = [len("".join(lines[: reader.line_num])) for _ in reader]
+        path = save(text)
+        assert csv_records.cut_csv(path, len(text), 1, "") == (expected[1:] or expected), seed
+        step = rng.randint(5, 60)
+        assert set(csv_records.cut_csv(path, len(text), step, "")) <= set(expected), seed
+        assert read_in_splits(path, step) == read_in_splits(path, 1000), seed
+
+
+def test_large_file_whose_fields_look_like_rows_is_split_and_read():
+    rng = random.Random(1)
+    notes = ["", "x", "1,2\n" * 6000, '"\n"', "\n", ',"']
+    rows = [
+        {"id": str(n), "note": rng.choices(notes, [50, 50, 1, 20, 20, 20])[0]} for n in range(3000)
+    ]
+    text = io.StringIO()
+    writer = csv.DictWriter(text, ["id", "note"])
+    writer.writeheader()
+    writer.writerows(rows)
+    path = save(text.getvalue())
+    assert run(request(path)).notes["splits"] >= 3
+    assert records(path) == rows
+    assert read_in_splits(path, 20_000) == (rows, {})
+
+
+@pytest.mark.parametrize(
+    ("row", "reason"),
+    [
+        ("3", "it has 1 field, but the header 'a,b' has 2"),
+        ("3,4,5", "it has 3 fields"),
+        ('"3"x,4', "text follows a closing quote"),
+        ("3\r3,4", "carriage return"),
+        ('3,"4\n5,6', "a quote is not closed, and the record spans 2 lines"),
+    ],
+)
+def test_unreadable_record_is_named_or_skipped(row, reason):
+    path = save(gzip.compress(f'a,b\n\n"1\n",2\n{row}\n'.encode()), "a.csv.gz")
+    with pytest.raises(JobFailed, match=rf"byte 12 of \S+/a.csv.gz \(line 5: .*{reason}"):
+        records(path)
+    assert records(path, skip_bad=1) == [{"a": "1\n", "b": "2"}]
+
+
+def test_files_that_cannot_be_split_are_refused_by_their_own_name(monkeypatch):
+    monkeypatch.setattr(csv_records, "RECORD_BYTES_MAX", 1000)
+    for text, message in [
+        ('a,b\n1,"2\n' + "3,4\n" * 50_000, "the record around byte .* quote .* not closed"),
+        ('"a"x,b\n', "the header cannot be read"),
+        ('{"a": 1}\n', 'is JSON, not CSV; .*"jsonl"'),
+    ]:
+        with pytest.raises(JobFailed, match=f"/a.csv.gz:? {message}"):
+            records(save(gzip.compress(text.encode()), "a.csv.gz"))

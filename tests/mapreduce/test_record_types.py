@@ -1,0 +1,163 @@
+"""JSON lines, Parquet, pairs and records of a fixed size, and types by the names of files."""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import gzip
+import sys
+from pathlib import Path
+
+import pytest
+from mapreduce.input_jobs import Collect, collected, records, request
+from support import import_or_skip
+
+from engine.errors import JobFailed, UsageError
+from engine.mapreduce import parquet_records, splits
+from engine.mapreduce.client import Request, run
+from engine.mapreduce.pair_files import pair_encoder
+from engine.mapreduce.record_reader import read_records, record_place
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def save(name: str, data: bytes) -> str:
+    Path(name).write_bytes(data)
+    return name
+
+
+def pair_lines(pairs: list) -> bytes:
+    return b"".join(pair_encoder()(*pair) + b"\n" for pair in pairs)
+
+
+def test_auto_reads_each_file_by_its_name():
+    inputs = [
+        save("a.CSV", b"x,y\n1,2\n"),
+        save("b.tsv.gz", gzip.compress(b"x,y\tz\n1,2\t3\n")),
+        save("c.ndjson", b'{"x": 1}\n'),
+        save("d.jsonl.gz", gzip.compress('["é"]\r\n'.encode("utf-16"))),
+        save("e.pairs", pair_lines([(1, None)])),
+        save("f.json", b"{}\n"),
+    ]
+    assert records(*inputs) == [
+        {"x": "1", "y": "2"}, {"x,y": "1,2", "z": "3"}, {"x": 1}, ["é"], (1, None), "{}"
+    ]  # fmt: skip
+    assert [document for document, _ in collected()] == inputs
+
+
+# --- JSON lines ----------------------------------------------------------------------------------
+
+
+def test_json_lines_are_any_values_and_blank_lines_are_none():
+    text = '\ufeff{"a": "x\u2028y"}\r\n\n  \n null \n\ufeff[1]\n2'
+    assert records(save("a.jsonl", text.encode())) == [{"a": "x\u2028y"}, None, [1], 2]
+
+
+@pytest.mark.parametrize("line", ['{"a": 1', "{} {}", "[" * 100_000, "9" * 5000], ids=range(4))
+def test_line_that_is_not_json_is_named_or_skipped(line):
+    path = save("a.jsonl", f"1\n\n{line}\n2\n".encode())
+    with pytest.raises(JobFailed, match=r"byte 3 of \S+ \(line 3: .* not one JSON value"):
+        records(path)
+    assert records(path, skip_bad=1) == [1, 2]
+
+
+# --- binary records ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("head", [b"\x1f\x8b\x08", b"\xff\xfe", b"%PDF-", b"a\r"])
+def test_fixed_records_are_never_decoded(head):
+    expected = [head.ljust(7, b"\0"), *(b"%07d" % n for n in range(20_000))]
+    path = save("a.bin", b"".join(expected))
+    assert records(path, records="fixed", record_bytes=7, encoding="cp1252") == expected
+
+
+def test_wrong_record_size_is_refused():
+    with pytest.raises(UsageError, match="has 5 bytes, which is not a multiple of the 2 bytes"):
+        records(save("a.bin", b"12345"), records="fixed", record_bytes=2)
+    with pytest.raises(UsageError, match="needs record_bytes"):
+        records("a.bin", records="fixed")
+
+
+@pytest.mark.parametrize("compress", [bytes, gzip.compress])
+def test_pairs_are_not_taken_for_text(compress):
+    pairs = [(0, "a\r\nb\r\n".encode("utf-16-le")), ("\r", b"\r\n"), ("\ufeff", 13)]
+    assert records(save("a.pairs", compress(pair_lines(pairs))), encoding="cp1252") == pairs
+
+
+def test_pairs_and_texts_are_not_mistaken_for_each_other():
+    data = pair_lines([("a", 1), ("b", 2)])
+    with pytest.raises(UsageError, match=r'a file of pairs, .* records = "pairs"'):
+        run(Request("wordcount", (save("a.pairs", data),), "out"))
+    for wrong in (b"a 1\n", data[:-1], data[:-2] + b"\n", b"\x92\xc1\n", b"\x92\x01\xd4\x63\0\n"):
+        with pytest.raises(JobFailed, match="it is not a pair"):
+            records(save("a.pairs", wrong))
+
+
+# --- Parquet -------------------------------------------------------------------------------------
+
+
+def save_parquet(columns: dict, **options) -> str:
+    pyarrow = import_or_skip("pyarrow", "parquet")
+    import_or_skip("pyarrow.parquet", "parquet").write_table(
+        pyarrow.table(columns), "a.parquet", **options
+    )
+    return "a.parquet"
+
+
+def test_parquet_rows_are_dicts_of_python_values():
+    pyarrow = import_or_skip("pyarrow", "parquet")
+    moment = datetime.datetime(2020, 1, 2, 3, 4, 5, 6)
+    row = {"n": None, "d": decimal.Decimal("1.5"), "s": {"a": [1]}, "t": moment}
+    columns = {name: [value] for name, value in row.items()}
+    path = save_parquet(columns | {"t": pyarrow.array([moment], pyarrow.timestamp("ns"))})
+    (found,) = read_records(Collect(), path, 0, Path(path).stat().st_size)
+    assert found == row
+    assert type(found["t"]) is datetime.datetime
+    assert records(path, save("b.parquet.gz", gzip.compress(Path(path).read_bytes()))) == [row] * 2
+    assert records(save_parquet({"a": pyarrow.array([], pyarrow.int8())})) == []
+
+
+@pytest.mark.parametrize("group_rows", [150, 7000, 20_000])
+@pytest.mark.parametrize("distinct", [20_000, 3])
+def test_parquet_splits_are_small_and_can_be_read_in_any_order(group_rows, distinct):
+    rows = [{"n": n * distinct // 20_000, "text": "x" * 500} for n in range(20_000)]
+    columns = {name: [row[name] for row in rows] for name in rows[0]}
+    path, job = save_parquet(columns, row_group_size=group_rows), Collect()
+    spans = [split[:3] for split in splits.make_splits(splits.find_inputs([path]), job, 1)]
+    parts = {span: read_records(job, *span) for span in spans[::2] + spans[::-1]}
+    assert [row for span in spans for row in parts[span]] == rows
+    assert max(map(len, parts.values())) * 500 < 1.1 * job.split_bytes
+    assert record_place(job, *spans[1], 2) == f"row {len(parts[spans[0]]) + 3}"
+    prefix = read_records(job, path, spans[1][1], (spans[1][1] + spans[1][2]) // 2)
+    assert prefix == parts[spans[1]][: len(prefix)] != []
+
+
+def test_large_row_group_is_decoded_once(monkeypatch):
+    path, opened = save_parquet({"n": range(30_000)}), []
+    open_group = parquet_records._Cursor._open_group
+    monkeypatch.setattr(
+        parquet_records._Cursor, "_open_group", lambda *given: opened.append(open_group(*given))
+    )
+    assert run(request(path)).notes["splits"] > 2
+    assert len(opened) == 1
+    assert not parquet_records._cursors
+
+
+def test_parquet_errors_name_the_file_and_the_remedy(monkeypatch):
+    pyarrow = import_or_skip("pyarrow", "parquet")
+    path = save_parquet({"day": pyarrow.array([0, 10**8], pyarrow.date32())})
+    with pytest.raises(JobFailed, match=r"row 2 of \S+a.parquet .* cannot represent"):
+        records(path)
+    assert records(path, skip_bad=1) == [{"day": datetime.date(1970, 1, 1)}]
+    with pytest.raises(UsageError, match=r'a Parquet file, .* records = "parquet"'):
+        records(path, records="csv")
+    with pytest.raises(UsageError, match=r'not a Parquet file .*records = "csv"'):
+        records(save("b.csv", b"a,b\n"), records="parquet")
+    with pytest.raises(JobFailed, match=r"c.parquet: the Parquet file is damaged"):
+        records(save("c.parquet", Path(path).read_bytes()[:-9]))
+    monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
+    with pytest.raises(UsageError, match=r"engine\[parquet\]"):
+        records(path)
