@@ -67,7 +67,8 @@ def read_layout(file: IO[bytes], delimiter: str) -> Layout:
     if verbatim or not delimiter:
         delimiter = declared or _detect_delimiter(sample, format_suffix(file.name))
     layout = Layout(delimiter, verbatim=verbatim)
-    later = next(iter(_sample_rows(sample, delimiter)), [])[1:]
+    rows = _sample_rows(sample, delimiter)
+    later = rows[0][1:] if rows else []
     if later and all(name.startswith(" ") for name in later) and not verbatim:
         layout = layout._replace(spaces=True)
     end = _record_end(file, layout, start, start + 1)
@@ -80,6 +81,11 @@ def read_layout(file: IO[bytes], delimiter: str) -> Layout:
             f"{file.name}: the header cannot be read: {_explain(error, text)}; correct it."
         ) from error
     required = max((n for n, name in enumerate(header, 1) if name.strip()), default=len(header))
+    if required == 1 and len(header) > 2 and any(all(row[1:3]) for row in rows if len(row) > 2):
+        raise JobFailed(
+            f"{file.name} begins with {text.rstrip()!r:.100}, which is a title and not a header; "
+            "remove the lines above the names of the columns."
+        )
     names = _column_names(header if verbatim else [name.strip() for name in header])
     return layout._replace(header=tuple(header), names=names, required=required, start=end)
 

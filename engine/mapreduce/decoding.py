@@ -78,6 +78,8 @@ class Decoding(Record):
     """The input is not even decompressed; it is only downloaded."""
     source: str = ""
     """See `InputFile.source`."""
+    table: bool = False
+    """Carriage returns also end lines if one ends the header, since fields may have newlines."""
 
 
 def detect_decoding(entry: InputFile, job: Job, encoding: str = "") -> Decoding | None:
@@ -96,6 +98,7 @@ def detect_decoding(entry: InputFile, job: Job, encoding: str = "") -> Decoding 
         binary=kind in BINARY_TYPES,
         verbatim=kind == "fixed",
         source=entry.source,
+        table=kind == "csv",
     )
     return decoding if is_url(entry.source) or _is_needed(decoding) else None
 
@@ -114,6 +117,7 @@ def _is_needed(decoding: Decoding) -> bool:
         os.close(fd)
     if decoding.binary:
         return is_compressed(head)
+    returns = returns or (decoding.table and _header_ends_with_return(head))
     known = is_known_format(head) or type_by_name(path) == "pairs"
     if not (known or returns or b"\0" in head + tail or head.startswith(_UTF16_MARKS)):
         small = size <= len(head) and head.isascii()
@@ -147,6 +151,13 @@ def open_input_texts(decoding: Decoding) -> Iterator[tuple[IO[bytes], bytes]]:
     return open_texts(
         decoding.path, decoding.source, several=decoding.several, binary=decoding.binary
     )
+
+
+def _header_ends_with_return(head: bytes) -> bool:
+    """Return whether the first line of a CSV text ends with CR alone, as Excel for Mac writes it."""
+    line, _, rest = head.partition(b"\r")
+    is_whole = b"\n" not in line and line.count(b'"') % 2 == 0
+    return is_whole and rest.lstrip(b"\r")[:1] not in (b"", b"\n")
 
 
 def _only_carriage_returns(fd: int, head: bytes) -> bool:
@@ -272,7 +283,8 @@ def _write_copy(decoding: Decoding, path: str, stop: Event) -> bool:
             returns = returns or b"\r" in data
             newlines = newlines or b"\n" in data
             _write_chunk(fd, data, decoding.path, path)
-        if decoding.lines and returns and not newlines:
+        is_mac_table = decoding.table and _header_ends_with_return(os.pread(fd, HEAD_BYTES, 0))
+        if is_mac_table or (decoding.lines and returns and not newlines):
             _end_lines_with_newlines(fd)
         return True
     finally:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from engine.mapreduce.input_files import InputFile, is_url
 from engine.mapreduce.job import Job
-from engine.mapreduce.record_types import needs_line_ends
+from engine.mapreduce.record_types import needs_line_ends, record_type
 from engine.mapreduce.splits import Copies, looks_plain
 from engine.mapreduce.store_url import is_store_url
 from engine.storage.files import remove_tree
@@ -79,6 +79,6 @@ def make_input_copies(
 def _may_need_copy(entry: InputFile, job: Job, encoding: str) -> bool:
     if is_store_url(entry.path):
         return False  # its file was written for this job
-    if encoding or is_url(entry.source):
+    if encoding or is_url(entry.source) or record_type(job, entry.path) == "csv":
         return True
     return job.records != "fixed" and not looks_plain(entry, lines=needs_line_ends(job, entry.path))

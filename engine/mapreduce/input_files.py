@@ -70,10 +70,11 @@ def public_name(text: str) -> str:
     if not is_url(text) or is_store_url(text):
         return text
     scheme, _, rest = text.partition("://")
+    # The second form is a password with a slash, which is no valid URL but still a secret.
+    rest = re.sub(r"^[^/]*@|^[^/:@[]*:(?![0-9]+/)[^@]*@", "", rest)
     if scheme.lower() in ("http", "https"):
         rest = re.split("[?#]", rest)[0]
-    # The second form is a password with a slash, which is no valid URL but still a secret.
-    return f"{scheme}://{re.sub(r'^[^/]*@|^[^/:@]*:(?![0-9]+/)[^@]*@', '', rest)}"
+    return f"{scheme}://{rest}"
 
 
 def is_hidden(name: str) -> bool:

@@ -134,18 +134,16 @@ def make_plan(
     extra = _job_fingerprint(job, request, seeded, state)
     if records:
         _check_fingerprint(app, job, journaled, dict(extra))
-        if _must_start_over(job, journaled, dict(extra)):
-            _check_same_job(request, inputs, records[0], None)
-            output.reset_job()
-            request = request._replace(job=cls)
-            return make_plan(
-                request, output, False, workers, seeded=seeded, state=state, copier=copier
-            )
     elif resume:
         output.reset_job()
     inputs = spool_streams(
         inputs, job, output.job_path, planned=bool(records), resume=request.resume
     )
+    if records and _must_start_over(job, journaled, dict(extra)):
+        _check_same_job(request, inputs, records[0], None)
+        output.reset_job()
+        request = request._replace(job=cls)
+        return make_plan(request, output, False, workers, seeded=seeded, state=state, copier=copier)
     number = int.from_bytes(os.urandom(8), "little")
     scratch = records[0].scratch if records else _scratch_path(request, output, number)
     copies: splits.Copies = {}

@@ -86,14 +86,7 @@ def _match_pattern(system: Any, root: str, pattern: str, is_http: bool) -> dict[
     from fsspec.utils import glob_translate
 
     matches = re.compile(glob_translate(pattern.rstrip("/"))).match
-    first = re.compile(glob_translate(pattern.partition("/")[0])).match
-    files: dict[str, Info] = {}
-    entries = _list_folder(system, root, is_http)
-    for name, info in entries.items():
-        if info["type"] != "directory":
-            files[name] = info
-        elif first(name.removeprefix(root).rstrip("/")):
-            files |= _list_tree(system, name, is_http)
+    files = _list_candidates(system, root, pattern.rstrip("/").split("/"), is_http)
 
     def is_wanted(relative: str) -> bool:
         parts = relative.split("/")
@@ -103,25 +96,36 @@ def _match_pattern(system: Any, root: str, pattern: str, is_http: bool) -> dict[
     return {name: info for name, info in files.items() if is_wanted(name.removeprefix(root))}
 
 
+def _list_candidates(system: Any, folder: str, parts: list[str], is_http: bool) -> dict[str, Info]:
+    """Return the files below a folder, without subfolders in which `parts` cannot match."""
+    from fsspec.utils import glob_translate
+
+    is_whole = not parts or parts[0] == "**"
+    if is_whole and not is_http:  # one request lists all files of an object store
+        found = system.find(folder, detail=True)
+        return {name: info for name, info in found.items() if not name.endswith("/")}
+    files: dict[str, Info] = {}
+    for name, info in _list_folder(system, folder, is_http).items():
+        below = name.rstrip("/")
+        if info["type"] != "directory":
+            files[name] = info
+        elif is_whole or re.match(glob_translate(parts[0]), below.removeprefix(folder)):
+            files |= _list_candidates(system, f"{below}/", [] if is_whole else parts[1:], is_http)
+    return files
+
+
 def _list_folder(system: Any, folder: str, is_http: bool) -> dict[str, Info]:
     """Return the entries of a folder, without itself and the other links of an index page."""
-    entries = {info["name"]: info for info in system.ls(folder, detail=True)}
+    try:
+        entries = {info["name"]: info for info in system.ls(folder, detail=True)}
+    except FileNotFoundError:
+        return {}
     other = re.compile(r"[?#]|(^|/)\.\.?(/|$)" if is_http else "^$")
     return {
         name: info
         for name, info in entries.items()
         if name.startswith(folder) and name != folder and not other.search(name[len(folder) :])
     }
-
-
-def _list_tree(system: Any, folder: str, is_http: bool) -> dict[str, Info]:
-    if not is_http:  # one request lists all files of an object store
-        found = system.find(folder, detail=True)
-        return {name: info for name, info in found.items() if not name.endswith("/")}
-    files: dict[str, Info] = {}
-    for name, info in _list_folder(system, folder, is_http).items():
-        files |= _list_tree(system, name, is_http) if info["type"] == "directory" else {name: info}
-    return files
 
 
 def _is_folder(url: str, info: Info) -> bool:

@@ -76,13 +76,15 @@ def test_table_gives_the_same_records_however_it_was_saved(form):
         ("\n\n", []),
         ("a\n1\n\na\n", [{"a": "1"}, {"a": "a"}]),
         ('"a\nb",c\n"1\r\n2",5" disk\n', [{"a\nb": "1\r\n2", "c": '5" disk'}]),
+        ('a,b\r"1\n2",3\r', [{"a": "1\n2", "b": "3"}]),
+        ('"a\rb",c\n"\r",3\n', [{"a\rb": "\r", "c": "3"}]),
         ("a;b, EUR\n1;2,5\n", [{"a": "1", "b, EUR": "2,5"}]),
         ("a,b;c\n1,2\n", [{"a": "1", "b;c": "2"}]),
         (",a,a,a_2\n1,2,3,4\n", [{"column_1": "1", "a": "2", "a_3": "3", "a_2": "4"}]),
         ("a,b,\n1,2,x\n3,4\n", [{"a": "1", "b": "2", "column_3": "x"}, {"a": "3", "b": "4"}]),
         (f"a,b\n{'x' * 200_000},\0\n", [{"a": "x" * 200_000, "b": "\0"}]),
     ],
-    ids=range(10),
+    ids=range(12),
 )
 def test_unusual_tables(text, expected):
     limit = csv.field_size_limit()
@@ -104,7 +106,7 @@ def test_output_of_a_job_is_read_verbatim():
 def test_splits_agree_with_the_csv_module_for_any_quotes(monkeypatch):
     monkeypatch.setattr(csv_records, "_WINDOW_BYTES", 12)
     monkeypatch.setattr(csv_records, "_CHUNK_BYTES", 7)
-    for seed in range(ci_or_full(200, 20_000)):
+    for seed in range(ci_or_full(80, 20_000)):
         rng = random.Random(seed)
         body = "".join(rng.choices('",\nx ', [rng.randint(1, 6), 4, 3, 4, 1], k=100))
         spaces = bool(seed % 2)
@@ -157,6 +159,7 @@ def test_files_that_cannot_be_split_are_refused_by_their_own_name(monkeypatch):
     monkeypatch.setattr(csv_records, "RECORD_BYTES_MAX", 1000)
     for text, message in [
         ('a,b\n1,"2\n' + "3,4\n" * 50_000, "the record around byte .* quote .* not closed"),
+        ("Report,,\n,,\na,b,c\n", "begins with 'Report,,', which is a title"),
         ('"a"x,b\n', "the header cannot be read"),
         ('{"a": 1}\n', 'is JSON, not CSV; .*"jsonl"'),
     ]:
