@@ -33,7 +33,7 @@ from harness import Competitor
 from peers.job_functions import JOBS
 from targets import check_targets
 
-SIZES = {"index": "32M", "ngrams": "8M"}
+SIZES = {"index": "24M", "ngrams": "7M"}
 """Default input sizes, with which engine takes a few seconds."""
 FILES = 8
 BY_HAND = Peer("multiprocessing by hand", "job_by_hand.py")
@@ -54,7 +54,7 @@ def parse() -> argparse.Namespace:
     add("--size", help=f"of the input, such as 100M (default {SIZES})")
     add("--workers", type=int, default=2, help="of each competitor (default %(default)s)")
     add("--peers-python", default=sys.executable, metavar="PATH", help="where peers are installed")
-    add("--patience", type=float, default=30, help="seconds for the rounds of a competitor")
+    add("--patience", type=float, default=20, help="seconds for the rounds of a competitor")
     add("--timeout", type=float, default=120, help="seconds after which a run is stopped")
     add("--quick", action="store_true", help="small inputs and one run each, to test the programs")
     options = parser.parse_args()
