@@ -55,7 +55,7 @@ def parse() -> argparse.Namespace:
     add("--workers", type=int, default=2, help="of each competitor (default %(default)s)")
     add("--peers-python", default=sys.executable, metavar="PATH", help="where peers are installed")
     add("--patience", type=float, default=20, help="seconds for the rounds of a competitor")
-    add("--timeout", type=float, default=120, help="seconds after which a run is stopped")
+    add("--timeout", type=float, default=90, help="seconds after which a run is stopped")
     add("--quick", action="store_true", help="small inputs and one run each, to test the programs")
     options = parser.parse_args()
     options.only = [word.strip() for word in options.only.split(",") if word.strip()]

@@ -87,7 +87,10 @@ def python_job(table: Table) -> Iterable[Target]:
     by_hand = ratio(ours, find(table, "limit"))
     yield Target(f"{table.title} beside the hand-written program", by_hand, 1.1, "x")
     for name in FRAMEWORKS:
-        yield Target(f"{table.title} beside {name}", ratio(ours, find(table, "peer", name)), 1, "x")
+        text, peer = f"{table.title} beside {name}", find(table, "peer", name)
+        if stopped := [row for row in table.rows if row.name == name and row.first.timed_out]:
+            text, peer = f"{text} until it was stopped", stopped[0]
+        yield Target(text, ratio(ours, peer), 1, "x")
 
 
 def sort(table: Table) -> Iterable[Target]:

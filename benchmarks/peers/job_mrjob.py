@@ -34,6 +34,7 @@ class Job(MRJob):
 def main(job: str, workers: str, output: str, *inputs: str) -> None:
     flags = ["--runner", "local", "--no-conf", "--quiet", "--no-bootstrap-mrjob"]
     flags += ["--num-cores", workers, "--cmdenv", f"JOB={job}", "--output-dir", output]
+    flags += ["--local-tmp-dir", os.path.dirname(output)]
     with Job([*flags, *inputs]).make_runner() as runner:
         runner.run()
 

@@ -25,6 +25,7 @@ def main(job: str, workers: str, output: str, *inputs: str) -> None:
         "spark.app.name": job,
         "spark.driver.host": "127.0.0.1",
         "spark.ui.enabled": "false",
+        "spark.local.dir": os.path.dirname(output),
         "spark.log.level": "ERROR",
         "spark.driver.memory": "4g",
         "spark.python.worker.memory": "4g",
