@@ -2,9 +2,10 @@
 """Group, encode and merge the pairs of jobs whose map and reduce are Python.
 
 Three costs decide how fast a Python job is, after the user's own code: resuming the generator,
-finding the key's list, and making objects of what a merge reads. So the loop around the generator
-is here, a table is a plain dict of lists, and values are read by `shuffle_values.h` instead of by
-one call of msgpack a record. Blocks are built and merged in C (`shuffle_blocks.h`).
+finding the key, and making objects of what a merge reads. So the loop around the generator is here,
+a table is a log with an index of its keys (`shuffle_index.h`), and values are read by
+`shuffle_values.h` instead of by one call of msgpack a record.
+Blocks are built and merged in C (`shuffle_blocks.h`).
 
 What a table keeps is either a value that cannot change (str, bytes, int, float, bool, None), as it
 came, or the msgpack of anything else, made when it was yielded: a value that cannot be stored is
@@ -14,12 +15,12 @@ object here points back at one that points to it, since workers run without a ga
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_Next, PyDict_SetItem
-from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE
+from cpython.list cimport PyList_GET_SIZE, PyList_New, PyList_SET_ITEM
 from cpython.long cimport PyLong_FromDouble
-from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
-from cpython.object cimport PyObject, PyTypeObject
+from cpython.object cimport PyObject
+from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE
 from libc.errno cimport ENOMEM
 from libc.math cimport INFINITY, NAN, floor, isinf, isnan
@@ -37,14 +38,11 @@ from engine.kernels import shuffle_keys, shuffle_values
 from engine.kernels.count_merge import DamagedBlock
 
 cdef extern from "Python.h":
-    PyObject *PyDict_GetItemWithError(object, object) except? NULL
+    PyObject **PySequence_Fast_ITEMS(object)
     int PyList_Append(object, object) except -1
     bint PyUnicode_CheckExact(object)
-    bint PyLong_CheckExact(object)
-    bint PyBytes_CheckExact(object)
     bint PyTuple_CheckExact(object)
     Py_ssize_t Py_REFCNT(PyObject *)
-    PyTypeObject *Py_TYPE(PyObject *)
     long long PyLong_AsLongLongAndOverflow(object, int *) except? -1
     Py_ssize_t PY_SSIZE_T_MAX
 
@@ -83,6 +81,7 @@ cdef extern from "shuffle_blocks.h" nogil:
     ctypedef struct groups_cache:
         pass
     int groups_append(groups_bytes *, const void *, size_t)
+    uint8_t *groups_room(groups_bytes *, size_t)
     void groups_free(groups_bytes *)
     uint8_t *groups_store(uint8_t *, uint64_t, int)
     uint64_t groups_load(const uint8_t *, int)
@@ -93,14 +92,8 @@ cdef extern from "shuffle_blocks.h" nogil:
     void groups_drop_cache(groups_cache *)
     int groups_get_record(const uint8_t *, size_t, groups_cache *, list) except -1
 
-    ctypedef struct groups_item:
-        uint64_t prefix
-        const uint8_t *key
-        uint32_t size, partition
-        PyObject *values
     uint64_t groups_prefix(const uint8_t *, size_t)
     int groups_compare_keys(const uint8_t *, size_t, const uint8_t *, size_t)
-    void groups_sort(groups_item *, size_t)
     ctypedef struct groups_builder:
         blocks_output output
         runs_header header
@@ -139,6 +132,24 @@ cdef extern from "shuffle_blocks.h" nogil:
     int groups_next_record(groups_merge *, groups_cursor *)
     bint groups_is_record(const groups_cursor *, const uint8_t *, size_t)
     Py_ssize_t groups_count_values(const groups_cursor *)
+
+cdef extern from "shuffle_index.h" nogil:
+    ctypedef struct index_log:
+        uint32_t *numbers
+        size_t count
+    int index_reserve_log(index_log *)
+    void index_free_log(index_log *)
+    void index_group(const index_log *, PyObject **, size_t, uint32_t *, PyObject **)
+    ctypedef struct key_index:
+        size_t count, used
+    void index_free(key_index *)
+    const uint8_t *index_key(const key_index *, size_t, size_t *)
+    int64_t index_number(key_index *, const uint8_t *, size_t)
+    ctypedef struct index_item:
+        uint64_t prefix
+        const uint8_t *key
+        uint32_t size, partition, first, count
+    void index_sort(index_item *, size_t, size_t)
 
 
 cdef int failed(blocks_failure *failure) except -1:

@@ -1,4 +1,4 @@
-/* Blocks of grouped pairs (kind 2): sort the keys of a table, build blocks, merge segments.
+/* Blocks of grouped pairs (kind 2): build blocks, merge segments.
  *
  * Format: engine/storage/sorted_runs.py; reading, verifying and writing of whole blocks: run_blocks.h.
  * A builder gathers records in four arrays (lengths of keys, lengths of values, keys, values) and
@@ -15,14 +15,7 @@
  * else a long key would be repeated with every few of its values. */
 #define GROUPS_LONG_KEY (RUNS_BLOCK_BYTES / 4)
 
-/* --- sorting ------------------------------------------------------------------------------------ */
-
-typedef struct {
-    uint64_t prefix; /* the key's first 8 bytes, big-endian */
-    const uint8_t *key;
-    uint32_t size, partition;
-    PyObject *values; /* borrowed */
-} groups_item;
+/* --- comparing ---------------------------------------------------------------------------------- */
 
 /* Compare encoded keys, which is independent of the key codec. */
 static inline uint64_t groups_prefix(const uint8_t *key, size_t size) {
@@ -35,19 +28,6 @@ static inline int groups_compare_keys(const uint8_t *key, size_t size, const uin
                                       size_t other_size) {
     int order = memcmp(key, other, size < other_size ? size : other_size);
     return order ? order : size < other_size ? -1 : size > other_size;
-}
-
-static inline int groups_compare(const void *left, const void *right) {
-    const groups_item *a = left, *b = right;
-    if (a->partition != b->partition)
-        return a->partition < b->partition ? -1 : 1;
-    if (a->prefix != b->prefix)
-        return a->prefix < b->prefix ? -1 : 1;
-    return groups_compare_keys(a->key, a->size, b->key, b->size);
-}
-
-static inline void groups_sort(groups_item *items, size_t count) {
-    qsort(items, count, sizeof *items, groups_compare);
 }
 
 /* --- building ----------------------------------------------------------------------------------- */

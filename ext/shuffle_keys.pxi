@@ -78,21 +78,6 @@ cdef object wrong_key(key, why):
     return KeyTypeError(f"The key {shown(key)} cannot be stored: {why}.")
 
 
-cdef object exact_key(int codec, key):
-    """The key as the exact type of its codec, or KeyTypeError. A bool is not an integer here."""
-    if codec in (TEXT, ANY) and isinstance(key, str):
-        return str.__str__(key)
-    if codec == ANY:
-        return key
-    if codec == BYTES and isinstance(key, bytes):
-        return bytes(key)
-    if codec == TUPLE and isinstance(key, tuple):
-        return key
-    if codec == INTEGER and isinstance(key, int) and not isinstance(key, bool):
-        return int(key)
-    raise wrong_type(codec, key)
-
-
 cdef int64_t key_integer(key) except? -1:
     cdef int overflow
     cdef int64_t number = PyLong_AsLongLongAndOverflow(key, &overflow)
@@ -239,17 +224,6 @@ cdef int append_tuple(groups_bytes *out, items, int depth) except -1:
     return 0
 
 
-cdef bytes encode_items(groups_bytes *out, int codec, key):
-    """Return the encoding of a tuple, or of another key than a str with "any"; `out` is reused."""
-    out.used = 0
-    if codec == TUPLE:
-        append_tuple(out, key, 0)
-    else:
-        append_byte(out, MARK_ANY)
-        append_item(out, key, 0)
-    return PyBytes_FromStringAndSize(<char *>out.bytes, out.used) if out.used else b""
-
-
 cdef const uint8_t *escaped_end(const uint8_t *at, const uint8_t *end) except NULL:
     """The zero that ends an escaped string."""
     cdef const uint8_t *zero
@@ -373,22 +347,38 @@ cdef object decoded(int codec, const uint8_t *data, size_t size):
     return <int64_t>(groups_load(data, 8) ^ SIGN_BIT)
 
 
+cdef const uint8_t *key_bytes(int codec, key, groups_bytes *out, size_t *size) except NULL:
+    """Return the encoding of a key, which is in the key or in `out`. Raises KeyTypeError."""
+    cdef uint8_t data[8]
+    if codec in (TEXT, ANY) and isinstance(key, str):
+        return key_text(key, size)
+    if codec == BYTES and isinstance(key, bytes):
+        size[0] = PyBytes_GET_SIZE(key)
+        return <const uint8_t *>PyBytes_AS_STRING(key)
+    out.used = 0
+    if groups_room(out, 1) == NULL:
+        raise MemoryError("no memory for a key")
+    if codec == ANY:
+        append_byte(out, MARK_ANY)
+        append_item(out, key, 0)
+    elif codec == TUPLE and isinstance(key, tuple):
+        append_tuple(out, key, 0)
+    elif codec == INTEGER and isinstance(key, int) and not isinstance(key, bool):
+        groups_store(data, <uint64_t>key_integer(key) ^ SIGN_BIT, 8)
+        append(out, data, 8)
+    else:
+        raise wrong_type(codec, key)
+    size[0] = out.used
+    return out.bytes
+
+
 cdef bytes encoded(int codec, key):
     cdef groups_bytes out
-    cdef uint8_t data[8]
     cdef size_t size
-    key = exact_key(codec, key)
-    if PyUnicode_CheckExact(key):
-        text = key_text(key, &size)
-        return PyBytes_FromStringAndSize(<const char *>text, size)
-    if codec == INTEGER:
-        groups_store(data, <uint64_t>key_integer(key) ^ SIGN_BIT, 8)
-        return PyBytes_FromStringAndSize(<const char *>data, 8)
-    if codec == BYTES:
-        return key
     memset(&out, 0, sizeof(out))
     try:
-        return encode_items(&out, codec, key)
+        data = key_bytes(codec, key, &out, &size)
+        return PyBytes_FromStringAndSize(<const char *>data, size)
     finally:
         groups_free(&out)
 

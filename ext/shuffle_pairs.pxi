@@ -2,9 +2,8 @@
 
 cdef enum:
     # Estimates of bytes, for 64-bit CPython 3.11 to 3.13, checked against tracemalloc by a test.
-    KEY_COST = 64 + 88 + 32  # place in a dict that may just have grown; list of one; item to sort
-    SECOND_COST = 56         # a list's first growth, from one place to eight
-    SLOT_COST = 9            # a list's place, with its share of growing
+    KEY_COST = 48 + 10 + 36  # slots of an index that may just have grown; its end; item to sort
+    PAIR_COST = 5 + 9 + 8    # number and value in the log, with their share of growing; grouped
     PACKED_COST = 80         # a Packed and its bytes object
     # A value with so many references (a constant, a document's name) existed before or is already
     # counted; a new one has two or three.

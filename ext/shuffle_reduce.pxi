@@ -16,7 +16,9 @@ cdef class ReduceLoop:
     cdef Py_ssize_t characters
     cdef readonly object key, method, pair, result
 
-    def __cinit__(self, GroupReader reader, reduce, row, row_type, list rows, flush, prepare, check):
+    def __cinit__(
+        self, GroupReader reader, reduce, row, row_type, list rows, flush, prepare, check
+    ):
         self.reader, self.reduce, self.row, self.row_type = reader, reduce, row, row_type
         self.rows, self.flush, self.prepare, self.check = rows, flush, prepare, check
         self.method = ""

@@ -1,5 +1,27 @@
 # The table of a map worker: feed it from a generator, combine it, write it as a section.
 
+cdef enum:
+    PREFETCH_ITEMS = 8
+
+cdef extern from *:
+    void __builtin_prefetch(const void *)
+
+
+cdef int64_t values_cost(list values) except -1:
+    """Return the estimated size of values. Shared objects are not counted."""
+    cdef PyObject **items = PySequence_Fast_ITEMS(values)
+    cdef int64_t cost = 0
+    cdef Py_ssize_t i
+    for i in range(PyList_GET_SIZE(values)):
+        if Py_REFCNT(items[i]) > 1:
+            continue
+        value = <object>items[i]
+        if type(value) is Packed:
+            cost += PACKED_COST + PyBytes_GET_SIZE((<Packed>value).data)
+        else:
+            cost += groups_cost(value)
+    return cost
+
 
 cdef uint32_t range_of(tuple ranges, const uint8_t *key, size_t size) except? 0xffffffff:
     """Return how many of the ascending `ranges` are at most the key."""
@@ -17,18 +39,118 @@ cdef uint32_t range_of(tuple ranges, const uint8_t *key, size_t size) except? 0x
 
 @cython.final
 @cython.no_gc
+cdef class Pairs:
+    """Pairs in insertion order: an index of the keys, and a log of their numbers and values."""
+
+    cdef key_index index
+    cdef index_log log
+    cdef list values
+    cdef int64_t used         # estimate of the bytes
+    cdef PyObject **grouped   # after `group`: the values, sorted by the number of their key
+    cdef uint32_t *ends       # of the values of each key in `grouped`
+
+    def __cinit__(self):
+        self.values = []
+
+    def __dealloc__(self):
+        index_free(&self.index)
+        index_free_log(&self.log)
+        self.ungroup()
+
+    cdef uint32_t number(self, const uint8_t *key, size_t size) except? 0xffffffff:
+        """Return the number of a key, which is added if it is new."""
+        cdef size_t before = self.index.count
+        cdef int64_t number = index_number(&self.index, key, size)
+        if number < 0:
+            raise MemoryError("no memory for a key")
+        if self.index.count != before:
+            self.used += KEY_COST + size + size // 4
+        return <uint32_t>number
+
+    cdef int append(self, uint32_t number, value, int64_t cost) except -1:
+        if index_reserve_log(&self.log) < 0:
+            raise MemoryError("no memory for a pair")
+        PyList_Append(self.values, value)
+        self.log.numbers[self.log.count] = number
+        self.log.count += 1
+        self.used += PAIR_COST + cost
+        return 0
+
+    cdef int group(self) except -1:
+        self.grouped = <PyObject **>PyMem_Malloc((self.log.count + 1) * sizeof(PyObject *))
+        self.ends = <uint32_t *>PyMem_Calloc(self.index.count + 1, sizeof(uint32_t))
+        if self.grouped == NULL or self.ends == NULL:
+            raise MemoryError("no memory to group a table")
+        index_group(
+            &self.log, PySequence_Fast_ITEMS(self.values), self.index.count, self.ends,
+            self.grouped)
+        return 0
+
+    cdef void ungroup(self) noexcept:
+        PyMem_Free(self.grouped)
+        PyMem_Free(self.ends)
+        self.grouped, self.ends = NULL, NULL
+
+    cdef uint32_t first(self, size_t number) noexcept:
+        return self.ends[number - 1] if number else 0
+
+    # --- replacing the values, so that the old ones are freed as the new ones are made ---
+
+    cdef int take_out(self) except -1:
+        """Empty the log. The caller must `take` each key's values, which `grouped` owns."""
+        cdef size_t at
+        try:
+            self.group()
+        except MemoryError:
+            self.ungroup()
+            raise
+        for at in range(self.log.count):
+            Py_INCREF(<object>PySequence_Fast_ITEMS(self.values)[at])
+        self.values = []
+        index_free_log(&self.log)
+        return 0
+
+    cdef list take(self, size_t number):
+        cdef size_t at, first = self.first(number)
+        cdef list values = PyList_New(self.ends[number] - first)
+        for at in range(first, self.ends[number]):
+            PyList_SET_ITEM(values, at - first, <object>self.grouped[at])
+        return values
+
+    cdef int put_back(self, size_t number, list values) except -1:
+        """Move values to the log."""
+        for value in values:
+            self.append(<uint32_t>number, value, 0)
+        del values[:]
+        return 0
+
+    cdef Pairs without_empty_keys(self):
+        cdef Pairs kept = Pairs()
+        cdef size_t at, size
+        for at in range(self.log.count):
+            key = index_key(&self.index, self.log.numbers[at], &size)
+            kept.append(kept.number(key, size), self.values[at], 0)
+        return kept
+
+    cdef int estimate(self) except -1:
+        """Compute the estimate of the bytes anew."""
+        self.used = KEY_COST * self.index.count + self.index.used + self.index.used // 4
+        self.used += PAIR_COST * self.log.count + values_cost(self.values)
+        return 0
+
+
+@cython.final
+@cython.no_gc
 cdef class GroupTable:
     """Map from key to list of values in insertion order, bounded by an estimate of its memory."""
 
-    cdef dict groups          # key -> list; a key is a str, an "integer" or else its encoding
+    cdef Pairs held
     cdef int codec
     cdef uint32_t partitions
-    cdef int64_t used, limit
-    cdef readonly Py_ssize_t pairs
-    cdef bint packed          # a Packed may be among the values
+    cdef int64_t limit
     cdef object packer        # made when needed: it holds 256 KiB
     cdef object last          # the value added last: the same object again costs nothing
-    cdef groups_bytes scratch
+    cdef groups_bytes scratch, key_scratch
     # The next call of feed resumes the record during which the table became full.
     cdef object suspended, suspended_records
     cdef Py_ssize_t suspended_at
@@ -38,28 +160,34 @@ cdef class GroupTable:
         if not 0 < partitions < 1 << 31:
             raise ValueError(f"{partitions} partitions: there must be at least one")
         self.partitions = partitions
-        self.limit = memory
+        self.limit = min(memory, PAIR_COST * 2 ** 31)  # pairs are numbered with 32 bits
         self.codec = codec_number(codec)
-        self.groups = {}
+        self.held = Pairs()
         self.failed_line = 0
 
     def __dealloc__(self):
         groups_free(&self.scratch)
+        groups_free(&self.key_scratch)
 
     @property
     def keys(self):
         """Distinct keys held."""
-        return len(self.groups)
+        return self.held.index.count
+
+    @property
+    def pairs(self):
+        """Pairs held."""
+        return self.held.log.count
 
     @property
     def memory(self):
         """Estimate of the bytes held."""
-        return self.used
+        return self.held.used
 
     @property
     def full(self):
         """Return whether the estimate exceeds the limit."""
-        return self.used > self.limit
+        return self.held.used > self.limit
 
     # --- adding ---
 
@@ -77,7 +205,7 @@ cdef class GroupTable:
                 packed.data = self.packer.pack(value)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             self.packer = None  # one that raised may keep half a value
-            raise bad_value(self.original_key(key), value, str(error)) from error
+            raise bad_value(key, value, str(error)) from error
         return packed
 
     cdef object kept(self, key, value, int64_t *cost):
@@ -89,14 +217,13 @@ cdef class GroupTable:
         try:
             size = groups_cost(value)
         except UnicodeEncodeError:
-            raise bad_value(self.original_key(key), value, "it holds a lone surrogate") from None
+            raise bad_value(key, value, "it holds a lone surrogate") from None
         if size < 0:
             value = self.pack(key, value)
             size = PACKED_COST + PyBytes_GET_SIZE((<Packed>value).data)
-            self.packed = True
         if size > <Py_ssize_t>GROUPS_VALUE_MAX:
             why = f"it takes {size} bytes, and 1 GiB is the most"
-            raise bad_value(self.original_key(key), value, why)
+            raise bad_value(key, value, why)
         if type(value) is not Packed:
             self.last = value
             if Py_REFCNT(<PyObject *>value) > SHARED_COUNT:
@@ -104,69 +231,35 @@ cdef class GroupTable:
         cost[0] = size
         return value
 
-    cdef object checked_key(self, key):
-        """Return the key in the form that the table stores. Raises KeyTypeError."""
-        cdef size_t size
-        key = exact_key(self.codec, key)
-        if PyUnicode_CheckExact(key):
-            key_text(key, &size)
-        elif self.codec == INTEGER:
-            key_integer(key)
-            return key
-        else:
-            if self.codec != BYTES:
-                key = encode_items(&self.scratch, self.codec, key)
-            size = PyBytes_GET_SIZE(key)
-        if size > KEY_BYTES_MAX:
-            raise wrong_key(key[:20], f"it has {size} bytes, and 64 MiB is the most")
-        return key
-
-    cdef int64_t key_cost(self, key) except -1:
-        """Return the estimated size of a key and a list of one value, without the value."""
-        if self.codec == INTEGER:
-            return KEY_COST + 32
-        if not PyUnicode_CheckExact(key):
-            return KEY_COST + 40 + PyBytes_GET_SIZE(key)
-        return KEY_COST + groups_cost(key)
-
-    cdef int insert(self, key, value, int64_t cost) except -1:
-        """Add a value as the table keeps it; a key that is new has not been checked yet."""
-        cdef PyObject *found = PyDict_GetItemWithError(self.groups, key)
-        if found == NULL:
-            key = self.checked_key(key) if PyUnicode_CheckExact(key) else key
-            self.groups[key] = [value]
-            cost += self.key_cost(key)
-        else:
-            PyList_Append(<object>found, value)
-            cost += SECOND_COST if PyList_GET_SIZE(<object>found) == 2 else SLOT_COST
-        self.used += cost
-        self.pairs += 1
-        return 0
+    cdef const uint8_t *checked_key(self, key, size_t *size) except NULL:
+        """Return the encoding of a key, valid until the next call. Raises KeyTypeError."""
+        cdef const uint8_t *data = key_bytes(self.codec, key, &self.key_scratch, size)
+        if size[0] > KEY_BYTES_MAX:
+            start = key[:20] if isinstance(key, (str, bytes)) else (<char *>data)[:20]
+            raise wrong_key(start, f"it has {size[0]} bytes, and 64 MiB is the most")
+        return data
 
     cdef int put(self, key, value) except -1:
         cdef int64_t cost
-        if self.codec not in (TEXT, ANY) or not PyUnicode_CheckExact(key):
-            key = self.checked_key(key)
+        cdef size_t size
+        cdef const uint8_t *data = self.checked_key(key, &size)
         value = self.kept(key, value, &cost)
-        return self.insert(key, value, cost)
-
-    cdef object original_key(self, key):
-        """Return the key that `checked_key` has made this form of."""
-        if self.codec == BYTES or not PyBytes_CheckExact(key):
-            return key
-        return decoded(self.codec, <const uint8_t *>PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+        return self.held.append(self.held.number(data, size), value, cost)
 
     cdef int put_whole(self, iterator) except -1:
         """Add the pairs of a record once all of them are there and can be added."""
         cdef int64_t cost
+        cdef size_t size
         cdef list ready = []
+        cdef bytes key
         for item in iterator:
             check_pair(item)
-            key = self.checked_key(item[0])
-            value = self.kept(key, item[1], &cost)
+            data = self.checked_key(item[0], &size)
+            key = PyBytes_FromStringAndSize(<const char *>data, size)
+            value = self.kept(item[0], item[1], &cost)
             ready.append((key, value, cost))
         for key, value, cost in ready:
-            self.insert(key, value, cost)
+            self.held.append(self.held.number(<const uint8_t *><char *>key, len(key)), value, cost)
         return 0
 
     def add(self, key, value):
@@ -196,7 +289,7 @@ cdef class GroupTable:
         iterator = self.resume(records, first)
         try:
             while index < count:
-                words.begin(index, len(self.groups))
+                words.begin(index, self.held.index.count)
                 if iterator is None:
                     iterator = pairs_of(map_function(document, records[index]))
                 if all_or_nothing:
@@ -207,12 +300,12 @@ cdef class GroupTable:
                     break
                 iterator = None
                 index += 1
-                if self.used > self.limit:
+                if self.held.used > self.limit:
                     break
         except BaseException:
             self.failed_line = line_of(iterator)
             raise
-        words.end(len(self.groups))
+        words.end(self.held.index.count)
         return index
 
     cdef bint drain(self, iterator) except -1:
@@ -223,103 +316,81 @@ cdef class GroupTable:
             else:
                 check_pair(item)
                 self.put(item[0], item[1])
-            if self.used > self.limit:
+            if self.held.used > self.limit:
                 return False
         return True
 
     # --- combining ---
 
-    cdef list combined(self, function, key, list values):
+    cdef list combined(self, function, size_t number, list values):
         """Call the job's combine for a key; return the new values in stored form."""
         cdef int64_t cost
+        cdef size_t size
+        cdef const uint8_t *data = index_key(&self.held.index, number, &size)
         cdef list result = []
         iterator = None
-        shown_key = self.original_key(key)
-        if self.packed:
-            values = [unpack((<Packed>v).data) if type(v) is Packed else v for v in values]
+        key = decoded(self.codec, data, size)
+        values = [unpack((<Packed>v).data) if type(v) is Packed else v for v in values]
         try:
-            iterator = pairs_of(function(shown_key, values))
+            iterator = pairs_of(function(key, values))
             for item in iterator:
                 check_pair(item)
-                if item[0] is not shown_key and item[0] != shown_key:
+                if item[0] is not key and item[0] != key:
                     raise ValueError(
                         f"it yielded a pair of another key, {shown(item[0])}, but can only change "
-                        f"values; write `yield key, value` with the key {shown(shown_key)} that it "
+                        f"values; write `yield key, value` with the key {shown(key)} that it "
                         "was called with"
                     )
                 result.append(self.kept(key, item[1], &cost))
         except BaseException:
-            self.failed_key, self.failed_line = (shown_key,), line_of(iterator)
+            self.failed_key, self.failed_line = (key,), line_of(iterator)
             raise
         return result
-
-    cdef int64_t values_cost(self, list values) except -1:
-        """Return the estimated size of a key's values. Shared objects are not counted."""
-        cdef Py_ssize_t i, count = PyList_GET_SIZE(values)
-        cdef int64_t cost = 0
-        cdef PyObject *value
-        for i in range(count):
-            value = PyList_GET_ITEM(values, i)
-            if Py_REFCNT(value) > 1:
-                continue
-            if Py_TYPE(value) == <PyTypeObject *>Packed:
-                cost += PACKED_COST + PyBytes_GET_SIZE((<Packed>value).data)
-            else:
-                cost += groups_cost(<object>value)
-        if count > 1:
-            cost += SECOND_COST + SLOT_COST * (count - 2)
-        return cost
 
     def combine(self, function):
         """Replace the values of every key by what function(key, values) yields, key by key.
 
         A key with one value is left as it is: combine may be called any number of times.
         """
-        cdef Py_ssize_t position = 0
-        cdef PyObject *found_key
-        cdef PyObject *found_values
-        cdef list values, emptied = []
-        cdef int64_t used = 0
+        cdef Pairs held = self.held
+        cdef size_t number = 0
+        cdef list values = []
+        cdef bint emptied = False
         self.failed_key = None
-        self.last = None
-        self.pairs = 0
-        while PyDict_Next(self.groups, &position, &found_key, &found_values):
-            key, values = <object>found_key, <list>found_values
-            if PyList_GET_SIZE(values) > 1:
-                values = self.combined(function, key, values)
-                self.last = None
-                PyDict_SetItem(self.groups, key, values)  # of a key that is there: no resizing
-                if PyList_GET_SIZE(values) == 0:
-                    emptied.append(key)
-                    continue
-            self.pairs += PyList_GET_SIZE(values)
-            used += self.key_cost(key) + self.values_cost(values)
-        for key in emptied:
-            del self.groups[key]
-        self.used = used
+        held.take_out()
+        try:
+            while number < held.index.count:
+                values = held.take(number)
+                number += 1
+                if PyList_GET_SIZE(values) > 1:
+                    values = self.combined(function, number - 1, values)
+                emptied = emptied or PyList_GET_SIZE(values) == 0
+                held.put_back(number - 1, values)
+        finally:
+            if number:
+                held.put_back(number - 1, values)  # of the key that failed
+            for number in range(number, held.index.count):
+                held.put_back(number, held.take(number))
+            held.ungroup()
+            self.last = None
+            if emptied:
+                self.held = held.without_empty_keys()
+            held = self.held
+            held.estimate()
 
     # --- writing ---
 
-    cdef int fill(self, groups_item *items, uint8_t *integers, partition, tuple ranges) except -1:
+    cdef int fill(self, index_item *items, partition, tuple ranges) except -1:
         """Describe every key: its encoding, its partition, its values."""
-        cdef Py_ssize_t position = 0
-        cdef PyObject *key
-        cdef PyObject *values
-        cdef groups_item *item = items
-        cdef size_t size
-        while PyDict_Next(self.groups, &position, &key, &values):
-            if PyUnicode_CheckExact(<object>key):
-                item.key = key_text(<object>key, &size)
-            elif self.codec == INTEGER:
-                size = 8
-                item.key = integers
-                integers = groups_store(integers, <uint64_t>key_integer(<object>key) ^ SIGN_BIT, 8)
-            else:
-                item.key = <const uint8_t *>PyBytes_AS_STRING(<object>key)
-                size = PyBytes_GET_SIZE(<object>key)
+        cdef index_item *item
+        cdef size_t number, size
+        for number in range(self.held.index.count):
+            item = items + number
+            item.key = index_key(&self.held.index, number, &size)
             item.size = <uint32_t>size
             item.prefix = groups_prefix(item.key, size)
-            item.values = values
+            item.first = self.held.first(number)
+            item.count = self.held.ends[number] - item.first
             if ranges is not None:
                 item.partition = range_of(ranges, item.key, size)
             elif partition is None:
@@ -327,10 +398,9 @@ cdef class GroupTable:
                     fnv_continue(FNV_BASIS, item.key, size), self.partitions)
             else:
                 item.partition = self.chosen(partition, item)
-            item += 1
         return 0
 
-    cdef uint32_t chosen(self, partition, groups_item *item) except? 0xffffffff:
+    cdef uint32_t chosen(self, partition, index_item *item) except? 0xffffffff:
         key = PyBytes_FromStringAndSize(<const char *>item.key, item.size)
         try:
             number = partition(key, self.partitions)
@@ -345,16 +415,16 @@ cdef class GroupTable:
         return number
 
     cdef int write_item(
-        self, groups_builder *to, groups_item *item, blocks_failure *failure
+        self, groups_builder *to, index_item *item, blocks_failure *failure
     ) except -1:
         """Append the records of one key."""
-        cdef list values = <list>item.values
-        cdef Py_ssize_t i, count = PyList_GET_SIZE(values)
+        cdef PyObject **values = self.held.grouped + item.first
+        cdef size_t i, count = item.count
         cdef size_t at
         if groups_open_record(to, item.key, item.size, count, failure) < 0:
             failed(failure)
         for i in range(count):
-            value = <object>PyList_GET_ITEM(values, i)
+            value = <object>values[i]
             at = to.values.used
             if type(value) is Packed:
                 append(
@@ -369,10 +439,10 @@ cdef class GroupTable:
         return 0
 
     cdef list write_items(
-        self, groups_builder *to, groups_item *items, int64_t offset, blocks_failure *failure
+        self, groups_builder *to, index_item *items, int64_t offset, blocks_failure *failure
     ):
-        cdef groups_item *item = items
-        cdef groups_item *end = items + len(self.groups)
+        cdef index_item *item = items
+        cdef index_item *end = items + self.held.index.count
         cdef uint32_t partition
         cdef int64_t begin
         cdef list segments = []
@@ -381,6 +451,9 @@ cdef class GroupTable:
             to.header.partition = partition
             to.total = 0
             while item < end and item.partition == partition:
+                if end - item > PREFETCH_ITEMS:
+                    __builtin_prefetch(item[PREFETCH_ITEMS].key)
+                    __builtin_prefetch(self.held.grouped + item[PREFETCH_ITEMS].first)
                 self.write_item(to, item, failure)
                 item += 1
             if groups_end_block(to, failure) < 0:
@@ -395,22 +468,21 @@ cdef class GroupTable:
         self, int fd, int64_t offset, job, task, attempt, partition=None, tuple ranges=None
     ):
         """Write all groups sorted by (partition, encoded key), and clear the table."""
-        cdef size_t count = len(self.groups)
+        cdef size_t count = self.held.index.count
         cdef blocks_failure failure
         cdef groups_builder builder
-        cdef groups_item *items = <groups_item *>PyMem_Malloc((count + 1) * sizeof(groups_item))
-        cdef size_t room = 8 * count + 8 if self.codec == INTEGER else 8
-        cdef uint8_t *integers = <uint8_t *>PyMem_Malloc(room)
+        cdef index_item *items = <index_item *>PyMem_Malloc((count + 1) * sizeof(index_item))
         memset(&builder, 0, sizeof(builder))
         self.failed_key = None
         try:
-            if items == NULL or integers == NULL:
+            if items == NULL:
                 raise MemoryError("no memory to sort a table")
             if ranges is not None and len(ranges) >= self.partitions:
                 raise ValueError(f"{len(ranges)} ranges for {self.partitions} partitions")
-            self.fill(items, integers, partition, ranges)
+            self.held.group()
+            self.fill(items, partition, ranges)
             with nogil:
-                groups_sort(items, count)
+                index_sort(items, count, 0)
             if groups_open_builder(
                     &builder, fd, offset, described(job, task, attempt, 0), &failure) < 0:
                 failed(&failure)
@@ -418,13 +490,6 @@ cdef class GroupTable:
         finally:
             groups_close_builder(&builder)
             PyMem_Free(items)
-            PyMem_Free(integers)
-        self.clear()
+            self.held.ungroup()
+        self.held, self.last = Pairs(), None
         return segments
-
-    cdef int clear(self) except -1:
-        self.groups = {}
-        self.used = self.pairs = 0
-        self.packed = False
-        self.last = None
-        return 0

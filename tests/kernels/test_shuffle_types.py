@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import math
+import sys
 import tempfile
 from bisect import bisect_right
-from collections import Counter, namedtuple
+from collections import Counter, defaultdict, namedtuple
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import IntEnum
 from functools import partial
+from random import Random
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -168,3 +170,32 @@ def test_ranges_choose_the_partitions(keys, firsts):
     for number, groups in enumerate(shuffled(((key, 1) for key in keys), 5, ranges)):
         wanted = {key for key in keys if bisect_right(ranges, key.encode()) == number}
         assert [key for key, _ in groups] == sorted(wanted)
+
+
+@pytest.mark.parametrize("start", [b"", b"\0" * 7, b"long" * 15, b"longer" * 20])
+def test_many_keys_with_one_beginning_are_sorted(start):
+    random = Random(1)
+    keys = [start + bytes(random.choices(b"\0\1\xff", k=random.randrange(12))) for _ in range(3000)]
+    partitions = shuffled(((key, number) for number, key in enumerate(keys)), 300 if start else 1)
+    wanted = defaultdict(list)
+    for number, key in enumerate(keys):
+        wanted[key].append(number)
+    assert all(groups == sorted(groups) for groups in partitions)
+    assert sorted(group for groups in partitions for group in groups) == sorted(wanted.items())
+    assert shuffled((key, 1) for key in wanted) == [[(key, [1]) for key in sorted(wanted)]]
+
+
+def test_combine_that_fails_keeps_all_pairs_and_references():
+    def combine(key, values):
+        yield key, values[1 // (key - 1)]
+
+    value = "".join(["shared", "value"])
+    before = sys.getrefcount(value)
+    table = GroupTable(1, 1 << 20, "any")
+    for number in range(9):
+        table.add(number % 3, value)
+    with pytest.raises(ZeroDivisionError):
+        table.combine(combine)
+    assert (table.keys, table.pairs, table.failed_key) == (3, 7, (1,))
+    del table
+    assert sys.getrefcount(value) == before
