@@ -6,27 +6,28 @@ Where a job runs (`engine.mapreduce.runners`):
 * small inputs: word count in this process, Python jobs in one supervised child process, since
   starting two workers takes longer than counting 16 MB.
 * else in worker processes on this computer, one per core.
+
+An output for a store or a URL is written to a local directory first (`engine.mapreduce.staging`).
 """
 
 from __future__ import annotations
 
 import os
 from time import monotonic
-from typing import Any
 
-from engine.errors import JobFailed, RefusedError, UsageError
-from engine.mapreduce import splits
+from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.job import Job, Pipeline
-from engine.mapreduce.job_loader import absolute_job_name, find_job_class, step_classes
+from engine.mapreduce.finished_output import check_same_job, finished_summary, last_step
+from engine.mapreduce.input_files import is_url, public_name
+from engine.mapreduce.job import Pipeline
+from engine.mapreduce.job_loader import find_job_class
 from engine.mapreduce.output_committer import (
     MANIFEST,
     OutputDirectory,
     manifest_name,
     read_manifest,
 )
-from engine.mapreduce.output_formats import format_of_manifest
-from engine.mapreduce.planner import MEMORY_BYTES_MIN, inputs_for_manifest, output_format_of
+from engine.mapreduce.planner import MEMORY_BYTES_MIN, output_format_of
 from engine.mapreduce.request import Request, Summary
 from engine.runtime.termination import Terminated, termination
 
@@ -41,11 +42,22 @@ def run(request: Request) -> Summary:
     is as it was before). If this process is killed, the journal stays, and the job can be resumed.
     """
     _validate(request)
+    if request.out.startswith("file://"):
+        from urllib.parse import unquote
+
+        path = request.out.removeprefix("file://").removeprefix("localhost")
+        request = request._replace(out=unquote(path))
     try:
         with termination():
-            return _run_steps(request)
+            if not is_url(request.out):
+                return _run_steps(request)
+            from engine.mapreduce.staging import run_staged
+
+            return run_staged(request, _run_steps)
     except OSError as error:
-        where = error.filename or os.path.abspath(request.out)
+        where = error.filename or (public_name if is_url(request.out) else os.path.abspath)(
+            request.out
+        )
         raise JobFailed(f"{where}: {error.strerror or error}.") from error
 
 
@@ -59,17 +71,11 @@ def _run_steps(request: Request) -> Summary:
         return _run_job(request)
     from engine.mapreduce.pipeline import run_pipeline
 
-    last = _last_step(request)
+    last = last_step(request)
     output_format_of(request, last).check(last)  # before the earlier steps run
     summary = run_pipeline(request, cls, _run_job)
     _rename_manifest(summary.output)
     return summary
-
-
-def _last_step(request: Request) -> type[Job]:
-    """Return the class of the job that writes the output."""
-    cls = request.job or request.loaded or find_job_class(request.app)
-    return step_classes(cls, request.app)[-1] if issubclass(cls, Pipeline) else cls
 
 
 def _rename_manifest(out: str) -> None:
@@ -84,7 +90,10 @@ def _run_job(request: Request) -> Summary:
     output = OutputDirectory(request.out)
     state = output.acquire(force=request.force, resume=request.resume)
     if state == "complete":
-        return _finished_summary(request, output)
+        manifest = read_manifest(output.path)
+        assert manifest is not None
+        check_same_job(request, output.path, manifest)
+        return finished_summary(output.path, manifest)
     keep = state == "resume"  # a correct command can still resume it, unless the job itself fails
     try:
         from engine.mapreduce.runners import choose_runner
@@ -120,43 +129,3 @@ def _validate(request: Request) -> None:
         raise UsageError("--on inline runs in one process, which workers cannot join.")
     if request.scratch is not None and not os.path.isdir(request.scratch):
         raise UsageError(f"--scratch {request.scratch}: no such directory; make it first.")
-
-
-# --- finished jobs -------------------------------------------------------------------------------
-
-
-def _finished_summary(request: Request, output: OutputDirectory) -> Summary:
-    """Return the summary of a finished job from its manifest, for `--resume`."""
-    manifest = read_manifest(output.path)
-    assert manifest is not None
-    _check_finished(request, output, manifest)
-    read, records, skipped = manifest["bytes"], manifest["records"], manifest["skipped"]
-    keys = sum(file["keys"] for file in manifest["files"])
-    notes = {"complete": True}
-    summary = Summary(0.0, read, records, keys, 0, {}, 0, output.path, skipped, (), 0, notes)
-    return summary._replace(counters=manifest.get("counters", {}))
-
-
-def _check_finished(request: Request, output: OutputDirectory, manifest: dict[str, Any]) -> None:
-    inputs = inputs_for_manifest(splits.find_inputs(request.inputs))
-    requested = {
-        "app": absolute_job_name(request.app),
-        "options": dict(request.options),
-        "partitions": request.reducers,
-        "inputs": inputs,
-        "--format or --compress": output_format_of(request, _last_step(request)),
-    }
-    paths = {entry["path"] for entry in inputs}
-
-    def read_today(path: str) -> bool:
-        """Return whether this version reads the file; e89d710 also read some hidden files."""
-        return path in paths or not splits.is_excluded(path, request.inputs)
-
-    finished = manifest | {"inputs": [e for e in manifest["inputs"] if read_today(e["path"])]}
-    finished["--format or --compress"] = format_of_manifest(manifest)
-    for name, value in requested.items():
-        if finished[name] != value:
-            raise RefusedError(
-                f"{output.path} holds the finished output of a job with other {name}; "
-                "name another --out, or replace it with --force."
-            )

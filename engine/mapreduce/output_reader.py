@@ -35,11 +35,17 @@ def read_files(folder: str) -> Iterator[tuple[str, Iterator[Any]]]:
             file = open(path, "rb")
         except FileNotFoundError:
             raise NotFoundError(f"{path} is in the manifest, but does not exist.") from None
-        with file, form.stream(file, "rb") as source:
-            yield path, _read_records(form, source)
+        with file:
+            yield path, read_records(form, file)
 
 
-def _read_records(form: OutputFormat, source: BinaryIO) -> Iterator[Any]:
+def read_records(form: OutputFormat, file: BinaryIO) -> Iterator[Any]:
+    """Yield the records of an open output file."""
+    with form.stream(file, "rb") as source:
+        yield from _parse(form, source)
+
+
+def _parse(form: OutputFormat, source: BinaryIO) -> Iterator[Any]:
     if form.name == "text":
         for lines in _whole_lines(source):
             yield from lines.decode("utf-8", "surrogateescape").removesuffix("\n").split("\n")

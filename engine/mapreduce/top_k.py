@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from engine.errors import JobFailed, NotFoundError
+from engine.mapreduce.input_files import is_url
 from engine.mapreduce.output_committer import OUTPUT_PREFIX, read_manifest
 
 
@@ -21,7 +22,7 @@ def top_k(out: str, k: int) -> list[tuple[str, int]]:
     """
     from heapq import nsmallest
 
-    is_plain = "://" not in out and "output" not in (read_manifest(out) or {})
+    is_plain = not is_url(out) and "output" not in (read_manifest(out) or {})
     best = nsmallest(k, _candidates(out, k) if is_plain else _counts(out))
     return [(key.decode("utf-8", "replace"), -value) for value, key in best]
 
@@ -60,8 +61,9 @@ def _counts(out: str) -> Iterator[tuple[int, bytes]]:
     """Yield (-value, key) of all records of an output in any format."""
     from engine.mapreduce.output_reader import read_files
     from engine.mapreduce.output_rows import cell_text
+    from engine.mapreduce.staging import open_sink
 
-    for path, records in read_files(out):
+    for path, records in open_sink(out).read_files() if is_url(out) else read_files(out):
         for number, record in enumerate(records, 1):
             *keys, value = _cells(record)
             try:

@@ -1,0 +1,68 @@
+"""`--resume` of a job that is already finished: compares the request with the manifest."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from engine.errors import RefusedError
+from engine.mapreduce import splits
+from engine.mapreduce.job import Job, Pipeline
+from engine.mapreduce.job_loader import absolute_job_name, find_job_class, step_classes
+from engine.mapreduce.output_formats import format_of_manifest
+from engine.mapreduce.planner import inputs_for_manifest, output_format_of
+from engine.mapreduce.request import Request, Summary
+
+
+def last_step(request: Request) -> type[Job]:
+    """Return the class of the job that writes the output."""
+    cls = request.job or request.loaded or find_job_class(request.app)
+    return step_classes(cls, request.app)[-1] if issubclass(cls, Pipeline) else cls
+
+
+def finished_summary(out: str, manifest: dict[str, Any]) -> Summary:
+    """Return the summary of a finished job from its manifest."""
+    read, records, skipped = manifest["bytes"], manifest["records"], manifest["skipped"]
+    keys = sum(file["keys"] for file in manifest["files"]) or manifest.get("keys", 0)
+    notes = {"complete": True}
+    summary = Summary(0.0, read, records, keys, 0, {}, 0, out, skipped, (), 0, notes)
+    return summary._replace(counters=manifest.get("counters", {}))
+
+
+def check_same_job(request: Request, out: str, manifest: dict[str, Any]) -> None:
+    """Raise RefusedError unless the request is for the job that has written the manifest."""
+    inputs = inputs_for_manifest(splits.find_inputs(request.inputs))
+    differences = {
+        "app": manifest["app"] != absolute_job_name(request.app),
+        "options": manifest["options"] != dict(request.options),
+        "partitions": manifest["partitions"] != request.reducers,
+        "inputs": not _has_same_inputs(request, inputs, manifest["inputs"]),
+        "--format or --compress": (
+            format_of_manifest(manifest) != output_format_of(request, last_step(request))
+        ),
+    }
+    for name, differs in differences.items():
+        if differs:
+            raise RefusedError(
+                f"{out} holds the finished output of a job with other {name}; "
+                "name another --out, or replace it with --force."
+            )
+
+
+def inputs_digest(inputs: list[dict[str, Any]]) -> str:
+    """Return the text that replaces the list of inputs in a manifest of limited size."""
+    import json
+    from hashlib import sha256
+
+    return "sha256:" + sha256(json.dumps(inputs).encode()).hexdigest()
+
+
+def _has_same_inputs(request: Request, inputs: list[dict[str, Any]], recorded: Any) -> bool:
+    if isinstance(recorded, str):
+        return recorded == inputs_digest(inputs)
+    paths = {entry["path"] for entry in inputs}
+
+    def read_today(path: str) -> bool:
+        """Return whether this version reads the file; e89d710 also read some hidden files."""
+        return path in paths or not splits.is_excluded(path, request.inputs)
+
+    return inputs == [entry for entry in recorded if read_today(entry["path"])]

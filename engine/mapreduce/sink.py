@@ -1,0 +1,42 @@
+"""Interface of a *sink*: an `--out` that is not a local directory, but a store or a URL."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Protocol
+
+from engine.mapreduce.request import Request
+from engine.record import Record
+
+
+class SinkState(Record):
+    """What a sink holds."""
+
+    manifest: dict[str, Any] | None = None
+    """Manifest of the job that has written it last, or has begun to."""
+    complete: bool = False
+    has_data: bool = False
+
+
+class Sink(Protocol):
+    """Destination that receives a finished output from a local directory."""
+
+    name: str
+    """URL for messages, without credentials."""
+    identity: str
+    """Text that is equal for all URLs of this destination."""
+
+    def prepare(self, request: Request) -> Request:
+        """Return the request with the format that the sink takes. Raises UsageError."""
+
+    def inspect(self) -> SinkState:
+        """Return the current state. Raises RefusedError if not even `--force` may write here."""
+
+    def load(self, folder: str, manifest: dict[str, Any]) -> None:
+        """Replace what `inspect` has found by the output in `folder`, and then mark it complete.
+
+        It can be repeated after an error or a kill. JobFailed means that it cannot ever succeed.
+        """
+
+    def read_files(self) -> Iterator[tuple[str, Iterator[Any]]]:
+        """Yield the name of each part of a complete output, with its records."""
