@@ -1,0 +1,23 @@
+"""The examples of docs/outputs.md."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from documented_examples import run_page
+from support import engine, import_or_skip
+
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "outputs.md"
+
+
+def test_examples(tmp_path, monkeypatch, capsys):
+    import_or_skip("pyarrow", "parquet")
+    import_or_skip("pandas", "spark")
+    monkeypatch.chdir(tmp_path)
+    try:
+        run_page(PAGE, capsys)
+    except BaseException:
+        if os.path.isdir("store"):
+            engine("kv", "down", "--dir", "store")
+        raise
