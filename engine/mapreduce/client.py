@@ -55,9 +55,8 @@ def run(request: Request) -> Summary:
 
             return run_staged(request, _run_steps)
     except OSError as error:
-        where = error.filename or (public_name if is_url(request.out) else os.path.abspath)(
-            request.out
-        )
+        out = public_name(request.out) if is_url(request.out) else os.path.abspath(request.out)
+        where = error.filename or out
         raise JobFailed(f"{where}: {error.strerror or error}.") from error
 
 

@@ -105,10 +105,10 @@ def test_a_damaged_journal_is_refused_and_kept(folder):
 def test_failed_publish_can_be_resumed(folder, monkeypatch):
     place = OutputDirectory._publish_part
 
-    def full(self, part):
+    def full(self, part, form):
         if part.partition:
             raise OSError(28, "No space left on device", part.path)
-        place(self, part)
+        place(self, part, form)
 
     monkeypatch.setattr(OutputDirectory, "_publish_part", full)
     with pytest.raises(JobFailed, match="--resume"):

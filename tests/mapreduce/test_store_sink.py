@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from kv.running_cluster import cluster
 from shards.running_store import sharded_store
-from support import engine, import_or_skip, scaled_timeout
+from support import ci_or_full, engine, import_or_skip, scaled_timeout
 from support import run as run_command
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
@@ -327,10 +327,11 @@ def test_load_survives_the_death_of_the_leader(replicas, target, monkeypatch):
     replicas.wait_until_restarted(leader, pid)
 
 
-def test_sharded_store_with_more_stale_keys_than_one_page(tmp_path):
+def test_sharded_store(tmp_path):
+    stale = ci_or_full(300, ROWS_MAX + 10)  # more than one page
     with sharded_store(tmp_path / "store", "--groups", "2", "--replicas", "1") as folder:
         target = Target(folder)
-        target.run(emitting([(number, "") for number in range(ROWS_MAX + 10)]))
-        assert len(target.keys()) == ROWS_MAX + 10
+        target.run(emitting([(number, "") for number in range(stale)]))
+        assert len(target.keys()) == stale
         target.run(force=True)
         assert (target.keys(), target.is_complete()) == (COUNTS, True)
