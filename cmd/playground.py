@@ -25,7 +25,7 @@ def main(argv: list[str]) -> int:
     parser = Parser(prog="engine playground", description=DESCRIPTION)
     parser.option("--port", "PORT", "default: any free port", type=int_between(0, 65535), default=0)
     help_text = "duration of an undisturbed round of the word count (default: 30)"
-    parser.option("--round-seconds", "S", help_text, type=int_between(1, 600), default=30)
+    parser.option("--round-seconds", "S", help_text, type=int_between(1, 300), default=30)
     parser.flag("--json", "print one JSON object when it serves, errors too")
     flags = parser.parse_args(argv)
     import os

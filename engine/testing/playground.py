@@ -47,8 +47,9 @@ class Playground:
         self.commands = (
             f"export ENGINE_CLUSTER={shlex.quote(self.replicas.folder)}",
             "engine kv status",
-            f"engine kv get {writes.key_of(1)}",
             "engine kv put greeting hello",
+            "engine kv get greeting",
+            f"engine kv range --prefix {writes.PREFIX} --limit 5",
         )
 
     def log(self, text: str, *, is_action: bool = False) -> None:

@@ -50,6 +50,7 @@ figure { margin: .7rem 0; }
 #rate i { flex: 1; background: var(--write); }
 #progress { border-radius: 5px; background: var(--rail); overflow: hidden; }
 #progress i { height: 100%; width: 0; background: var(--write); }
+@media (prefers-reduced-motion: no-preference) { #progress i { transition: width .6s linear; } }
 
 ul { margin: 0; padding: 0; list-style: none; }
 .processes li { display: flex; align-items: center; gap: .35rem; padding: .45rem 0;

@@ -7,16 +7,19 @@ from collections.abc import Iterator
 
 from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.job import Pair
+from engine.mapreduce.splits import SPLIT_BYTES_MIN
 
-BYTES_PER_SECOND = 16 << 10
-STEP_BYTES = 1024
+BYTES_PER_SECOND = SPLIT_BYTES_MIN
+"""One task per second, so that the progress is steady."""
+STEP_BYTES = 4096
 """Input between two pauses."""
 
 
 class SlowWordCount(WordCount):
     """Word count in which each worker reads about `BYTES_PER_SECOND`, and sleeps in between."""
 
-    split_bytes = BYTES_PER_SECOND // 2
+    native = ""
+    split_bytes = SPLIT_BYTES_MIN
     _bytes_since_pause = 0
 
     def map(self, document: str, record: str) -> Iterator[Pair]:

@@ -101,16 +101,11 @@ class WriteLedger:
             }
 
 
-def key_of(number: int) -> str:
-    """Return the key of the write with this number, from 1."""
-    return f"{PREFIX}{number:06d}"
-
-
 def write_until(stopped: Event, cluster: str, ledger: WriteLedger) -> None:
     """Write new keys with random values, one after another."""
     with Store(cluster, timeout=TIMEOUT_SECONDS) as store:
-        for key in map(key_of, count(1)):
-            value = os.urandom(4).hex()
+        for number in count(1):
+            key, value = f"{PREFIX}{number:06d}", os.urandom(4).hex()
             try:
                 store.put(key, value)
                 ledger.add_acknowledged(key, value, monotonic())

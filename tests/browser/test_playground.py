@@ -6,7 +6,6 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import psutil
 import pytest
 from browser.chrome import Tab, browser
 from browser.layout import check_layout
@@ -15,6 +14,7 @@ from running_playground import RunningPlayground
 from support import ci_or_full, eventually, is_running
 
 from engine.kv.client.store import Store
+from engine.testing.process_group import RUNNING, process_state
 
 pytestmark = pytest.mark.processes
 
@@ -84,6 +84,7 @@ class Page:
         others = ci_or_full((), ((360, False), (1280, True)))
         for width, dark in (*others, (360, True), (1280, False)):
             self.tab.size(width, 900, dark=dark)
+            self.tab.run("scrollTo(0, 0)")
             check_layout(self.tab, width, dark=dark, name=f"playground-{name}")
 
 
@@ -118,7 +119,7 @@ def test_page_is_readable_and_needs_its_token(page: Page) -> None:
     page.wait_for_text("#sentences", "Nothing is lost.")
     page.check_layouts("good")
     assert {("button", "Kill the leader"), ("button", "Pause worker 3")} <= set(page.tab.tree())
-    assert page.tab.errors == []
+    assert [one for one in page.tab.errors if "409" not in one] == []  # 409: a refused click
     requests = [one for one in page.tab.requests if not one.startswith("data:")]
     assert all(one.startswith(page.playground.origin + "/") for one in requests)
     other = page.tab.chrome.tab()
@@ -131,7 +132,7 @@ def test_page_is_readable_and_needs_its_token(page: Page) -> None:
 
 def test_faults_of_workers_change_no_count(page: Page) -> None:
     pid = pid_in(page.click("Pause worker 2", "Paused worker 2"))
-    eventually(lambda: not is_running(pid) or psutil.Process(pid).status() == "stopped")
+    eventually(lambda: process_state(pid) != RUNNING)
     page.playground.request("POST", "/worker/2/continue")
 
     def disturbed_round() -> bool:
@@ -175,6 +176,7 @@ def test_faults_of_the_leader_lose_no_write(page: Page) -> None:
 
 
 def test_lost_majority_is_no_loss(page: Page) -> None:
+    page.wait_for_checked_writes()
     store = page.wait_for_store(lambda store: store["leader"], "a leader")
     followers = sorted({1, 2, 3} - {store["leader"]})
     for number in followers:
@@ -193,7 +195,7 @@ def test_lost_majority_is_no_loss(page: Page) -> None:
 
 def test_planted_lost_write_turns_the_page_red(page: Page) -> None:
     page.wait_for_checked_writes()
-    key = next(one for one in page.click("Plant a lost write", "writes/").split() if "/" in one)
+    key = page.click("Plant a lost write", "Planted a loss: deleted writes/").split()[4]
     with Store(page.playground.cluster, timeout=None) as store:
         page.wait_for_text("#sentences", f"{key} was acknowledged with")
         assert page.tab.run("window.wasRed")

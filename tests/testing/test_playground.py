@@ -105,7 +105,7 @@ def test_printed_commands_work_until_ctrl_c(tmp_path: Path) -> None:
         assert all(map(matches, lines, shown[1:])), lines
         export, *commands = [shlex.split(line) for line in lines if re.match("  e", line)]
         name, _, cluster = export[1].partition("=")
-        assert len(commands) == 3
+        assert len(commands) == 4
         for _, *words in commands:
             env = {**os.environ, name: cluster}
             eventually(lambda words=words, env=env: engine(*words, env=env).code == 0)
@@ -120,7 +120,7 @@ def test_printed_commands_work_until_ctrl_c(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ci_or_full(["SIGKILL"], ["SIGKILL", "SIGTERM", "SIGHUP"]))
 def test_paused_processes_end_with_the_command(name: str, tmp_path: Path) -> None:
     with programs(tmp_path) as start:
-        playground = RunningPlayground(start("playground", "--json", "--round-seconds", 60))
+        playground = RunningPlayground(start("playground", "--json", "--round-seconds", 20))
         playground.act("/replica/1/pause")
         playground.act("/worker/1/pause")
         status = playground.wait_for(
