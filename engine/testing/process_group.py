@@ -97,6 +97,8 @@ def _run_child(function: Callable[[str, StopRequest], int], folder: str, pipe: i
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # the group prints from the background
         os.environ["TMPDIR"] = tempfile.tempdir = folder
         signals = SignalReceiver().__enter__()  # until the process exits
+        # The parent receives a hangup. `engine kv member` sends SIGHUP to a store's supervisor.
+        signal.signal(signal.SIGHUP, lambda *_: None)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
         code = function(folder, StopRequest(signals, pipe))
         sys.stdout.flush()

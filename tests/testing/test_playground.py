@@ -121,6 +121,7 @@ def test_printed_commands_work_until_ctrl_c(tmp_path: Path) -> None:
 def test_paused_processes_end_with_the_command(name: str, tmp_path: Path) -> None:
     with programs(tmp_path) as start:
         playground = RunningPlayground(start("playground", "--json", "--round-seconds", 20))
+        psutil.Process(playground.program.pid).children()[0].send_signal(signal.SIGHUP)  # no effect
         playground.act("/replica/1/pause")
         playground.act("/worker/1/pause")
         status = playground.wait_for(
