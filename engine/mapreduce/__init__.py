@@ -33,12 +33,12 @@ from engine.mapreduce.job import Job, Pipeline
 
 if TYPE_CHECKING:
     from engine.mapreduce.apps.stream import Stream
-    from engine.mapreduce.join import Join
+    from engine.mapreduce.join import JoinJob
     from engine.mapreduce.library import Result, run
 
-__all__ = ["Job", "Join", "Pipeline", "Result", "Stream", "main", "run"]
+__all__ = ["Job", "JoinJob", "Pipeline", "Result", "Stream", "main", "run"]
 
-_MODULES = {"Join": "join", "Result": "library", "run": "library", "Stream": "apps.stream"}
+_MODULES = {"JoinJob": "join", "Result": "library", "run": "library", "Stream": "apps.stream"}
 
 
 def __getattr__(name: str) -> Any:

@@ -1,4 +1,4 @@
-"""`Join`: a job that brings together the records of two inputs that have the same key."""
+"""`JoinJob`: a job that brings together the records of two inputs that have the same key."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from engine.mapreduce.job import Job, Pair
 JOIN_TYPES = ("inner", "left", "right", "outer")
 
 
-class Join(Job):
+class JoinJob(Job):
     """Base class of joins. The left values of one key are in memory; the right ones need not be."""
 
     left_input: ClassVar[str] = ""
@@ -29,7 +29,7 @@ class Join(Job):
             known = ", ".join(f'"{how}"' for how in JOIN_TYPES)
             raise UsageError(f"{name}: how must be one of {known}, not {self.how!r}.")
         for method in ("map_left", "map_right"):
-            if getattr(type(self), method) is getattr(Join, method):
+            if getattr(type(self), method) is getattr(JoinJob, method):
                 raise UsageError(f"{name}: write `def {method}(self, record)`, which yields pairs.")
         self._is_left: dict[str, bool] = {}
 

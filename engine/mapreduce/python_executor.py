@@ -72,7 +72,7 @@ class PythonExecutor(Executor):
             if bad in unreadable:
                 self._on_unreadable_record(task, bad, records[bad], unreadable[bad])
             else:
-                self._skip_record(task, bad, "it killed its worker")
+                self._skip_record(task, bad, records[bad], "it killed its worker")
             done = bad + 1
         self._map_records(task, records, done)
         self._records += len(records)
@@ -137,7 +137,7 @@ class PythonExecutor(Executor):
 
     def _on_bad_record(self, task: Map, bad: int, record: Any, error: BaseException) -> None:
         if self._skipped < self.config.skip_bad:
-            self._skip_record(task, bad, f"map: {describe_cause('map', error)}")
+            self._skip_record(task, bad, record, f"map: {describe_cause('map', error)}")
             return
         subject = self._describe_record(task, bad, record)
         text = explain_error(self.job, "map", subject, error, self._table.failed_line)
@@ -145,7 +145,7 @@ class PythonExecutor(Executor):
 
     def _on_unreadable_record(self, task: Map, bad: int, record: Any, reason: str) -> None:
         if self._skipped < self.config.skip_bad:
-            self._skip_record(task, bad, reason)
+            self._skip_record(task, bad, record, reason)
             return
         subject = self._describe_record(task, bad, record)
         advice = "correct it, or leave out such records with --skip-bad N"
@@ -154,14 +154,15 @@ class PythonExecutor(Executor):
     def _describe_record(self, task: Map, index: int, record: Any) -> str:
         place = record_place(self.job, task.source, task.start, task.end, index)
         line = record_line(self.job, task.source, task.start, task.end, index)
-        shown = repr(record[:200]) if isinstance(record, str | bytes) else f"{record!r:.200}"
+        shown = _record_text(record)
         return f"the record at {place} of {task.path} ({f'line {line}: ' if line else ''}{shown})"
 
-    def _skip_record(self, task: Map, bad: int, reason: str) -> None:
+    def _skip_record(self, task: Map, bad: int, record: Any, reason: str) -> None:
         self._skipped += 1
         if len(self._samples) < SAMPLES_MAX:
             place = record_place(self.job, task.source, task.start, task.end, bad)
-            self._samples.append(f"{task.path}: record at {place}: {reason}"[:500])
+            sentence = f"{task.path}: record at {place}: {reason}"[:500]
+            self._samples.append(f"{sentence} ({_record_text(record)})")
 
     def _write_section(self, writer: RunWriter, task: int, attempt: int) -> Segments:
         if self.job.combine is not None:
@@ -192,6 +193,11 @@ class PythonExecutor(Executor):
             reducer = PartitionReducer(self.job, self.config, reader, task.skip)
             self._skipped_keys = reducer.skipped_keys
             return reducer.write(out, form)
+
+
+def _record_text(record: Any) -> str:
+    """Return the beginning of a record, for messages."""
+    return repr(record[:200]) if isinstance(record, str | bytes) else f"{record!r:.200}"
 
 
 def make_python_executor(config: JobConfig, job: Job, page: memoryview) -> Executor:

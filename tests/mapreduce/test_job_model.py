@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from collections import Counter, defaultdict
 from dataclasses import dataclass
@@ -15,7 +16,7 @@ import pytest
 
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.kernels.shuffle import LargeGroup
-from engine.mapreduce import Job, Join, run
+from engine.mapreduce import Job, JoinJob, run
 
 pytestmark = pytest.mark.usefixtures("folder")
 
@@ -131,7 +132,9 @@ def test_skipped_records_and_keys_add_nothing_to_counters():
     result = run(Picky, write([1, "x", 2, 3]), skip_bad=2)
     assert result.counters == {"keys": 2, "records": 3, "sum": 6}
     assert (dict(result), result.summary.skipped) == ({1: 1, 3: 1}, 2)
-    assert "record at byte 2" in result.summary.samples[0]
+    assert re.search(
+        r"in.txt: record at byte 2: map: ValueError: .* \('x'\)$", result.summary.samples[0]
+    )
 
 
 def test_finished_job_has_its_counters_when_resumed():
@@ -293,7 +296,7 @@ def test_only_shipped_files_have_a_path():
 # --- joins ---------------------------------------------------------------------------------------
 
 
-class Pairs(Join):
+class Pairs(JoinJob):
     left_input = "left"
 
     def map_left(self, line):
@@ -321,7 +324,7 @@ def test_join_of_a_folder_with_a_file_of_the_same_name(how, unmatched):
     [
         ({"left_input": ""}, "name the left input"),
         ({"how": "full"}, "how must be one of"),
-        ({"map_right": Join.map_right}, "def map_right"),
+        ({"map_right": JoinJob.map_right}, "def map_right"),
     ],
 )
 def test_incomplete_join_is_refused(attributes, message):

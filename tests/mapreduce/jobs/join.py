@@ -1,9 +1,9 @@
 """Join users.csv (columns: user, name) with orders.csv (columns: user, product) by the user."""
 
-from engine.mapreduce import Join, main
+from engine.mapreduce import JoinJob, main
 
 
-class Purchases(Join):
+class Purchases(JoinJob):
     records = "csv"
     left_input = "users.csv"
 
