@@ -216,7 +216,7 @@ def end_import_of(job: type[Job] | str) -> None:
 
 def job_name_of(job: type[Job]) -> str:
     """Return the name by which workers find a program's class: that of its file, if it has one."""
-    file = getattr(sys.modules[job.__module__], "__file__", None) or job.__module__
+    file = getattr(sys.modules.get(job.__module__), "__file__", None) or job.__module__
     return f"{file}:{job.__qualname__}"
 
 

@@ -9,7 +9,9 @@ import os
 import sys
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from itertools import islice
+from types import ModuleType
 from typing import Any
 
 from engine.closeable import Closeable
@@ -119,13 +121,27 @@ def run(
         resume=resume,
         spark_settings=_as_text(conf),
     )
-    if out is None:
-        result = _run_to_temporary_folder(request)
-    else:
-        result = Result(client.run(request._replace(out=os.fspath(out))), None)
+    with _registered_module(job):
+        if out is None:
+            result = _run_to_temporary_folder(request)
+        else:
+            result = Result(client.run(request._replace(out=os.fspath(out))), None)
     for warning in result.summary.warnings:
         print(f"engine: {warning}", file=sys.stderr)
     return result
+
+
+@contextmanager
+def _registered_module(job: type[Job] | str) -> Iterator[None]:
+    """Give a class an empty module while it runs if it has none, as after `runpy` or `exec`."""
+    if isinstance(job, str) or job.__module__ in sys.modules:
+        yield
+        return
+    sys.modules[job.__module__] = ModuleType(job.__module__)
+    try:
+        yield
+    finally:
+        sys.modules.pop(job.__module__, None)
 
 
 def _run_to_temporary_folder(request: Request) -> Result:
