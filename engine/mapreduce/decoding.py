@@ -154,7 +154,7 @@ def open_input_texts(decoding: Decoding) -> Iterator[tuple[IO[bytes], bytes]]:
 
 
 def _header_ends_with_return(head: bytes) -> bool:
-    """Return whether the first line of a CSV text ends with CR alone, as Excel for Mac writes it."""
+    """Return whether the first line of a CSV text ends with CR alone, as in Excel for Mac."""
     line, _, rest = head.partition(b"\r")
     is_whole = b"\n" not in line and line.count(b'"') % 2 == 0
     return is_whole and rest.lstrip(b"\r")[:1] not in (b"", b"\n")

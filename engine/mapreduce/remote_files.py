@@ -182,7 +182,7 @@ def download(
         except _Stopped:
             return False
         except ConnectionFailed:
-            if not attempts_left:
+            if not attempts_left or is_stopped():
                 raise
     return True
 

@@ -120,10 +120,10 @@ def test_names_have_no_credentials(url, name):
     assert public_name(url) == name
 
 
-def test_missing_extra_is_named(monkeypatch):
+def test_missing_extra_is_named(web, monkeypatch):
     monkeypatch.setitem(sys.modules, "fsspec", None)
-    with pytest.raises(UsageError, match=r"^http://127.0.0.1/a cannot .* engine\[remote\]"):
-        splits.find_inputs([f"http://{LOGIN}@127.0.0.1/a"])
+    with pytest.raises(UsageError, match=rf"^{web.url}/a cannot .* engine\[remote\]"):
+        splits.find_inputs([web.url.replace("//", f"//{LOGIN}@") + "/a"])
 
 
 def test_files_folders_and_patterns_are_read_over_http(web):
@@ -150,6 +150,31 @@ def test_files_folders_and_patterns_are_read_over_http(web):
         ("live.csv", {"y": "2"}),
         ("live.csv#2", {"y": "2"}),
     ]
+
+
+FORKING_PROGRAM = """
+import sys
+import fsspec
+from engine.mapreduce import Job, run
+
+class Fetch(Job):
+    total_order = True
+
+    def map(self, document, url):
+        with fsspec.open(url, block_size=0) as file:
+            yield file.read(), 1
+
+    def reduce(self, key, values):
+        yield key, sum(values)
+
+print(list(run(Fetch, sys.argv[1], workers=2)))
+"""
+
+
+def test_workers_forked_after_a_download_can_use_fsspec(web):
+    publish({"urls": f"{web.url}/page\n".encode() * 2, "page": b"text"})
+    ran = run([sys.executable, "-c", FORKING_PROGRAM, f"{web.url}/urls"])
+    assert (ran.out, ran.err) == ("[(b'text', 2)]\n", "")
 
 
 def test_resumed_job_downloads_nothing_again_and_stores_no_credentials(web):
