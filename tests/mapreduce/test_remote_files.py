@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 from mapreduce import input_jobs
 from mapreduce.input_jobs import collected
-from support import engine, import_or_skip, run
+from support import ci_or_full, engine, import_or_skip, run
 
 from engine.errors import UsageError
 from engine.mapreduce import splits
@@ -206,11 +206,10 @@ def test_resume_is_refused_if_a_remote_file_has_changed(web):
 @pytest.mark.parametrize(
     ("name", "message"),
     [
-        ("missing", ": not found"),
         ("private", ": access denied (HTTP status 401)"),
         ("changing", ": changed while the job ran"),
         ("a.pdf", " is a PDF document"),
-        ("a.jsonl", " (line 1: 'x') cannot be read"),
+        *ci_or_full([], [("missing", ": not found"), ("a.jsonl", " (line 1: 'x') cannot be read")]),
     ],
 )
 def test_errors_name_the_url_without_credentials(web, name, message):
