@@ -85,6 +85,11 @@ class WorkerState:
         in_job = self.position[progress.PHASE] in (progress.MAPPING, progress.REDUCING)
         return in_job and self.position[progress.RECORD] > 0
 
+    @property
+    def is_timed(self) -> bool:
+        """Return whether `record_timeout` applies to what its progress page shows."""
+        return self.in_user_code or self.position[progress.PHASE] in progress.TIMED_METHODS
+
     def on_progress(self, now: Nanos, position: tuple[int, ...]) -> None:
         """Store a changed progress page.
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from time import monotonic_ns
 from typing import Any, NoReturn
@@ -271,7 +271,26 @@ class Executor:
         except MemoryError as error:
             raise AttemptFailed("memory", f"{path}: out of memory; lower --memory.") from error
         except OSError as error:
-            _raise_os_error(error, path, self.config.scratch)
+            if is_disk_full(error):
+                raise AttemptFailed("space", self._describe_full_disk(path)) from error
+            _raise_os_error(error, path)
+
+    def _describe_full_disk(self, path: str) -> str:
+        """Return the message for a full disk. Reducing a part writes to two directories."""
+        folder, flags = self.config.scratch, "--scratch"
+        parts = self.config.parts_path
+        if os.path.dirname(path) == parts:
+            with suppress(OSError):
+                if os.stat(parts).st_dev == os.stat(folder).st_dev:
+                    folder, flags = parts, "--out or --scratch"
+                elif _free_bytes(parts) < _free_bytes(folder):
+                    folder, flags = parts, "--out"
+        return f"{folder}: no space left; free some, or name another disk with {flags}."
+
+
+def _free_bytes(folder: str) -> int:
+    found = os.statvfs(folder)
+    return found.f_bavail * found.f_frsize
 
 
 def _exit_copy(error: BaseException | None) -> NoReturn:
@@ -303,10 +322,7 @@ def flush_streams() -> None:
                 pass  # the pipe's reader has exited, or the job has closed or replaced the stream
 
 
-def _raise_os_error(error: OSError, path: str, scratch: str) -> NoReturn:
-    if is_disk_full(error):
-        text = f"{scratch}: no space left; free some, or name another disk with --scratch."
-        raise AttemptFailed("space", text) from error
+def _raise_os_error(error: OSError, path: str) -> NoReturn:
     name = error.filename
     where = name.decode(errors="replace") if isinstance(name, bytes) else name or path
     text = f"{where}: {error.strerror or error}."

@@ -12,12 +12,13 @@ from collections.abc import Sequence
 from time import monotonic_ns
 from typing import Any
 
+from engine.errors import JobFailed
 from engine.mapreduce import messages
 from engine.mapreduce.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
 from engine.runtime.process_activity import read_activity
 from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Synced, Write
-from engine.storage.files import remove_tree, unlink_if_exists
+from engine.storage.files import is_disk_full, remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
 
 PAGE_SAMPLE_NS = 50_000_000
@@ -45,7 +46,13 @@ class JobEnvironment(Environment):
 
     def write(self, writes: Sequence[Write]) -> int:
         """Append to the journal now; it is synced later."""
-        self.journal.append([write.record for write in writes])
+        try:
+            self.journal.append([write.record for write in writes])
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            advice = "free some, or name another disk with --out"
+            raise JobFailed(f"{self.journal.path}: no space left; {advice}.") from error
         self._ticket += 1
         return self._ticket
 

@@ -134,6 +134,8 @@ class JobConfig(Record):
     """With `Job.total_order`: the first encoded key of each partition but the first."""
     output_format: tuple[str, str] = ("text", "")
     """Fields of an `engine.mapreduce.output_formats.OutputFormat`."""
+    timed: bool = False
+    """The job has a record timeout: see `engine.mapreduce.timed_methods`."""
 
 
 @register_message(33)

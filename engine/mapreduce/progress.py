@@ -38,7 +38,10 @@ KEY = 11
 
 PAGE_WORDS = 16
 
-IDLE, READING, MAPPING, COMMITTING, REDUCING = range(5)
+IDLE, READING, MAPPING, COMMITTING, REDUCING, COMBINING, PARTITIONING = range(7)
+
+TIMED_METHODS = {COMBINING: "combine", PARTITIONING: "partition"}
+"""Phases that are one call of a method of the job; they are shown only with `JobConfig.timed`."""
 
 
 def key_text(page: Sequence[int]) -> str:

@@ -172,7 +172,9 @@ class Scheduler:
         if isinstance(message, messages.Join):
             worker = self.pool.join(self._now, link, message.pid)
             if worker is not None:
-                self._outbox.send(worker, self.config.job_config._replace(slot=worker.node))
+                timed = self.config.record_timeout is not None
+                job_config = self.config.job_config._replace(slot=worker.node, timed=timed)
+                self._outbox.send(worker, job_config)
             return
         worker = self.pool.worker_of(link)
         if isinstance(message, messages.Committed):
@@ -312,6 +314,7 @@ class Scheduler:
         elif not job_state.publishing or not self._is_synced(self._publish_ticket):
             return
         elif job_state.published:
+            self.pool.kill_losers()
             self._outbox.start(messages.DeleteScratch())
             self._finish(JobResult(True))
         elif not self._publish_job:

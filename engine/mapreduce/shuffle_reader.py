@@ -64,6 +64,8 @@ class _RunIndex(Record):
     tasks: tuple[int, ...]
     ends: array[int]
     """End offset of every partition of every section."""
+    identity: tuple[int, int]
+    """Of the file, before its index was verified; see `_identity_of`."""
 
 
 class ShuffleReader:
@@ -110,15 +112,18 @@ class ShuffleReader:
                 yield _RunSegment(task, run, start, index.ends[at] - start)
 
     def _get_index(self, run: RunFile) -> _RunIndex:
-        if run not in self._index_cache:
-            index = self._read_index(run)
+        # Blocks do not show to which run they belong, so a replaced file is verified again.
+        identity = _identity_of(run[1])
+        if run not in self._index_cache or self._index_cache[run].identity != identity:
+            self._index_cache.pop(run, None)
+            index = self._read_index(run, identity)
             cached = sum(len(other.ends) for other in self._index_cache.values())
             if (cached + len(index.ends)) * index.ends.itemsize > INDEX_CACHE_BYTES:
                 return index
             self._index_cache[run] = index
         return self._index_cache[run]
 
-    def _read_index(self, run: RunFile) -> _RunIndex:
+    def _read_index(self, run: RunFile, identity: tuple[int, int]) -> _RunIndex:
         number, path, size, digest = run
         try:
             with open_run(
@@ -127,7 +132,7 @@ class ShuffleReader:
                 ends = array("Q")
                 for section in found.sections:
                     ends.extend(offset + length for offset, length, _ in section.segments)
-                return _RunIndex(tuple(section.task for section in found.sections), ends)
+                return _RunIndex(tuple(section.task for section in found.sections), ends, identity)
         except DamagedData as error:
             raise DamagedRun(number, str(error)) from error
 
@@ -173,6 +178,15 @@ class ShuffleReader:
             raise DamagedRun(number, str(DamagedData(path, error.offset, error.reason))) from error
         except DamagedData as error:
             raise DamagedRun(NO_RUN, str(error)) from error
+
+
+def _identity_of(path: str) -> tuple[int, int]:
+    """Return inode and time of the last change of a file; zeros if it is missing."""
+    try:
+        found = os.stat(path)
+    except FileNotFoundError:
+        return 0, 0
+    return found.st_ino, found.st_ctime_ns
 
 
 def _open_file(run: RunFile) -> int:

@@ -14,7 +14,10 @@ from engine.mapreduce.executor import AttemptFailed, Executor, format_traceback
 from engine.mapreduce.job import Job
 
 HEARTBEAT_MS = 200
-HEARTBEAT_PHASES = 1 << progress.MAPPING | 1 << progress.COMMITTING | 1 << progress.REDUCING
+HEARTBEAT_PHASES = sum(
+    1 << phase
+    for phase in (progress.MAPPING, progress.COMMITTING, progress.REDUCING, *progress.TIMED_METHODS)
+)
 """Phases in which a worker may show no progress for long: a thread updates the heartbeat. Reading
 is not among them, since it updates the page itself; if it does not, the disk hangs."""
 
@@ -90,4 +93,8 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
         return make_native_executor(config, job, page)
     from engine.mapreduce.python_executor import make_python_executor
 
+    if config.timed:
+        from engine.mapreduce.timed_methods import time_methods
+
+        time_methods(job, page)
     return make_python_executor(config, job, page)

@@ -22,7 +22,7 @@ from engine.mapreduce.failure_tracker import (
 )
 from engine.mapreduce.messages import Kill, Spawn
 from engine.mapreduce.outbox import Outbox
-from engine.mapreduce.progress import ATTEMPT, RECORD, key_text
+from engine.mapreduce.progress import ATTEMPT, PHASE, RECORD, TIMED_METHODS, key_text
 from engine.mapreduce.scheduler_types import SchedulerConfig
 from engine.sansio import SECOND, Link, Nanos, earliest
 
@@ -105,6 +105,12 @@ class WorkerPool:
             node, self._next_node = self._next_node, self._next_node + 1
             self.workers[node] = WorkerState(node, True, now)
             self._spawn_jobs[self._outbox.start(Spawn(node))] = node
+
+    def kill_losers(self) -> None:
+        """Kill supervised workers that would not read `Stop` soon, at the end of the job."""
+        for worker in self.usable():
+            if worker.supervised and (worker.busy or worker.slow_since is not None):
+                self._outbox.start(Kill(worker.node))
 
     def on_spawned(self, job: int, error: str) -> None:
         """Handle the end of a `Spawn` job; ignores other jobs."""
@@ -199,7 +205,7 @@ class WorkerPool:
         for worker in self.workers.values():
             if worker.unreachable and worker.unreachable_since is not None and not worker.dead:
                 return True
-            in_record = worker.busy and worker.in_user_code
+            in_record = worker.busy and worker.is_timed
             if timeout is not None and in_record and now - worker.record_started_at >= timeout // 4:
                 return True
         return False
@@ -226,7 +232,7 @@ class WorkerPool:
         if not worker.busy:
             return None
         limit = worker.last_progress_at + self._config.lease
-        if self._config.record_timeout is not None and worker.in_user_code:
+        if self._config.record_timeout is not None and worker.is_timed:
             limit = min(limit, worker.record_started_at + self._config.record_timeout)
         return limit
 
@@ -234,9 +240,11 @@ class WorkerPool:
         """Free the tasks of a worker that hangs or is suspended, and kill it if possible."""
         timeout = self._config.record_timeout
         record_time = now - worker.record_started_at
-        hung = timeout is not None and worker.in_user_code and record_time >= timeout
+        hung = timeout is not None and worker.is_timed and record_time >= timeout
         attempt = self._attempts.current_attempt(worker)
         in_record = self._names_attempt(worker, attempt)
+        is_live = attempt is not None and attempt.number not in self._attempts.superseded
+        method = TIMED_METHODS.get(worker.position[PHASE])
         self._attempts.revoke(worker)
         worker.dead, worker.unreachable = worker.supervised, not worker.supervised
         worker.unreachable_since = now
@@ -244,9 +252,14 @@ class WorkerPool:
             self.deaths += 1
         if worker.supervised or hung:
             self._outbox.start(Kill(worker.node))
+        reason = f"took longer than --record-timeout {(timeout or 0) / SECOND:g}"
         if hung and attempt is not None and in_record:
-            reason = f"took longer than --record-timeout {(timeout or 0) / SECOND:g}"
             self._skip_or_fail(worker, attempt, reason)
+        elif hung and attempt is not None and is_live and method:
+            self._outbox.fail(
+                f"{method} {reason} for a key, after {self._describe_task(attempt)} was read; "
+                "correct the method, or raise the timeout"
+            )
         elif worker.supervised:
             self._count_death(attempt, "killed because it made no progress")
 

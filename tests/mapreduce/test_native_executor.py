@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
 
 from engine.mapreduce import messages as m
 from engine.mapreduce import progress
+from engine.mapreduce.executor import AttemptFailed
 from engine.mapreduce.native_executor import NativeExecutor
 from engine.mapreduce.splits import file_identity
 from engine.mapreduce.task_runner import make_executor
@@ -44,3 +46,16 @@ def test_scans_of_malformed_text_are_counted(tmp_path: Path) -> None:
     ):
         scan(executor, tmp_path / f"text-{task}", text, task)
         assert executor._malformed == count
+
+
+def test_run_that_is_replaced_by_another_is_not_reduced(tmp_path: Path) -> None:
+    """The other run has valid blocks at the same offsets, and the reducer has cached the index."""
+    executor, runs = new_executor(tmp_path), []
+    for task, text in enumerate([b"word", b"word word"]):
+        scan(executor, tmp_path / f"text-{task}", text, task)
+        runs.append((task + 1, *executor.commit()[1:4]))
+    executor.reduce(m.Reduce(3, 0, tuple(runs)))
+    Path(shutil.copy(runs[1][1], tmp_path / "other")).replace(runs[0][1])
+    with pytest.raises(AttemptFailed, match="not the run that was reported") as raised:
+        executor.reduce(m.Reduce(4, 1, tuple(runs)))
+    assert (raised.value.reason, raised.value.run) == ("run", 1)
