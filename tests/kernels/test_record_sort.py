@@ -115,6 +115,16 @@ def test_many_lines(tmp_path, shape, memory):
     assert (sections > 1) == (memory == SMALL)
 
 
+def test_common_prefixes_of_every_length(tmp_path):
+    rng = random.Random(1)
+    lines = [
+        b"%03d" % length + b"x" * length + bytes(rng.choices(b"abc", k=4))
+        for length in range(300)
+        for _ in range(30)
+    ]
+    check_sort(tmp_path, b"\n".join(lines), memory=8 << 20)
+
+
 @pytest.mark.parametrize("size", [1, 7, 8, 100, 70_000])
 def test_records_of_a_fixed_size(tmp_path, size):
     rng = random.Random(size)
