@@ -194,7 +194,8 @@ class _Tasks:
             text = f"An executor on {socket.gethostname()} cannot write to {folder}"
             return TaskReport(FAILED, number, Failure(f"{text}; {SHARED_STORAGE}."))
         if os.path.exists(path):
-            return TaskReport(FAILED, number, Failure("Another task has failed."))
+            with open(path, "rb") as file:
+                return TaskReport(FAILED, number, unpack(file.read()))
         try:
             return work()
         except AttemptFailed as error:

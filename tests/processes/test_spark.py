@@ -6,6 +6,7 @@ The start of a session takes long, so most tests share one; those that need anot
 from __future__ import annotations
 
 import gzip
+import json
 import os
 import random
 import shlex
@@ -14,6 +15,8 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import psutil
@@ -169,6 +172,24 @@ def test_output_formats(cluster, project, form):
     compare(cluster, job("Count"), "texts", output_format=form)
 
 
+def test_sort_runs_its_kernel(cluster, project):
+    assert compare(cluster, "sort", "texts/a.txt", reducers=2).notes["native"]
+
+
+@in_soak
+def test_sort_of_binary_records_that_spill(cluster, project):
+    Path("records").write_bytes(random.Random(2).randbytes(100 * 200_000))
+    compare(cluster, "sort", "records", options=(("record_bytes", "100"),), memory=1 << 20)
+
+
+@in_soak
+def test_join_of_csv_and_json_lines(cluster, project):
+    Path("users.csv").write_text("id,name\n" + "".join(f'{n},"a\nb{n}"\n' for n in range(9000)))
+    orders = (json.dumps({"user": str(n % 700), "item": n}) + "\n" for n in range(9000))
+    Path("orders.jsonl").write_text("".join(orders))
+    assert compare(cluster, job("Orders"), "users.csv", "orders.jsonl").words == 18_000
+
+
 @in_soak
 def test_empty_input(cluster, project):
     Path("empty.txt").touch()
@@ -260,6 +281,54 @@ def start_command(cluster, *arguments, **settings):
     command = [sys.executable, "-m", "engine_cmd.main", "mr", "run", *arguments, "--out", "spark"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     return subprocess.Popen([*command, *flags_of(cluster, **settings)], **pipes)
+
+
+@in_soak
+def test_executors_download_urls(cluster, project):
+    Path("few/b.txt.gz").write_bytes(gzip.compress(b"far away\n"))
+    handler = partial(SimpleHTTPRequestHandler, directory=project / "few")
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server, ThreadPoolExecutor(1) as pool:
+        pool.submit(server.serve_forever)
+        url = f"http://127.0.0.1:{server.server_port}/b.txt.gz"
+        try:
+            with pytest.raises(JobFailed, match=r"without engine\[remote\]"):
+                on_spark(cluster, "wordcount", url)
+            with_extra = {"spark.pyspark.python": sys.executable}
+            settings = tuple((cluster.settings() | with_extra).items())
+            assert on_spark(cluster, "wordcount", url, spark_settings=settings).distinct == 2
+        finally:
+            server.shutdown()
+
+
+PROGRAM = """
+import sys
+from engine.mapreduce import Job, main
+
+LEAST = 1
+
+class Long(Job):
+    def map(self, document, line):
+        if len(line) >= LEAST:
+            yield line, 1
+
+    def reduce(self, line, ones):
+        yield line, sum(ones)
+
+if __name__ == "__main__":
+    LEAST = 4
+    sys.exit(main(Long))
+"""
+
+
+@in_soak
+def test_program_with_values_of_its_own_reads_standard_input(cluster, project):
+    release_cores(cluster)
+    Path("long.py").write_text(PROGRAM)
+    command = [sys.executable, "long.py", "-", "--out", "spark", "--reducers", "1", "--progress"]
+    ran = subprocess.run([*command, *flags_of(cluster)], input=b"a\nlong\n", capture_output=True)
+    assert (ran.returncode, files_of("spark")["mr-out-0"]) == (0, b"long 1\n"), ran.stderr
+    assert all(line.startswith(b"engine: ") for line in ran.stderr.splitlines())
+    assert b"engine: starting Spark" in ran.stderr
 
 
 @in_soak

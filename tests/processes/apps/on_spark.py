@@ -10,7 +10,7 @@ from decimal import Decimal
 from pathlib import Path
 from zlib import crc32
 
-from engine.mapreduce import Job, Pipeline, Stream
+from engine.mapreduce import Job, Join, Pipeline, Stream
 
 
 class Ordered(Job):
@@ -72,6 +72,17 @@ class ByCount(Job):
 
 class Ranking(Pipeline):
     steps = (Count, ByCount)
+
+
+class Orders(Join):
+    records = "auto"
+    left_input = "users.csv"
+
+    def map_left(self, row):
+        yield row["id"], row["name"]
+
+    def map_right(self, order):
+        yield order["user"], order["item"]
 
 
 class Shell(Stream):
