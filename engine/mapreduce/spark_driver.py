@@ -168,7 +168,7 @@ class _Driver:
     def run(
         self, submission: Submission, report: Callable[[ClusterStatus], None]
     ) -> tuple[list[bytes], ClusterStatus]:
-        """Return the packed reports of the tasks, and the status at the end."""
+        """Return the packed reports, or none if the job was cancelled for a failure, and the last status."""
         self._submissions += 1
         group = f"engine-{self._submissions}"
         failure_path = TaskSettings(*unpack(submission.settings)).failure_path
@@ -183,7 +183,8 @@ class _Driver:
                 elif monotonic() - last_seen_well > CANCEL_SECONDS:
                     self._context.cancelJobGroup(group)
         self._context._jsc.sc().listenerBus().waitUntilEmpty()  # the status follows the events
-        return result.result(), self._status(group, before)
+        cancelled = result.exception() is not None and os.path.exists(failure_path)
+        return [] if cancelled else result.result(), self._status(group, before)
 
     def _collect(self, submission: Submission, group: str) -> list[bytes]:
         import pyarrow as pa

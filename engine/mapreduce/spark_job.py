@@ -125,9 +125,6 @@ class SparkJob:
             reports, status = self._session.submit(
                 submission, lambda status: line.update(status, monotonic())
             )
-        except JobFailed:
-            _raise_recorded_failure(failure_path)  # for which the driver has cancelled the job
-            raise
         finally:
             line.erase()
         _raise_recorded_failure(failure_path)

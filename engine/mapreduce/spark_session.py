@@ -65,6 +65,8 @@ class Session:
         warehouse = {"spark.sql.warehouse.dir": os.path.join(self.folder, "warehouse")}
         environment = os.environ | {"PYTHONHASHSEED": str(HASH_SEED), "TMPDIR": self.folder}
         environment["PYSPARK_DRIVER_PYTHON"] = sys.executable
+        java_flags = f'"-Djava.io.tmpdir={self.folder}" {os.environ.get("SPARK_SUBMIT_OPTS", "")}'
+        environment["SPARK_SUBMIT_OPTS"] = java_flags  # a killed JVM leaves its files behind
         if "spark.pyspark.python" in settings:  # only spark-submit reads this setting
             environment["PYSPARK_PYTHON"] = settings["spark.pyspark.python"]
         self._connection, theirs = socket.socketpair()

@@ -20,7 +20,9 @@ from support import IN_CI, eventually, is_running
 
 PACKAGES = ("pyspark", "py4j", "pyarrow", "pandas", "numpy", "dateutil", "pytz", "tzdata", "six")
 """What PySpark needs for Arrow."""
-JVM_FLAGS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -Xshare:auto"
+JVM_FLAGS = (
+    "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -XX:-BytecodeVerificationRemote"
+)
 """For short-lived JVMs: these flags halve the processor time of their start."""
 START_SECONDS = 300
 

@@ -111,7 +111,7 @@ def compare(cluster, app, *inputs, **fields):
     """Run a job in both places; return the summary from Spark if all files and counts are equal."""
     here, there = locally(app, *inputs, **fields), on_spark(cluster, app, *inputs, **fields)
     assert files_of("spark") == files_of("local")
-    assert "manifest.json" in files_of("spark")
+    assert len(files_of("spark")) == fields.get("reducers", 3) + 1
     for name in ("bytes", "words", "distinct", "skipped", "samples", "counters"):
         assert getattr(there, name) == getattr(here, name), name
     return there
