@@ -168,7 +168,7 @@ class _Driver:
     def run(
         self, submission: Submission, report: Callable[[ClusterStatus], None]
     ) -> tuple[list[bytes], ClusterStatus]:
-        """Return the packed reports, or none if the job was cancelled for a failure, and the last status."""
+        """Return the packed reports, none if a task's failure cancels the job, and the status."""
         self._submissions += 1
         group = f"engine-{self._submissions}"
         failure_path = TaskSettings(*unpack(submission.settings)).failure_path

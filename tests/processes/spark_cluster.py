@@ -20,9 +20,7 @@ from support import IN_CI, eventually, is_running
 
 PACKAGES = ("pyspark", "py4j", "pyarrow", "pandas", "numpy", "dateutil", "pytz", "tzdata", "six")
 """What PySpark needs for Arrow."""
-JVM_FLAGS = (
-    "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -XX:-BytecodeVerificationRemote"
-)
+JVM_FLAGS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData"
 """For short-lived JVMs: these flags halve the processor time of their start."""
 START_SECONDS = 300
 
@@ -61,8 +59,12 @@ class SparkCluster:
         """Start the master and its workers."""
         log = self._start("master.Master")
         pattern = r"(?s)master at (spark://\S+).*MasterWebUI.* started at (http://\S+)"
-        found = eventually(lambda: re.search(pattern, log.read_text()), START_SECONDS, "the master")
-        self.address, self._page = found.groups()
+
+        def has_started():
+            assert self._processes[0].poll() is None, log.read_text()
+            return re.search(pattern, log.read_text())
+
+        self.address, self._page = eventually(has_started, START_SECONDS, "the master").groups()
         for _ in range(workers):
             self._start_worker()
 
