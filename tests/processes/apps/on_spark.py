@@ -10,7 +10,7 @@ from decimal import Decimal
 from pathlib import Path
 from zlib import crc32
 
-from engine.mapreduce import Job, Join, Pipeline, Stream
+from engine.mapreduce import Job, JoinJob, Pipeline, Stream
 
 
 class Ordered(Job):
@@ -74,7 +74,7 @@ class Ranking(Pipeline):
     steps = (Count, ByCount)
 
 
-class Orders(Join):
+class Orders(JoinJob):
     records = "auto"
     left_input = "users.csv"
 
