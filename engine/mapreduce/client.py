@@ -22,9 +22,7 @@ from engine.mapreduce.input_files import is_url, public_name
 from engine.mapreduce.job import Pipeline
 from engine.mapreduce.job_loader import find_job_class
 from engine.mapreduce.output_committer import (
-    MANIFEST,
     OutputDirectory,
-    manifest_name,
     read_manifest,
 )
 from engine.mapreduce.planner import MEMORY_BYTES_MIN, output_format_of
@@ -72,16 +70,7 @@ def _run_steps(request: Request) -> Summary:
 
     last = last_step(request)
     output_format_of(request, last).check(last)  # before the earlier steps run
-    summary = run_pipeline(request, cls, _run_job)
-    _rename_manifest(summary.output)
-    return summary
-
-
-def _rename_manifest(out: str) -> None:
-    """Give the manifest of a pipeline the name that its format needs."""
-    name, written = manifest_name(read_manifest(out) or {}), os.path.join(out, MANIFEST)
-    if name != MANIFEST and os.path.exists(written):
-        os.rename(written, os.path.join(out, name))
+    return run_pipeline(request, cls, _run_job)
 
 
 def _run_job(request: Request) -> Summary:

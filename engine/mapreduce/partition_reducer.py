@@ -49,7 +49,7 @@ class PartitionReducer:
             self._check_files,
         )
         try:
-            while failed := _run_until_failure(loop):
+            while failed := _run_until_failure(loop, form.name == "text"):
                 self._check_files()  # raises if the cause was a damaged run
                 self._on_bad_key(loop.key, failed)
                 writer.rollback()
@@ -86,7 +86,7 @@ class PartitionReducer:
         self.skipped_keys.append(f"key {key!r:.200}: {reason}"[:500])
 
 
-def _run_until_failure(loop: ReduceLoop) -> MethodFailed | None:
+def _run_until_failure(loop: ReduceLoop, calls_line: bool) -> MethodFailed | None:
     """Run the loop; return the failure of the job's code that has interrupted it, if any."""
     try:
         loop.run()
@@ -95,16 +95,18 @@ def _run_until_failure(loop: ReduceLoop) -> MethodFailed | None:
     except JOB_EXCEPTIONS as error:
         if not loop.method:
             raise
-        return _failure_of(loop, error)
+        return _failure_of(loop, error, calls_line)
     return None
 
 
-def _failure_of(loop: ReduceLoop, error: BaseException) -> MethodFailed:
+def _failure_of(loop: ReduceLoop, error: BaseException, calls_line: bool) -> MethodFailed:
     method, pair = loop.method, loop.pair
     is_pair = isinstance(pair, tuple | list) and len(pair) == 2
     if method == "line" and not is_pair and not user_traceback(error):
         method = "reduce"
         error = TypeError(f"it yielded {pair!r:.80}, not a pair; write `yield key, value` instead")
+    if not calls_line:
+        method = "reduce"  # whose pair does not fit the format
     frame = getattr(loop.result, "gi_frame", None)
     failed = MethodFailed(method, frame.f_lineno if frame and method == "reduce" else 0)
     failed.__cause__ = error

@@ -6,7 +6,6 @@ journal and manifest, so `--resume` skips finished steps and resumes the one tha
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from collections import Counter
@@ -16,7 +15,7 @@ from engine.errors import JobFailed, RefusedError
 from engine.mapreduce.job import Job, Pipeline, shipped_paths
 from engine.mapreduce.job_loader import STEP_MARK, absolute_job_name, step_classes
 from engine.mapreduce.job_sources import shipped_checksum, source_checksums
-from engine.mapreduce.output_committer import MANIFEST, STEPS, OutputDirectory, read_manifest
+from engine.mapreduce.output_committer import STEPS, OutputDirectory, read_manifest, write_manifest
 from engine.mapreduce.request import Request, Summary
 from engine.mapreduce.splits import find_inputs
 from engine.storage.files import DirectoryLock, remove_tree, write_atomically
@@ -154,8 +153,7 @@ def _complete_manifest(request: Request, folder: str, summary: Summary, steps: i
     manifest |= {"app": absolute_job_name(request.app), "skipped": summary.skipped, "steps": steps}
     if summary.counters:
         manifest["counters"] = summary.counters
-    text = json.dumps(manifest, indent=1) + "\n"
-    write_atomically(os.path.join(summary.output, MANIFEST), text.encode())
+    write_manifest(summary.output, manifest)
 
 
 def _remove_steps(output: OutputDirectory, folder: str) -> None:

@@ -74,7 +74,11 @@ class Plan(Record):
 
 def output_format_of(request: Request, job: Job | type[Job]) -> OutputFormat:
     """Return the format that the request names, or else that of the job."""
-    return OutputFormat(request.output_format or job.output_format, request.compress)
+    cls = job if isinstance(job, type) else type(job)
+    declared = next(vars(base) for base in cls.__mro__ if "output_format" in vars(base))
+    # A class with its own `line` writes text, and may use this name for a setting of its own.
+    own = "text" if "line" in declared else cls.output_format
+    return OutputFormat(request.output_format or own, request.compress)
 
 
 def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:

@@ -8,11 +8,10 @@ and lists, health changes are announced, and each bar and line has its value bes
 from __future__ import annotations
 
 import os
-from base64 import b64encode
-from hashlib import sha256
 from html import escape
 
 from engine.web.dashboard_js import SCRIPT
+from engine.web.http_server import page_policy
 
 STYLE = """
 :root {
@@ -188,15 +187,7 @@ BODY = f"""\
 """
 
 
-def _digest(text: str) -> str:
-    return f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
-
-
-POLICY = (
-    f"default-src 'none'; script-src {_digest(SCRIPT)}; style-src {_digest(STYLE)}; "
-    "connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; "
-    "frame-ancestors 'none'"
-)
+POLICY = page_policy(SCRIPT, STYLE)
 
 
 def render_page(folder: str) -> bytes:

@@ -330,3 +330,26 @@ def test_join_of_a_folder_with_a_file_of_the_same_name(how, unmatched):
 def test_incomplete_join_is_refused(attributes, message):
     with pytest.raises(UsageError, match=message):
         run(type("Wrong", (Pairs,), {**attributes, "__module__": __name__}), write([]))
+
+
+# --- output formats ------------------------------------------------------------------------------
+
+
+def test_job_with_its_own_line_keeps_its_own_output_format():
+    class Own(Count):
+        output_format = "hex"
+
+        def line(self, number, count):
+            return f"{self.output_format} {number:x}"
+
+    assert list(run(Own, write([255]), out="out")) == ["hex ff"]
+
+
+def test_pair_that_does_not_fit_the_format_is_an_error_of_reduce():
+    class Odd(Count):
+        def reduce(self, number, ones):
+            yield number, 1j
+
+    line = Odd.reduce.__code__.co_firstlineno + 1
+    with pytest.raises(JobFailed, match=f"model.py, line {line}, in reduce, for key 7: complex"):
+        run(Odd, write([7]))
