@@ -13,7 +13,7 @@ from collections import Counter
 import psutil
 import pytest
 from harness import APPS, digest, programs, until, write_books
-from support import is_running
+from support import ci_or_full, is_running
 
 pytestmark = pytest.mark.processes
 
@@ -282,8 +282,9 @@ SHORT_LEASE = "import engine.mapreduce.runners as runners\nrunners.LEASE_SECONDS
 def test_suspended_worker_is_replaced(world):
     expected = world.clean("index")
     code = SHORT_LEASE + kill_during(world, "executor", "Executor", "scan", "after", "SIGSTOP")
-    run = world.run("index", "--workers", 2, code=code).succeed()
+    run = world.run("index", "--workers", 1, code=code).succeed()  # no other can run a copy
     assert world.marker.exists()
+    assert run.json()["deaths"] >= 1
     assert digest(world.out) == expected
     check_nothing_left(world, run)
 
@@ -469,7 +470,7 @@ f.write(bytes([c[0] ^ 4])); f.close()"""
 
 @pytest.mark.parametrize("record", ["RunAccepted", "OutputAccepted"])
 @pytest.mark.parametrize("damage", ["flip", "missing", "truncated"])
-@pytest.mark.parametrize("app", ["wordcount", "index"])
+@pytest.mark.parametrize("app", ci_or_full(ci=["wordcount"], full=["wordcount", "index"]))
 def test_damaged_files_are_recomputed(world, app, damage, record):
     expected = world.clean(app, "--reducers", 2)
     how = {

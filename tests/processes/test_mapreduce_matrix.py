@@ -42,14 +42,14 @@ def place_of_record(phase):
 
 @every_phase
 def test_worker_is_killed(bench, phase):
-    run = bench.run("wait", phase)
+    run = bench.run("wait", phase, FAULT_NO_COPIES=1)
     bench.victim(run).kill()
     assert bench.check_success(run)["deaths"] == 1
 
 
 @every_phase
 def test_all_workers_are_killed(bench, phase):
-    run = bench.run("wait", phase)
+    run = bench.run("wait", phase, FAULT_NO_COPIES=1)
     victim = bench.victim(run)
     workers = until(lambda: len(found := run.workers()) == 2 and found, description="two workers")
     for worker in sorted(workers, key=lambda worker: worker == victim):  # it holds the job up
@@ -113,9 +113,9 @@ def test_hang_is_reported_with_its_record(bench, phase):
 
 @every_phase
 def test_coordinator_is_killed(bench, phase):
-    run = bench.run("wait", phase)
+    run = bench.run("wait", phase, FAULT_NO_COPIES=1, FAULT_SMALL_RUNS=1)
     bench.victim(run)
-    until(bench.accepted_tasks, description="a task of the other worker")
+    until(bench.accepted_tasks, description="an accepted task")
     bench.kill_coordinator(run)
     finished = bench.accepted_tasks()
     bench.check_success(bench.run("", "", "--resume"))
@@ -126,7 +126,6 @@ def test_coordinator_is_killed(bench, phase):
 def test_coordinator_is_paused_for_longer_than_the_lease(bench, phase):
     lease = 0.8
     run = bench.run("wait", phase, FAULT_LEASE=lease)
-    bench.wait_for("journal")
     until((bench.folder / "victim").is_symlink, description="a worker at the gate")
     run.process.send_signal(signal.SIGSTOP)
     bench.open_gate(bench.worker_gate)
@@ -168,6 +167,7 @@ def test_reports_are_duplicated(bench, phase):
 # --- further faults ------------------------------------------------------------------------------
 
 
+@pytest.mark.skipif(not os.path.exists("/proc/self/schedstat"), reason="needs scheduler statistics")
 @pytest.mark.parametrize("phase", ci_or_full(ci=["map"], full=["map", "shuffle", "reduce"]))
 def test_core_of_a_worker_is_taken(bench, phase):
     assert bench.check_success(bench.run("lose_core", phase))["deaths"] == 0
@@ -182,8 +182,13 @@ def test_different_outputs_of_two_attempts_cause_a_warning(bench):
     assert "the job is not deterministic" in warning
 
 
-@pytest.mark.parametrize("phase", ["map", "reduce"])
-@pytest.mark.parametrize("fault", ["poison", "crash", "loop", "allocate"])
+BAD_RECORDS = ci_or_full(
+    ci=[("poison", "reduce"), ("crash", "map"), ("loop", "reduce"), ("allocate", "map")],
+    full=list(itertools.product(["poison", "crash", "loop", "allocate"], ["map", "reduce"])),
+)
+
+
+@pytest.mark.parametrize(("fault", "phase"), BAD_RECORDS)
 def test_bad_record_is_skipped_and_not_counted(bench, fault, phase):
     run = bench.run(fault, phase, "--skip-bad", 1, *(TIMEOUT if fault == "loop" else ()))
     bench.check_success(run, skipped=phase)

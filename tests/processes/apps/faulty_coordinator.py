@@ -15,7 +15,7 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from engine.mapreduce import coordinator, job_loop, messages, runners
+from engine.mapreduce import coordinator, dispatcher, job_loop, messages, runners
 from engine.sansio import Received
 from engine.storage import journal
 from engine_cmd.main import main
@@ -181,4 +181,6 @@ coordinator.CoordinatorEnvironment = ENVIRONMENTS.get(FAULT, Observed)
 job_loop.run_to_end = run_and_keep_result
 # Without a lease, a job with a straggler ends only because of copies.
 runners.LEASE_SECONDS = float(os.environ.get("FAULT_LEASE", "3600"))
+if os.environ.get("FAULT_NO_COPIES"):  # on an overloaded computer, one could pass the gate
+    dispatcher.COPIES_MAX = 0
 sys.exit(main(sys.argv[1:]))
