@@ -138,10 +138,11 @@ class MapReduceCluster(CoordinatorHost):
             self._start_joining_worker()
         self._schedule_faults()
         self.queue.schedule(FAULT_PERIOD, self._end_faults)
-        steps, deadline = 0, CRAWL_DEADLINE if self.plan["crawl"] else DEADLINE
+        steps = 0
         while self.queue.step():
             # Here every action counts as an event, since workers are no `Process`.
             steps = self.events = steps + 1
+            deadline = CRAWL_DEADLINE if self.plan["crawl"] and not self.job_done else DEADLINE
             if self.queue.now > deadline or self.events > EVENTS_MAX:
                 raise InvariantViolation(
                     f"not finished after {self.queue.now // MILLISECOND} ms: {self.status_text()}"
