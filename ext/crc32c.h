@@ -109,9 +109,44 @@ static void crc32c_three_by_instruction(uint32_t crc[3], const uint8_t *const by
 static uint32_t crc32c_tables[8][256];
 static int crc32c_instruction;
 
+#if CRC32C_HAS_INSTRUCTION
+/* A long text is summed in three lanes of this size at once, whose sums are then combined. */
+#define CRC32C_LANE 1024
+/* crc32c_lane_tables[k][b] is what byte k of a sum becomes when a lane of zeros follows. */
+static uint32_t crc32c_lane_tables[4][256];
+
+static void crc32c_prepare_lanes(void) {
+    static const uint8_t zeros[CRC32C_LANE];
+    for (int k = 0; k < 4; k++) {
+        uint32_t *table = crc32c_lane_tables[k];
+        for (uint32_t bit = 1; bit < 256; bit *= 2) {
+            uint32_t of_bit = crc32c_by_instruction(bit << 8 * k, zeros, CRC32C_LANE);
+            for (uint32_t lower = 0; lower < bit; lower++)
+                table[bit + lower] = of_bit ^ table[lower];
+        }
+    }
+}
+
+static inline uint32_t crc32c_skip_lane(uint32_t crc) {
+    return crc32c_lane_tables[0][crc & 255] ^ crc32c_lane_tables[1][crc >> 8 & 255] ^
+           crc32c_lane_tables[2][crc >> 16 & 255] ^ crc32c_lane_tables[3][crc >> 24];
+}
+
+static inline uint32_t crc32c_by_lanes(uint32_t crc, const uint8_t *bytes, size_t size) {
+    for (; size >= 3 * CRC32C_LANE; bytes += 3 * CRC32C_LANE, size -= 3 * CRC32C_LANE) {
+        uint32_t sums[3] = {crc, 0, 0};
+        const uint8_t *const lanes[3] = {bytes, bytes + CRC32C_LANE, bytes + 2 * CRC32C_LANE};
+        crc32c_three_by_instruction(sums, lanes, CRC32C_LANE);
+        crc = crc32c_skip_lane(crc32c_skip_lane(sums[0]) ^ sums[1]) ^ sums[2];
+    }
+    return crc32c_by_instruction(crc, bytes, size);
+}
+#endif
+
 __attribute__((constructor)) static void crc32c_prepare(void) {
 #if CRC32C_HAS_INSTRUCTION
     crc32c_instruction = crc32c_machine_has_it();
+    if (crc32c_instruction) crc32c_prepare_lanes();
 #endif
     for (uint32_t byte = 0; byte < 256; byte++) {
         uint32_t crc = byte;
@@ -142,7 +177,7 @@ static uint32_t crc32c_by_tables(uint32_t crc, const uint8_t *bytes, size_t size
 static inline uint32_t crc32c(uint32_t crc, const uint8_t *bytes, size_t size) {
     crc = ~crc;
 #if CRC32C_HAS_INSTRUCTION
-    if (crc32c_instruction) return ~crc32c_by_instruction(crc, bytes, size);
+    if (crc32c_instruction) return ~crc32c_by_lanes(crc, bytes, size);
 #endif
     return ~crc32c_by_tables(crc, bytes, size);
 }

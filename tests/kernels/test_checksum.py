@@ -1,6 +1,7 @@
 """CRC32C, compared with its definition, one bit at a time."""
 
 import mmap
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -62,3 +63,9 @@ def test_non_bytes_are_refused() -> None:
         crc32c("text")  # type: ignore[arg-type]
     with pytest.raises((BufferError, ValueError)):
         crc32c(memoryview(b"abcd")[::2])
+
+
+@pytest.mark.parametrize("size", [3071, 3072, 3073, 6144, 10_007])
+def test_lengths_around_those_of_three_lanes(size: int) -> None:
+    data = Random(size).randbytes(size)
+    assert crc32c(data, 7) == slow(data, 7)
