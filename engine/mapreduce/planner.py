@@ -369,7 +369,7 @@ def _is_program_class(request: Request) -> bool:
 
 
 def _letters_table(job: Job) -> str:
-    if not job.native:
+    if job.native != "words":
         return ""
     from engine.kernels.words import LETTERS, WORDS
 
