@@ -158,7 +158,8 @@ class JobUnderFaults:
             state = read_job_state(out, folder / "journal")
             return state is not None and 3 * state.tasks_done >= len(state.run_of)
 
-        with subprocess.Popen(command, stdout=subprocess.DEVNULL, env=environment()) as process:
+        quiet = subprocess.DEVNULL  # the workers report that their coordinator has exited
+        with subprocess.Popen(command, stdout=quiet, stderr=quiet, env=environment()) as process:
             wait_until("a third of the splits", lambda: process.poll() is not None or is_due())
             process.kill()
         state = read_job_state(out, folder / "journal")
@@ -242,8 +243,8 @@ def show(report: dict[str, Any], machine: dict[str, Any]) -> None:
 
 def main() -> int:
     parser = make_parser(__doc__, rounds=3)
-    parser.add_argument("--size", type=parse_size, default="2G", help="input of word count")
-    parser.add_argument("--python-size", type=parse_size, default="15M", help="of the Python job")
+    parser.add_argument("--size", type=parse_size, default="1G", help="input of word count")
+    parser.add_argument("--python-size", type=parse_size, default="12M", help="of the Python job")
     parser.add_argument("--quick", action="store_true", help="small inputs, one run of each kind")
     options = parser.parse_args()
     if options.quick:
