@@ -34,7 +34,7 @@ from engine.mapreduce.spark_messages import (
 )
 from engine.storage.files import remove_tree
 
-STATUS_SECONDS = 0.2
+STATUS_SECONDS = 1.0
 CANCEL_SECONDS = 2.0
 """Time after a task's failure in which a job may end by itself, which keeps its Python workers."""
 STOP_SECONDS = 20.0
