@@ -84,7 +84,7 @@ def project(tmp_path, monkeypatch):
 
     monkeypatch.setattr(spark_job.SparkJob, "run", run_without_code)
     yield tmp_path
-    for name in ("words", "words.splitting", "letters"):
+    for name in ("words", "words.splitting", "words.base", "words.job", "letters"):
         sys.modules.pop(name, None)
 
 
@@ -188,6 +188,15 @@ def test_join_of_csv_and_json_lines(cluster, project):
     orders = (json.dumps({"user": str(n % 700), "item": n}) + "\n" for n in range(9000))
     Path("orders.jsonl").write_text("".join(orders))
     assert compare(cluster, job("Orders"), "users.csv", "orders.jsonl").words == 18_000
+
+
+@in_soak
+def test_job_in_a_package_with_relative_imports(cluster, project):
+    shutil.copy("code/jobs/jobs.py", "code/jobs/words/base.py")
+    text = "from .base import Count\n\n\nclass Words(Count):\n    pass\n"
+    Path("code/jobs/words/job.py").write_text(text)
+    sys.path.append(str(project / "code/jobs"))
+    assert on_spark(cluster, "words.job:Words", "few").counters == {"words": 4}
 
 
 @in_soak
