@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 from typing import TYPE_CHECKING, Any
 
-from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.units import format_bytes, plural
 from engine_cmd.flags import print_json
 
@@ -102,7 +101,7 @@ def _summary_line(request: Request, summary: Summary) -> str:
     app = job_title(request)
     if summary.notes.get("complete"):
         return f"{app}: was already complete; output in {summary.output}"
-    unit = "words" if _counts_words(request, summary) else "records"
+    unit = "words" if summary.notes.get("kernel") == "words" else "records"
     parts = [
         f"{app}: {format_bytes(summary.bytes)}, {summary.words:,} {unit}, "
         f"{summary.distinct:,} distinct in {summary.seconds:.2f} s "
@@ -115,15 +114,6 @@ def _summary_line(request: Request, summary: Summary) -> str:
         was = "was" if summary.deaths == 1 else "were"
         parts.append(f"{plural(summary.deaths, 'worker')} died and {was} replaced")
     return "; ".join([*parts, f"output in {summary.output}"])
-
-
-def _counts_words(request: Request, summary: Summary) -> bool:
-    """Return whether the job ran in the kernel of word count; other jobs count records."""
-    if request.app in BUILT_IN:
-        return request.app == "wordcount"
-    # Finding the class would import its file again. A subclass of WordCount needs this module.
-    module = BUILT_IN["wordcount"].partition(":")[0]
-    return bool(summary.notes.get("native")) and module in sys.modules
 
 
 def _megabytes_per_second(summary: Summary) -> float:

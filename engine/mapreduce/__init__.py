@@ -1,4 +1,4 @@
-"""MapReduce on the cores of one computer: any map and reduce, fault-tolerant worker processes.
+"""MapReduce on the cores of a computer or on Spark: any map and reduce, fault-tolerant workers.
 
 A *job* (`Job`) has `map` and `reduce`. Its inputs are cut into *splits*. The *coordinator* runs the
 *scheduler* (`Scheduler`), which is protocol logic without I/O and assigns splits to *workers*, one
@@ -18,8 +18,9 @@ Differences from the paper (Dean and Ghemawat, "MapReduce", OSDI 2004)
   number of splits, so there are no M x R files.
 * Section 3.3: there, workers rename outputs atomically and the file system picks a winner. Here,
   the first *report* of a task wins and is journaled, and only the coordinator renames files.
-* Section 3.6: backup tasks are left out. On one computer, a straggler is a worker that shares its
-  core, and a second copy of its task would slow it down further.
+* Section 3.6: there, the last tasks of a phase get backup executions. On one computer such a copy
+  takes CPU time from its original, so a task is copied only if its worker is stopped or gets far
+  less CPU time than the others (`stragglers`, `dispatcher`).
 """
 
 from __future__ import annotations

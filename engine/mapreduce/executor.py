@@ -73,7 +73,7 @@ class Executor:
         self.output_format = OutputFormat(*config.output_format)
         self._job_counters = job_counters(job)
         self._job_counters.clear()  # of `__init__`, which runs once in each worker
-        self._shuffle_reader = ShuffleReader(config)
+        self.shuffle_reader = ShuffleReader(config)
         self._pid = os.getpid()
         self._writer: RunWriter | None = None
         self._attempts: list[int] = []
@@ -176,8 +176,10 @@ class Executor:
         self._job_counters.clear()
         try:
             with self._wrap_errors(path):
-                with self._shuffle_reader.merged_segments(task, merge) as segments:
+                with self.shuffle_reader.merged_segments(task, merge) as segments:
                     keys, total, size, digest = self._write_part(segments, path, task)
+                # No key is in progress from here on, so --record-timeout does not apply.
+                self._update_progress(task.attempt, progress.REDUCING, task.partition)
                 size, digest = self.output_format.convert(self.job, path) or (size, digest)
             own = tuple(self._job_counters.items())
         except BaseException:

@@ -100,6 +100,8 @@ class JobEnvironment(Environment):
         try:
             lost = self.output.publish(job.work, manifest, self.crash_point)
             self._finish(job, lost)
+        except JobFailed as error:
+            self._finish(job, error=str(error))
         except OSError as error:
             where = error.filename or self.output.path
             text = f"{where}: the output cannot be put in place ({error.strerror})."

@@ -320,7 +320,7 @@ def _select_job_class(module: ModuleType, name: str, app: str) -> type[Job]:
         if not (isinstance(found, type) and issubclass(found, Job)):
             raise NotFoundError(f"{app}: {module.__name__} has no Job class called {name}.")
         return found
-    classes = [value for value in vars(module).values() if isinstance(value, type)]
+    classes = dict.fromkeys(value for value in vars(module).values() if isinstance(value, type))
     jobs = [c for c in classes if issubclass(c, Job) and c.__module__ == module.__name__]
     jobs = [job for job in jobs if issubclass(job, Pipeline)] or jobs
     if len(jobs) != 1:

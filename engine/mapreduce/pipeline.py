@@ -126,7 +126,8 @@ def _combine_summaries(steps: list[Summary]) -> Summary:
         attempts.update(step.attempts)
         counters.update(step.counters)
     first, last = steps[0], steps[-1]
-    notes = last.notes | {"native": first.notes.get("native", False), "steps": len(steps)}
+    notes = last.notes | {"steps": len(steps)}
+    notes |= {"native": first.notes.get("native", False), "kernel": first.notes.get("kernel", "")}
     notes.pop("complete", None)
     return last._replace(
         seconds=sum(step.seconds for step in steps),

@@ -198,9 +198,3 @@ class PythonExecutor(Executor):
 def _record_text(record: Any) -> str:
     """Return the beginning of a record, for messages."""
     return repr(record[:200]) if isinstance(record, str | bytes) else f"{record!r:.200}"
-
-
-def make_python_executor(config: JobConfig, job: Job, page: memoryview) -> Executor:
-    """Return the executor of a job that is not native."""
-    cls: type[Executor] = getattr(job, "_engine_executor", PythonExecutor)
-    return cls(config, job, page)

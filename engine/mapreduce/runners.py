@@ -301,7 +301,8 @@ def _summary_of(
     # Linux's ru_maxrss includes the memory of the parent process.
     own_peak = peak_memory_of(os.getpid()) or resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     counters = dict(result.counters)
-    attempts = {name: counters[name] for name in ("committed", "failed", "lost", "stale")}
+    names = ("committed", "failed", "lost", "stale", "superseded", "copies")
+    attempts = {name: counters.get(name, 0) for name in names}
     return Summary(
         monotonic() - start,
         counters["bytes"],
@@ -316,6 +317,7 @@ def _summary_of(
         counters["deaths"],
         {
             "native": bool(plan.job.native),
+            "kernel": plan.job.native,
             "runs": counters["runs"],
             "splits": counters["tasks"],
             "memory_bytes": plan.memory,

@@ -167,7 +167,7 @@ class _Tasks:
     def _reduce(self, partition: int, segments: list[SegmentRange], folder: str) -> TaskReport:
         def work(page: memoryview) -> Reduced:
             executor = self._make_executor(folder, page)
-            executor._shuffle_reader = _ReceivedSegments(executor.config, segments)
+            executor.shuffle_reader = _ReceivedSegments(executor.config, segments)
             # The number makes the name of the part unique among all attempts on all computers.
             attempt = int.from_bytes(os.urandom(4), "little")
             return executor.reduce(Reduce(attempt, partition, (), supervisor.skipped(partition)))

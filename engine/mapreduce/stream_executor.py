@@ -15,9 +15,10 @@ from time import monotonic_ns
 from typing import IO, Any
 
 from engine.mapreduce import progress
+from engine.mapreduce.apps.stream import split_line
 from engine.mapreduce.executor import AttemptFailed, MergedPart
 from engine.mapreduce.failure_tracker import describe_exit
-from engine.mapreduce.job import Pair, shipped_folder
+from engine.mapreduce.job import shipped_folder
 from engine.mapreduce.messages import Map, Reduce
 from engine.mapreduce.output_formats import OutputFormat
 from engine.mapreduce.python_executor import PythonExecutor
@@ -135,12 +136,6 @@ class StreamExecutor(PythonExecutor):
                 self.job.increment(found[1].decode("utf-8", "replace"), int(found[2]))
             elif sys.stderr is not None and not line.startswith(b"reporter:status:"):
                 sys.stderr.write(line.decode("utf-8", "replace"))
-
-
-def split_line(line: str) -> Pair:
-    """Return the text before the first tab and the text after it, which is None without a tab."""
-    key, tab, value = line.partition("\t")
-    return key, value if tab else None
 
 
 def _refuse_skip(method: str, skip: tuple[int, ...]) -> None:

@@ -91,10 +91,15 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
         from engine.mapreduce.native_executor import make_native_executor
 
         return make_native_executor(config, job, page)
-    from engine.mapreduce.python_executor import make_python_executor
+    from engine.mapreduce.apps.stream import Stream
+    from engine.mapreduce.python_executor import PythonExecutor
 
     if config.timed:
         from engine.mapreduce.timed_methods import time_methods
 
         time_methods(job, page)
-    return make_python_executor(config, job, page)
+    if isinstance(job, Stream):
+        from engine.mapreduce.stream_executor import StreamExecutor
+
+        return StreamExecutor(config, job, page)
+    return PythonExecutor(config, job, page)

@@ -257,12 +257,12 @@ def test_run_indexes_are_cached_until_the_run_is_dropped(
     assert read == [run[1] for run in found]
     again = commit_runs(words, tmp_path, ["g"], first=2)
     words.reduce(m.Reduce(902, 1, (found[0], again[0])))
-    assert [run[0] for run in words._shuffle_reader._index_cache] == [1, 3]
+    assert [run[0] for run in words.shuffle_reader._index_cache] == [1, 3]
     one_index = 2 * 8  # one section with two partitions
     monkeypatch.setattr(shuffle_reader, "INDEX_CACHE_BYTES", one_index)
     words = make_executor(words.config, new_page())
     words.reduce(m.Reduce(903, 1, (*found, *again)))
-    assert [run[0] for run in words._shuffle_reader._index_cache] == [1]
+    assert [run[0] for run in words.shuffle_reader._index_cache] == [1]
 
 
 def test_open_runs_max_follows_the_descriptor_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import sys
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 from datetime import date, timedelta
@@ -16,7 +17,8 @@ import pytest
 
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.kernels.shuffle import LargeGroup
-from engine.mapreduce import Job, JoinJob, run
+from engine.mapreduce import Job, JoinJob, progress, run
+from engine.mapreduce.output_formats import OutputFormat
 
 pytestmark = pytest.mark.usefixtures("folder")
 
@@ -353,3 +355,13 @@ def test_pair_that_does_not_fit_the_format_is_an_error_of_reduce():
     line = Odd.reduce.__code__.co_firstlineno + 1
     with pytest.raises(JobFailed, match=f"model.py, line {line}, in reduce, for key 7: complex"):
         run(Odd, write([7]))
+
+
+def test_record_timeout_does_not_apply_to_the_conversion_of_a_file(monkeypatch):
+    def convert(self, job, path):
+        seen.append(sys._getframe(1).f_locals["self"].page[progress.RECORD])
+
+    seen = []
+    monkeypatch.setattr(OutputFormat, "convert", convert)
+    run(Count, write([7]), reducers=1, on="inline")
+    assert seen == [0]

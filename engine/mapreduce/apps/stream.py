@@ -10,14 +10,12 @@ from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar
 
 from engine.mapreduce.job import Job, Pair
-from engine.mapreduce.stream_executor import StreamExecutor, split_line
 
 
 class Stream(Job):
     """Runs the commands in the options `map` and `reduce`; an empty one passes lines through."""
 
     options: ClassVar[dict[str, str]] = {"map": "", "reduce": ""}
-    _engine_executor = StreamExecutor
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
         """Yield the pair of a line that the map command has printed."""
@@ -31,3 +29,9 @@ class Stream(Job):
     def line(self, key: Any, value: Any) -> str:
         """Return the line of a pair."""
         return f"{key}" if value is None else f"{key}\t{value}"
+
+
+def split_line(line: str) -> Pair:
+    """Return the text before the first tab and the text after it, which is None without a tab."""
+    key, tab, value = line.partition("\t")
+    return key, value if tab else None
