@@ -171,8 +171,17 @@ def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
         }
         if number > 1:
             attributes |= {"records": "pairs", "native": ""}
+        else:
+            attributes |= _declared(pipeline, ("records", "record_bytes", "csv_delimiter"))
+        if number == len(steps):
+            attributes |= _declared(pipeline, ("output_format", "output_columns", "total_order"))
         found.append(type(step.__name__, (step,), attributes))
     return found
+
+
+def _declared(cls: type[Job], names: tuple[str, ...]) -> dict[str, Any]:
+    """Return those of these attributes that differ from the defaults of `Job`."""
+    return {name: getattr(cls, name) for name in names if getattr(cls, name) != getattr(Job, name)}
 
 
 def _split_step(app: str) -> tuple[str, int]:

@@ -11,7 +11,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable
 
-from engine.errors import JobFailed, RefusedError
+from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce.job import Job, Pipeline, shipped_paths
 from engine.mapreduce.job_loader import STEP_MARK, absolute_job_name, step_classes
 from engine.mapreduce.job_sources import shipped_checksum, source_checksums
@@ -26,6 +26,11 @@ RunJob = Callable[[Request], Summary]
 def run_pipeline(request: Request, pipeline: type[Pipeline], run_job: RunJob) -> Summary:
     """Run all steps with `run_job`, and return the summary of the whole pipeline."""
     steps = step_classes(pipeline, request.app)
+    if request.listen is not None:
+        raise UsageError(
+            f"{pipeline.__name__} has several steps, and workers that join work for one job; "
+            "run it with `engine mr run`."
+        )
     output = OutputDirectory(request.out)
     folder = os.path.join(output.path, STEPS)
     begun = os.path.isdir(folder)

@@ -224,9 +224,11 @@ def test_total_order_of_unusual_inputs(given):
 
 @pytest.mark.parametrize("fault", ["raise", "crash", "hang"])
 def test_bad_record_in_the_sample_is_left_to_its_task(fault):
+    own = os.getpid()
+
     class Poisoned(Sort):
         def map(self, document, line):
-            if line == "2" and first_time("sampled"):
+            if line == "2" and os.getpid() != own:
                 if fault == "hang":
                     signal.pause()
                 os._exit(3) if fault == "crash" else int("x")

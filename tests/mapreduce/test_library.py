@@ -120,16 +120,17 @@ def test_with_out_the_files_stay():
 def test_workers_run_at_the_same_time_when_called_from_a_thread():
     class Meet(Job):
         def map(self, document, line):
-            Path(f"began-{document}").touch()
+            Path(f"began-{os.getpid()}").touch()
             eventually(lambda: len(list(Path().glob("began-*"))) == 2)
-            yield os.getpid(), None
+            yield document, None
 
-        def reduce(self, pid, _):
-            yield pid, None
+        def reduce(self, document, _):
+            yield document, None
 
     with ThreadPoolExecutor(1) as pool:
-        pids = dict(pool.submit(run, Meet, "books", workers=2).result())
-    assert len(pids.keys() - {os.getpid()}) == 2
+        result = pool.submit(run, Meet, "books", workers=2).result()
+    assert dict(result) == {"a.txt": None, "b.txt": None}
+    assert not Path(f"began-{os.getpid()}").exists()
 
 
 def test_crash_does_not_end_the_program():

@@ -173,3 +173,22 @@ def test_failed_step_leaves_no_files_and_skips_are_limited_for_all_steps():
 def test_wrong_steps_are_refused(steps):
     with pytest.raises(UsageError, match="steps must be a list of Job classes"):
         run(type("Wrong", (Pipeline,), {"steps": steps, "__module__": __name__}), "in.txt")
+
+
+def test_attributes_of_a_pipeline_hold_for_its_first_and_last_step():
+    class Rows(Frequent):
+        def map(self, document, row):
+            yield row["word"], int(row["count"])
+
+    class Table(Pipeline):
+        steps = (Rows, Frequent)
+        records, output_format, output_columns = "csv", "jsonl", ("word", "count")
+
+    Path("in.csv").write_text("word,count\nto,2\nor,1\n")
+    assert list(run(Table, "in.csv", out="out")) == [{"word": "to", "count": 2}]
+
+
+def test_workers_cannot_join_a_pipeline():
+    ran = engine("mr", "coordinator", *COMMAND[2:], "--listen", "tcp://127.0.0.1:*")
+    assert (ran.code, os.path.exists("out")) == (2, False)
+    assert "run it with `engine mr run`" in ran.out
