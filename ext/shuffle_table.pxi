@@ -147,7 +147,8 @@ cdef class GroupTable:
     cdef Pairs held
     cdef int codec
     cdef uint32_t partitions
-    cdef int64_t limit
+    cdef int64_t memory_max
+    cdef readonly int64_t limit
     cdef object packer        # made when needed: it holds 256 KiB
     cdef object last          # the value added last: the same object again costs nothing
     cdef groups_bytes scratch, key_scratch
@@ -160,7 +161,8 @@ cdef class GroupTable:
         if not 0 < partitions < 1 << 31:
             raise ValueError(f"{partitions} partitions: there must be at least one")
         self.partitions = partitions
-        self.limit = min(memory, PAIR_COST * 2 ** 31)  # pairs are numbered with 32 bits
+        self.memory_max = min(memory, PAIR_COST * 2 ** 31)  # pairs are numbered with 32 bits
+        self.limit = self.memory_max
         self.codec = codec_number(codec)
         self.held = Pairs()
         self.failed_line = 0
@@ -188,6 +190,10 @@ cdef class GroupTable:
     def full(self):
         """Return whether the estimate exceeds the limit."""
         return self.held.used > self.limit
+
+    def reserve(self, int64_t size):
+        """Leave this many bytes of the limit to the caller, but at most half of it."""
+        self.limit = self.memory_max - min(size, self.memory_max // 2)
 
     # --- adding ---
 

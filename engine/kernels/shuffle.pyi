@@ -29,6 +29,11 @@ class GroupTable:
         """Estimated memory use in bytes."""
     @property
     def full(self) -> bool: ...
+    @property
+    def limit(self) -> int:
+        """Memory at which the table is full."""
+    def reserve(self, size: int) -> None:
+        """Leave this many bytes of the limit to the caller, but at most half of it."""
     def feed(
         self,
         map_function: Callable[[str, Any], Iterable[tuple[Any, Any]]],

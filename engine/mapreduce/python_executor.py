@@ -24,6 +24,9 @@ from engine.mapreduce.partition_reducer import PartitionReducer
 from engine.mapreduce.record_reader import read_records, record_line, record_place
 from engine.storage.sorted_runs import GROUPS, RunWriter, SegmentRange
 
+OBJECT_BYTES = 64
+"""Memory of a short str and its place in a list, without its text."""
+
 
 class PythonExecutor(Executor):
     """Executor of any `Job` that is not native."""
@@ -64,6 +67,7 @@ class PythonExecutor(Executor):
             records = read_records(self.job, *span, *callbacks)
         except JobFailed as error:  # it names the decoded copy
             raise JobFailed(str(error).replace(task.source, task.path)) from error
+        self._table.reserve(_estimate_memory(records, task.end - task.start))
         self.page[progress.BYTES] += task.end - task.start
         self.page[progress.PHASE] = progress.MAPPING
         done = 0
@@ -115,7 +119,7 @@ class PythonExecutor(Executor):
     def _combine_or_spill(self) -> None:
         if self.job.combine is not None:
             self._combine(self.job.combine)
-            if self._table.memory * 2 < self.config.memory:
+            if self._table.memory * 2 < self._table.limit:
                 return
         self._spill()
         self._first_task = self.page[progress.TASK]
@@ -193,6 +197,12 @@ class PythonExecutor(Executor):
             reducer = PartitionReducer(self.job, self.config, reader, task.skip)
             self._skipped_keys = reducer.skipped_keys
             return reducer.write(out, form)
+
+
+def _estimate_memory(records: list[Any], size: int) -> int:
+    """Return the approximate memory of the records of a split of `size` bytes."""
+    fields = len(records[0]) if records and isinstance(records[0], dict | tuple) else 0
+    return size + len(records) * OBJECT_BYTES * (1 + 2 * fields)
 
 
 def _record_text(record: Any) -> str:

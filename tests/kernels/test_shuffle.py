@@ -784,3 +784,11 @@ def test_reader_leaves_no_reference_cycles(fd: int) -> None:
         assert gc.collect() == 0
     finally:
         gc.enable()
+
+
+def test_reserved_memory_lowers_the_limit_by_at_most_half() -> None:
+    table = GroupTable(1, MEMORY)
+    table.add("key", "x" * (MEMORY * 3 // 4))
+    for reserved, limit in ((0, MEMORY), (MEMORY // 4, MEMORY * 3 // 4), (MEMORY, MEMORY // 2)):
+        table.reserve(reserved)
+        assert (table.limit, table.full) == (limit, reserved > 0)
