@@ -142,6 +142,7 @@ def nothing_left_behind() -> Iterator[None]:
         process.kill()
     psutil.wait_procs(alive, timeout=scaled_timeout(3))  # also reaps children of this process
     assert not descriptions, "processes were left behind:\n" + "\n".join(descriptions)
+    gc.collect()  # a `Result` in a cycle deletes its files only then
     files = [name for name in os.listdir(tempfile.gettempdir()) if "engine" in name]
     assert not files, f"temporary files were left behind: {', '.join(files)}"
 

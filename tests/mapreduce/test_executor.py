@@ -124,6 +124,25 @@ def reduce_to_text(executor: Executor, found: list[Any], partition: int = 0) -> 
 # --- commits -------------------------------------------------------------------------------------
 
 
+def test_each_report_has_only_the_counters_of_its_own_tasks(tmp_path: Path) -> None:
+    class Counting(Echo):
+        def map(self, document: str, record: str) -> Iterator[tuple[str, str]]:
+            self.increment("records")
+            return super().map(document, record)
+
+        def reduce(self, key: str, values: Any) -> Iterator[tuple[str, str]]:
+            self.increment("keys")
+            return super().reduce(key, values)
+
+    counting = make_executor(make_config(tmp_path, partitions=1), new_page(), Counting())
+    runs = commit_runs(counting, tmp_path, ["a\nb\n"])
+    counting.scan(map_task(tmp_path / "input-0", 1))
+    counting.abandon()
+    counting.scan(map_task(tmp_path / "input-0", 2))
+    assert counting.reduce(m.Reduce(9, 0, tuple(runs))).job_counters == (("keys", 2),)
+    assert counting.commit().job_counters == (("records", 2),)
+
+
 def test_commit_cost_has_a_minimum(words: Executor, tmp_path: Path) -> None:
     """With a cost by keys only, reading the same few words again would commit every millisecond."""
     commit_runs(words, tmp_path, ["a b c"])
