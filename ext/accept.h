@@ -73,9 +73,18 @@ static int accept_fits(const accept_rule *rule, int fd)
 /* Replacement for accept4. It reports refused connections as aborted by the peer. */
 static int accept_or_refuse(int s, struct sockaddr *from, socklen_t *size, int flags)
 {
-    int fd = accept4(s, from, size, flags);
-    if (fd < 0 && errno != EMFILE) return fd;
+    /* Each context has a thread that calls this. Without the lock, one could take the number of the
+     * reserve descriptor while another has closed it. Only a socket without a rule may block. */
     pthread_mutex_lock(&accept_lock);
+    int may_block = !accept_find(s);
+    if (may_block) pthread_mutex_unlock(&accept_lock);
+    int fd = accept4(s, from, size, flags), error = errno;
+    if (may_block) pthread_mutex_lock(&accept_lock);
+    if (fd < 0 && error != EMFILE) {
+        pthread_mutex_unlock(&accept_lock);
+        errno = error;
+        return fd;
+    }
     accept_rule *rule = accept_find(s);
     int fits = fd >= 0 && (!rule || accept_fits(rule, fd));
     if (fd < 0 && accept_spare >= 0) {

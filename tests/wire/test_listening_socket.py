@@ -137,6 +137,16 @@ def test_too_many_connections_do_not_stop_server(start: Callable[..., Server]) -
     assert int(server.read().split()[0]) >= CROWD - len(accepted) + 3
 
 
+def test_two_endpoints_do_not_take_each_others_reserve(start: Callable[..., Server]) -> None:
+    """A client that is refused connects to the other endpoint while the reserve is in use."""
+    server = start("ipc://*")
+    server.limit(len(server.descriptors()))
+    for address in (server.clients, server.admin) * 3000:
+        made, inside = connect_raw(address)
+        made.close()
+        assert not inside
+
+
 def gets_a_link(address: str) -> bool:
     with Dialer(address, role="client") as dialer:
         try:
