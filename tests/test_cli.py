@@ -32,7 +32,7 @@ SUMMARY = client.Summary(
     skipped=0,
     samples=(),
     deaths=0,
-    notes={},
+    notes={"kernel": "words"},
 )
 
 
@@ -165,7 +165,7 @@ def test_json_result_is_one_object(
         "output": str(tmp_path),
         "skipped": 0,
         "deaths": 0,
-        "notes": {},
+        "notes": {"kernel": "words"},
         "version": __version__,
         "error": None,
         "top": [["of", 12]],

@@ -58,6 +58,7 @@ def test_json_lines_are_any_values_and_blank_lines_are_none():
 
 @pytest.mark.parametrize("line", ['{"a": 1', "{} {}", "[" * 100_000, "9" * 5000], ids=range(4))
 def test_line_that_is_not_json_is_named_or_skipped(line):
+    sys.set_int_max_str_digits(4300)  # the default, which `engine kv` in this process has lifted
     path = save("a.jsonl", f"1\n\n{line}\n2\n".encode())
     with pytest.raises(JobFailed, match=r"byte 3 of \S+ \(line 3: .* not one JSON value"):
         records(path)
