@@ -122,6 +122,8 @@ def allocate():
 
 def fill_disk():
     """Redirect the open run or part to a device on which every write fails with ENOSPC."""
+    if PHASE == "map":
+        return  # the coordinator fills the journal's disk; a run is open here only after a spill
     with open("/dev/full", "wb") as full:
         for link in list(Path("/proc/self/fd").iterdir()):
             name = link.resolve().name
