@@ -99,7 +99,7 @@ class FaultInjector:
 
 
 class JobUnderFaults:
-    """One job on one corpus."""
+    """Runs a job on a corpus with each fault, and measures it."""
 
     def __init__(self, app: str, corpus: Corpus, work: Path) -> None:
         self.corpus, self.work = corpus, work

@@ -10,7 +10,6 @@ reported or skipped.
 from __future__ import annotations
 
 import errno
-import gc
 import mmap
 import os
 import select
@@ -25,7 +24,7 @@ from typing import Any, NoReturn
 from engine.mapreduce import messages, progress
 from engine.mapreduce.executor import flush_streams
 from engine.mapreduce.job_environment import PAGE_SAMPLE_NS, JobEnvironment, poll_timeout
-from engine.mapreduce.task_runner import TaskRunner, make_executor, start_heartbeat
+from engine.mapreduce.task_runner import TaskRunner, make_executor, start_heartbeat, tune_gc
 from engine.runtime import child_setup
 from engine.runtime.interpreter import has_pidfd
 from engine.runtime.limits import peak_memory_of
@@ -243,8 +242,7 @@ def _run_child(
     try:
         child_setup.become_child(f"engine: worker {node}", parent, None)
         start_heartbeat(page)
-        gc.freeze()  # a collection would copy the parent's memory, and run its finalizers
-        gc.set_threshold(50_000, 10, 50)  # the table has millions of objects without cycles
+        tune_gc()
         received = os.fdopen(tasks, "rb")
 
         def receive() -> Any:

@@ -11,11 +11,11 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
-from sys import version_info
 from typing import IO, TYPE_CHECKING
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.input_files import HEAD_BYTES, is_hidden
+from engine.mapreduce.output_formats import ZSTD_MODULE
 from engine.mapreduce.record_types import type_by_name
 
 if TYPE_CHECKING:
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 LAYERS_MAX = 4
 """A text that was compressed more often is refused."""
 TAR_HEADER_BYTES = 512
-ZSTD_MODULE = "compression.zstd" if version_info >= (3, 14) else "backports.zstd"
-"""Module that reads zstd; the backport is installed by the extra `zstd`."""
 
 
 # --- compressed texts ----------------------------------------------------------------------------

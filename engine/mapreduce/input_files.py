@@ -39,8 +39,8 @@ class InputFile(Record):
     warning: str = ""
     """Warning that a file in a directory may be unintended, or ""."""
     source: str = ""
-    """Where the data is, unless it is at `path`: the whole URL, which may contain credentials, or
-    the path of a spooled stream."""
+    """Location of the data if that is not `path`: the whole URL, which may contain credentials,
+    or the path of a spooled stream."""
     is_stream: bool = False
     """A second read may give other data, so the input is spooled before the job starts."""
 

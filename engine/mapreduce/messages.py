@@ -60,7 +60,7 @@ class Committed(Record):
     samples: tuple[str, ...]
     """Some of the skipped records, each as one sentence with file, offset and error."""
     job_counters: tuple[tuple[str, int], ...] = ()
-    """What the job has added with `Job.increment` for these splits."""
+    """Sums of `Job.increment` for these splits."""
     partition_bytes: tuple[int, ...] = ()
     """Size of each partition in the run."""
 
@@ -81,7 +81,7 @@ class Reduced(Record):
     samples: tuple[str, ...] = ()
     """Same as in `Committed`."""
     job_counters: tuple[tuple[str, int], ...] = ()
-    """What the job has added with `Job.increment` for this partition."""
+    """Sums of `Job.increment` for this partition."""
 
 
 NO_RUN = -1
@@ -327,7 +327,7 @@ class Activity(Record):
 
     node: int
     state: str
-    """As `ps` shows it: "R" running or ready to run, "T" or "t" stopped; any other is asleep."""
+    """Process state as in `ps`: "R" is running or ready, "T" and "t" are stopped, others sleep."""
     running: int
     """Nanoseconds on a core since its start; 0 if unknown."""
     waiting: int

@@ -22,16 +22,18 @@ from engine.record import Record
 from engine.storage.files import unlink_if_exists
 
 FORMATS = ("text", "csv", "jsonl", "parquet", "pairs")
+ZSTD_MODULE = "compression.zstd" if version_info >= (3, 14) else "backports.zstd"
+"""Module that reads and writes zstd; the backport is installed by the extra `zstd`."""
 COMPRESSIONS = {
     "gzip": (".gz", "gzip"),
     "bz2": (".bz2", "bz2"),
     "xz": (".xz", "lzma"),
-    "zstd": (".zst", "compression.zstd" if version_info >= (3, 14) else "backports.zstd"),
+    "zstd": (".zst", ZSTD_MODULE),
 }
 """Suffix and module of each compression."""
 PARQUET_COMPRESSIONS = ("", "gzip", "zstd")
 GZIP_LEVEL = 6
-"""That of the `gzip` program; Python's default, 9, is much slower for little gain."""
+"""Default level of the `gzip` program. Python's default, 9, is much slower for little gain."""
 XZ_PRESET = 3
 """Needs 32 MB in each worker; the default, 6, needs 94 MB."""
 _CHUNK_BYTES = 1 << 20

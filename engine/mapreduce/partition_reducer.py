@@ -22,13 +22,13 @@ from engine.mapreduce.secondary_sort import ValueSorter
 
 
 class PartitionReducer:
-    """One attempt of a reduce task. `skip` has the numbers of the keys that ended workers."""
+    """Runs an attempt of a reduce task. `skip` has the numbers of the keys that ended workers."""
 
     def __init__(
         self, job: Job, config: JobConfig, reader: GroupReader, skip: Sequence[int]
     ) -> None:
         self.skipped_keys: list[str] = []
-        """One sentence for each key that was left out."""
+        """Descriptions of the skipped keys, each with its reason."""
         self._job, self._reader = job, reader
         self._skip, self._skip_bad = frozenset(skip), config.skip_bad
         self._sorter = ValueSorter(job, config)

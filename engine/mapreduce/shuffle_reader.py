@@ -65,7 +65,7 @@ class _RunIndex(Record):
     ends: array[int]
     """End offset of every partition of every section."""
     identity: tuple[int, int]
-    """Of the file, before its index was verified; see `_identity_of`."""
+    """Identity of the file before its index was verified; see `_identity_of`."""
 
 
 class ShuffleReader:

@@ -10,7 +10,7 @@ from engine.record import Record
 
 
 class SinkState(Record):
-    """What a sink holds."""
+    """State of a sink: its manifest, and whether it has data."""
 
     manifest: dict[str, Any] | None = None
     """Manifest of the job that has written it last, or has begun to."""

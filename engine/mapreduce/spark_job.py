@@ -52,7 +52,7 @@ _STARTED_OVER = "the unfinished job started over, since Spark keeps no map outpu
 
 
 class SparkJob:
-    """One job, or one step of a pipeline, in a session; `archive` is the path of its archive."""
+    """Runs a job or a step of a pipeline in a session; `archive` is the path of its archive."""
 
     def __init__(
         self, session: Session, request: Request, output: OutputDirectory, archive: str

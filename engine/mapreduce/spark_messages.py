@@ -28,7 +28,7 @@ SHARED_STORAGE = (
 
 
 class TaskSettings(Record):
-    """What all tasks of a submission have in common."""
+    """Settings that all tasks of a submission share."""
 
     shared_folder: str
     """Directory into which they write: that of the output's parts, or of decoded copies."""
@@ -80,7 +80,7 @@ class TaskReport(Record):
     number: int
     """Number of the task, or its partition."""
     fields: tuple[Any, ...] = ()
-    """Those of a `Committed`, a `Reduced` or a `Failure`; path and size of a decoded copy."""
+    """Fields of a `Committed`, `Reduced` or `Failure`, or the path and size of a decoded copy."""
     deaths: int = 0
     peak_memory: int = 0
 

@@ -11,7 +11,6 @@ so counters are exact however often a task runs, which accumulators do not guara
 
 from __future__ import annotations
 
-import gc
 import os
 import socket
 import tempfile
@@ -45,7 +44,7 @@ from engine.mapreduce.spark_messages import (
     unpack,
 )
 from engine.mapreduce.spark_supervisor import TaskSupervisor
-from engine.mapreduce.task_runner import make_executor
+from engine.mapreduce.task_runner import make_executor, tune_gc
 from engine.storage.external_merge import Merge
 from engine.storage.files import read_at, write_atomically
 from engine.storage.sorted_runs import SegmentRange, open_run
@@ -183,8 +182,7 @@ class _Tasks:
 
     def _make_executor(self, scratch: str, page: memoryview) -> Executor:
         executor = make_executor(self._archive.enter(self._config._replace(scratch=scratch)), page)
-        gc.freeze()  # as in a local worker: only the job's own code creates cycles
-        gc.set_threshold(50_000, 10, 50)
+        tune_gc()
         return executor
 
     def _guarded(self, number: int, work: Callable[[], TaskReport]) -> TaskReport:

@@ -84,7 +84,7 @@ def _shard_revisions(revision: int) -> list[int]:
 
 
 class _Scan:
-    """One read of all pages of a range into `rows`, and the changes that the pages have seen."""
+    """Reads all pages of a range into `rows`, and records the changes that they include."""
 
     def __init__(self, store: Store, prefix: bytes, rows: IO[bytes]) -> None:
         self._store, self._prefix = store, prefix

@@ -5,6 +5,7 @@ The worker process receives tasks from a socket, the inline environment from a q
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable
 from typing import Any
 
@@ -79,6 +80,17 @@ def start_heartbeat(page: memoryview) -> None:
 
     counter, phase = progress.HEARTBEAT, progress.PHASE
     process.start_heartbeat(page, counter, phase, HEARTBEAT_PHASES, HEARTBEAT_MS)
+
+
+def tune_gc() -> None:
+    """Collect garbage rarely: the table has millions of objects without cycles.
+
+    Only the job's own code may create cycles. Objects that exist already are never scanned again,
+    so a forked worker neither copies their memory nor runs their finalizers.
+    """
+    gc.freeze()
+    gc.set_threshold(50_000, 10, 50)
+    gc.enable()
 
 
 def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None = None) -> Executor:

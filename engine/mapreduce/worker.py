@@ -15,7 +15,7 @@ from engine.errors import ConnectionFailed, EngineError
 from engine.kernels.process import set_title
 from engine.mapreduce import messages, progress
 from engine.mapreduce.executor import flush_streams
-from engine.mapreduce.task_runner import TaskRunner, make_executor, start_heartbeat
+from engine.mapreduce.task_runner import TaskRunner, make_executor, start_heartbeat, tune_gc
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.progress_pages import ProgressPages
 from engine.runtime.supervisor import parent_pipe
@@ -68,7 +68,7 @@ def _serve(dialer: Dialer, timeout: float | None) -> None:
         return
     page[progress.PHASE] = progress.IDLE
     if not executor.job.native:
-        _tune_gc()
+        tune_gc()
 
     def send(report: Any) -> None:
         flush_streams()  # after the last report of a job its workers are killed
@@ -94,13 +94,3 @@ def _received_stop(dialer: Dialer) -> bool:
     except ConnectionFailed:
         pass
     return False
-
-
-def _tune_gc() -> None:
-    """Collect garbage rarely: the table has millions of objects without cycles.
-
-    Only the job's own code may create cycles. Objects that exist already are never scanned again.
-    """
-    gc.freeze()
-    gc.set_threshold(50_000, 10, 50)
-    gc.enable()

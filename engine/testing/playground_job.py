@@ -10,7 +10,7 @@ from engine.mapreduce.job import Pair
 from engine.mapreduce.splits import SPLIT_BYTES_MIN
 
 BYTES_PER_SECOND = SPLIT_BYTES_MIN
-"""One task per second, so that the progress is steady."""
+"""Speed of a worker: one task per second, so that the progress is steady."""
 STEP_BYTES = 4096
 """Input between two pauses."""
 

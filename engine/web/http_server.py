@@ -57,11 +57,15 @@ class Response(Record):
     policy: str = POLICY
 
 
+def source_hash(text: str) -> str:
+    """Return the source expression by which a policy allows this inline script or style."""
+    return f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
+
+
 def page_policy(script: str, style: str) -> str:
     """Return a policy that allows a page only this script and style, and requests to its server."""
-    script, style = (b64encode(sha256(text.encode()).digest()).decode() for text in (script, style))
     return (
-        f"{POLICY}; script-src 'sha256-{script}'; style-src 'sha256-{style}'; "
+        f"{POLICY}; script-src {source_hash(script)}; style-src {source_hash(style)}; "
         "connect-src 'self'; img-src data:"
     )
 

@@ -7,14 +7,13 @@ policy allows only the page's own style and script, by their digests.
 from __future__ import annotations
 
 import re
-from base64 import b64encode
-from hashlib import sha256
 from html import escape
 from time import localtime, strftime
 from typing import Any
 
 from engine.mapreduce.units import format_bytes, format_duration, plural
 from engine.web import job_charts
+from engine.web.http_server import page_policy, source_hash
 from engine.web.job_style import STYLE
 
 Status = dict[str, Any]
@@ -53,17 +52,11 @@ follow();
 """
 
 
-def _digest(text: str) -> str:
-    return f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
-
-
 _REPORT_POLICY = (
-    f"default-src 'none'; style-src {_digest(STYLE)}; img-src data:; base-uri 'none'; "
+    f"default-src 'none'; style-src {source_hash(STYLE)}; img-src data:; base-uri 'none'; "
     "form-action 'none'"
 )
-POLICY = (
-    f"{_REPORT_POLICY}; script-src {_digest(SCRIPT)}; connect-src 'self'; frame-ancestors 'none'"
-)
+POLICY = page_policy(SCRIPT, STYLE)
 _INVISIBLE = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, changes of the writing direction, and bytes that were not valid UTF-8."""
 

@@ -19,7 +19,7 @@ import pytest
 from support import IN_CI, eventually, is_running
 
 PACKAGES = ("pyspark", "py4j", "pyarrow", "pandas", "numpy", "dateutil", "pytz", "tzdata", "six")
-"""What PySpark needs for Arrow."""
+"""Packages that PySpark needs for Arrow."""
 JVM_FLAGS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData"
 """For short-lived JVMs: these flags halve the processor time of their start."""
 START_SECONDS = 300
