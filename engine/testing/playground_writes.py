@@ -36,7 +36,7 @@ class WriteLedger:
         self._acknowledged: dict[str, str] = {}
         self._unknown: set[str] = set()
         self._lost: dict[str, str | None] = {}
-        """Value that a read returned for each lost write. A later correct read does not change it."""
+        """Value that a read returned for each lost write, even if a later read is correct."""
         self._compared = self._unknown_applied = 0
         self._compared_at: float | None = None
         self._per_second: Counter[int] = Counter()

@@ -81,7 +81,8 @@ def test_command_that_hangs_is_ended_by_the_record_timeout(skip_bad):
 
 
 def test_commands_end_with_their_killed_worker():
-    once = "tail -f /dev/null & echo $! > pid; kill -9 $PPID; wait"
+    # With the worker's pipe as its output, `tail` would end by itself.
+    once = "tail -f /dev/null > /dev/null & echo $! > pid; kill -9 $PPID; wait"
     result = stream(map=f"if mkdir first 2> /dev/null; then {once}; fi; cat", workers=1)
     assert (len(list(result)), result.summary.deaths) == (4, 1)
     eventually(lambda: not is_running(int(Path("pid").read_text())))
