@@ -1,19 +1,21 @@
 """Memory tests of the KV labs (kvsrv of 2024, kvsrv1 of 2025), about the server's process.
 
-They measure the resident memory of the process before and after, not the allocator. Two features of
-this store are missing in the labs' server: it caches the end of its log, so the cache is filled
-before the first measurement, and it keeps a history for watches, which is disabled. A hundred
-thousand clients are simulated by as many sessions over one connection, which the server cannot
-distinguish.
+They measure its live heap before and after (`heap_probe`). Two features of this store are missing
+in the labs' server: it caches the end of its log, so the cache is filled before the first
+measurement, and it keeps a history for watches, which is disabled. A hundred thousand clients are
+simulated by as many sessions over one connection, which the server cannot distinguish.
 """
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from time import monotonic
 from typing import Any
 
+import heap_probe
 import pytest
 from kv_cases import Make, disable_history
 from support import ci_or_full, scaled_timeout
@@ -28,10 +30,7 @@ from engine.sansio import SECOND, Received, Send, peer
 MEGABYTE = 1 << 20
 LARGE = 10 * MEGABYTE
 HALF = LARGE // 2
-EXACT = {
-    "program": str(Path(__file__).with_name("kv_mutant_server.py")),
-    "flags": ("--gives-back",),
-}
+PROGRAM = str(Path(__file__).with_name("kv_mutant_server.py"))
 CACHE_BYTES = 16 * MEGABYTE
 """Size of the cached end of the log."""
 FRAME = 256
@@ -39,10 +38,8 @@ WINDOW = 4
 """Frames in flight."""
 ANSWER_SECONDS = 60.0
 SETTLE_SECONDS = 10.0
-SETTLED = 20
-"""Consecutive measurements that must agree."""
-NOISE_BYTES = ci_or_full(MEGABYTE, 0)
-"""Tolerance for the allocator, whose caches vary between runs. A soak uses the labs' limits."""
+CACHE_SLACK_BYTES = ci_or_full(MEGABYTE, 0)
+"""Tolerance for the log cache, which evicts whole entries. A soak uses the labs' limits."""
 
 
 class RequestSender:
@@ -149,29 +146,48 @@ def fill_log_cache(sender: RequestSender) -> None:
         sender.run(WRITE, [(b"", 1, *commands.put(b"fill", text))])
 
 
-def check_growth(lab: Any, before: int, limit: int, what: str) -> None:
-    """Check that the server has grown by at most `limit` bytes since `before`, once its memory is
-    stable: retries of slow requests may still be in flight."""
-    seen: list[int] = []
-    limit += NOISE_BYTES
+class Heap:
+    """The live heap of a lab's only server."""
 
-    def settled() -> bool:
-        seen.append(lab.rss(0) - before)
-        last = seen[-SETTLED:]
-        still = len(last) == SETTLED and max(last) - min(last) <= limit // 100
-        return still and seen[-1] <= limit
+    def __init__(self, lab: Any, socket_path: str) -> None:
+        self._lab, self._socket_path = lab, socket_path
 
-    lab.until(settled, SETTLE_SECONDS)
-    assert seen[-1] <= limit, f"{seen[-1]:,} bytes more for {what}; the limit is {limit:,}"
-    lab.measurements.append(f"{what}: {seen[-1]:,} bytes more, of {limit:,}")
+    def size(self) -> int:
+        return heap_probe.heap_bytes(self._socket_path)
+
+    def check_growth(self, before: int, limit: int, what: str) -> None:
+        """Check that the heap gets to at most `limit` bytes over `before`. That may take a moment:
+        retries of slow requests may still be in flight."""
+        limit += CACHE_SLACK_BYTES
+        growth = 0
+
+        def within_limit() -> bool:
+            nonlocal growth
+            growth = self.size() - before
+            return growth <= limit
+
+        self._lab.until(within_limit, SETTLE_SECONDS)
+        assert growth <= limit, f"{growth:,} bytes more for {what}; the limit is {limit:,}"
+        self._lab.measurements.append(f"{what}: {growth:,} bytes more, of {limit:,}")
+
+
+@contextmanager
+def measured_server(make: Make, **how: Any) -> Iterator[tuple[Any, RequestSender, Heap]]:
+    """Start one server with a heap probe. Yields its lab, a connection and its heap."""
+    if not heap_probe.SUPPORTED:
+        pytest.skip("measuring the heap needs glibc 2.33 and Python's own allocator")
+    with tempfile.TemporaryDirectory() as folder:
+        path = f"{folder}/heap"
+        lab = make(1, program=PROGRAM, flags=("--heap-socket", path), **how)
+        with connect_sender(lab) as sender:
+            yield lab, sender, Heap(lab, path)
 
 
 def mem_get(make: Make) -> None:
     """Reading a large value leaves nothing in memory."""
-    lab = make(1, unreliable=True, **EXACT)
-    with connect_sender(lab) as sender:
+    with measured_server(make, unreliable=True) as (lab, sender, heap):
         fill_log_cache(sender)
-        before = lab.rss(0)
+        before = heap.size()
         first, second = lab.clerk(), lab.clerk()
         first.store.put("k", b"x" * LARGE)
         for clerk in (first, second):
@@ -179,7 +195,7 @@ def mem_get(make: Make) -> None:
             assert found is not None
             assert len(found.value) == LARGE
         second.store.put("k", b"0")
-        check_growth(lab, before, LARGE, "two reads of 10 MiB")
+        heap.check_growth(before, LARGE, "two reads of 10 MiB")
 
 
 def many_large_answers(make: Make, reads: int = 40) -> None:
@@ -202,73 +218,67 @@ def many_large_answers(make: Make, reads: int = 40) -> None:
 
 def mem_put(make: Make) -> None:
     """A replaced large value is freed."""
-    lab = make(1, **EXACT)
-    with connect_sender(lab) as sender:
+    with measured_server(make) as (lab, sender, heap):
         fill_log_cache(sender)
-        before = lab.rss(0)
+        before = heap.size()
         lab.clerk().store.put("k", b"x" * LARGE)
         lab.clerk().store.put("k", b"")
-        check_growth(lab, before, LARGE, "a value of 10 MiB that was replaced")
+        heap.check_growth(before, LARGE, "a value of 10 MiB that was replaced")
 
 
 def mem_append(make: Make) -> None:
     """Two large appends take little more than their result. The lab's have 10 MiB; their result
     would exceed the limit for responses and be refused."""
-    lab = make(1, **EXACT)
-    with connect_sender(lab) as sender:
+    with measured_server(make) as (lab, sender, heap):
         fill_log_cache(sender)
-        before = lab.rss(0)
+        before = heap.size()
         for _ in range(2):
             lab.clerk().store.append("k", b"x" * HALF)
-        check_growth(lab, before, 3 * HALF, "two appends of 5 MiB")
+        heap.check_growth(before, 3 * HALF, "two appends of 5 MiB")
 
 
 def mem_put_many(make: Make, clients: int = 100_000) -> None:
     """A client that has put once takes 200 bytes."""
-    lab = make(1, **EXACT)
-    with connect_sender(lab) as sender:
+    with measured_server(make) as (lab, sender, heap):
         fill_log_cache(sender)
         sender.window = 1  # entries of equal size keep the cached end of the log constant
         text = b"." * 1000
         sender.run(WRITE, ((b"", 1, *commands.put(b"k", text)) for _ in range(clients)))
-        before = lab.rss(0)
+        before = heap.size()
         puts = ((sender.session(n), 1, *commands.put(b"k", text)) for n in range(clients))
         assert sender.run(WRITE, puts) == clients
         with lab.clerk().store as store:
             assert store.info().sessions >= clients
-        check_growth(lab, before, 200 * clients, f"{clients:,} clients that put")
+        heap.check_growth(before, 200 * clients, f"{clients:,} clients that put")
 
 
 def mem_get_many(make: Make, clients: int = 100_000) -> None:
     """A client that only reads takes no session: ten bytes."""
-    lab = make(1, **EXACT)
-    with connect_sender(lab) as sender:
+    with measured_server(make) as (lab, sender, heap):
         lab.clerk().store.put("k", b"." * 10)
         fill_log_cache(sender)
         gets = [commands.get(b"k")] * clients
         sender.run(READ, gets)
-        before = lab.rss(0)
+        before = heap.size()
         assert sender.run(READ, gets) == clients
-        check_growth(lab, before, 10 * clients, f"{clients:,} clients that get")
+        heap.check_growth(before, 10 * clients, f"{clients:,} clients that get")
 
 
 def mem_appends(make: Make, appends: int = 1000, size: int = 1000) -> None:
     """A value that grew to a megabyte takes less than three."""
-    lab = make(1, **EXACT)
-    with connect_sender(lab) as sender:
+    with measured_server(make) as (_, sender, heap):
         fill_log_cache(sender)
-        before = lab.rss(0)
+        before = heap.size()
         text, session = b"." * size, sender.session(1)
         requests = ((session, n, *commands.append(b"k", text)) for n in range(1, appends + 1))
         assert sender.run(WRITE, requests) == appends
-        check_growth(lab, before, 3_000_000, f"{appends} appends")
+        heap.check_growth(before, 3_000_000, f"{appends} appends")
 
 
 def mem_versions_many(make: Make, clients: int = 100_000) -> None:
     """A versioned put needs no session: ten bytes for each client (the limit of 2026; that of 2025
     is 200)."""
-    lab = make(1, **EXACT)
-    with connect_sender(lab) as sender:
+    with measured_server(make) as (_, sender, heap):
         fill_log_cache(sender)
         sender.window = 1  # each version requires the previous one
         text = b"." * 1000
@@ -278,6 +288,6 @@ def mem_versions_many(make: Make, clients: int = 100_000) -> None:
             return ((b"", 1, *commands.put_version(b"k", text, n)) for n in range(first, last))
 
         sender.run(WRITE, puts(0, warm))
-        before = lab.rss(0)
+        before = heap.size()
         assert sender.run(WRITE, puts(warm, warm + clients)) == clients
-        check_growth(lab, before, 10 * clients, f"{clients:,} clients that put versions")
+        heap.check_growth(before, 10 * clients, f"{clients:,} clients that put versions")

@@ -1,6 +1,6 @@
-"""`engine` with a planted bug, or with memory that is returned at once: server of some labs' tests.
+"""`engine` with a planted bug or a heap probe: the server of some labs' tests.
 
-kv_mutant_server.py kv serve … [--plant BUG] [--gives-back]
+kv_mutant_server.py kv serve … [--plant BUG] [--heap-socket PATH]
 """
 
 from __future__ import annotations
@@ -10,13 +10,15 @@ import sys
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-from kv_mutants import SERVER_BUGS, give_back
+import heap_probe
+from kv_mutants import SERVER_BUGS
 
 from engine_cmd.main import main
 
-if "--gives-back" in sys.argv:
-    sys.argv.remove("--gives-back")
-    give_back()
+if "--heap-socket" in sys.argv:
+    at = sys.argv.index("--heap-socket")
+    heap_probe.serve(sys.argv[at + 1])
+    del sys.argv[at : at + 2]
 if "--plant" in sys.argv:
     at = sys.argv.index("--plant")
     for patch in SERVER_BUGS[sys.argv[at + 1]]:

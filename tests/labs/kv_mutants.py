@@ -21,18 +21,6 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.testing.simulations.kv.mutants import MUTANTS
 from engine.testing.simulator.mutation import Patch
 
-M_MMAP_THRESHOLD = -3
-
-
-def give_back() -> None:
-    """Return freed memory to the system: large blocks are always mapped. glibc does so only at
-    first and then keeps more and more, which is fast but hides a process's real need."""
-    import ctypes
-
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:
-        mallopt(M_MMAP_THRESHOLD, 128 << 10)
-
 
 def _keep_responses(original: Any) -> Any:
     """Store the responses to reads like those to writes."""

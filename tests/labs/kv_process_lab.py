@@ -21,7 +21,6 @@ from time import monotonic, monotonic_ns
 from types import MethodType
 from typing import Any, Self
 
-import psutil
 from raft_group import RaftGroup
 from support import TIME_FACTOR, check_speed, scaled_timeout
 
@@ -365,11 +364,6 @@ class KvLab:
             f"{s.applied}, revision {s.commands}, digest {s.digest:08x}"
             for at, s in self.statuses().items()
         )
-
-    def rss(self, at: int) -> int:
-        """Return the resident memory of a replica in bytes."""
-        pid = self.group.cluster.node(self.names[at]).process.pid
-        return int(psutil.Process(pid).memory_info().rss)
 
     # --- network ---------------------------------------------------------------------------------
 
