@@ -43,7 +43,7 @@ from system_info import environment
 from worker_failure import find_workers
 
 from engine.errors import EngineError
-from engine.mapreduce.job_state import JobState
+from engine.mapreduce.scheduling.job_state import JobState
 from engine.storage.journal import Journal
 
 WORKERS, CORES = 8, 2
@@ -52,7 +52,7 @@ STOPPED_SECONDS, RUNNING_SECONDS = 0.09, 0.01
 CLEAN, KILLED, STOPPED, NO_COPIES = "clean", "two killed", "one stopped", "one stopped, no copies"
 TARGETS = {KILLED: 1.25, STOPPED: 1.15}
 WITHOUT_COPIES = (
-    "import sys, engine.mapreduce.dispatcher as dispatcher, engine_cmd.main as command\n"
+    "import sys, engine.mapreduce.scheduling.dispatcher as dispatcher, engine_cmd.main as command\n"
     "dispatcher.COPIES_MAX = 0\n"
     "sys.exit(command.main(sys.argv[1:]))"
 )

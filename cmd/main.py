@@ -72,7 +72,7 @@ def run(argv: list[str]) -> int:
 
 def run_job(job: type[Job], argv: list[str]) -> int:
     """Run the job of a program that calls `engine.mapreduce.main`; return the exit code."""
-    from engine.mapreduce.job_loader import check_not_importing
+    from engine.mapreduce.loading.job_loader import check_not_importing
 
     check_not_importing(job)  # the engine itself may be importing the program's file
     return run_guarded(lambda rest: run_mr(job, rest), argv)

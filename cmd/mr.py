@@ -49,7 +49,7 @@ def run(argv: list[str]) -> int:
 
 def run_job(job: type[Job], argv: list[str]) -> int:
     """Run the job of a program; return the exit code. The flags are those of `run`, without APP."""
-    from engine.mapreduce.job_loader import job_name_of
+    from engine.mapreduce.loading.job_loader import job_name_of
 
     parser = Parser(
         prog=os.path.basename(sys.argv[0]) or job.__name__,
@@ -117,7 +117,7 @@ def worker(argv: list[str]) -> int:
     from engine.runtime.interpreter import with_hash_seed
 
     with_hash_seed(HASH_SEED)  # so that `hash` gives the same results in all workers
-    from engine.mapreduce.worker import join
+    from engine.mapreduce.execution.worker import join
 
     join(flags.join, flags.token)
     return 0

@@ -64,7 +64,7 @@ def stdout_to_stderr() -> Iterator[None]:
             yield
     finally:
         if saved_stdout >= 0:
-            from engine.mapreduce.executor import flush_streams
+            from engine.mapreduce.execution.executor import flush_streams
 
             flush_streams()  # a job may have another reference to `sys.stdout`
             os.dup2(saved_stdout, 1)

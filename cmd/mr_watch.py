@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.mapreduce import client
-from engine.mapreduce.input_files import public_name
-from engine.mapreduce.monitor import Monitor, Status
+from engine.mapreduce.inputs.input_files import public_name
+from engine.mapreduce.monitoring.monitor import Monitor, Status
 from engine.mapreduce.request import Request, Summary
 from engine.web.job_report import check_report_path, default_report_path, write_report
 from engine.web.job_server import JobStatusServer

@@ -9,7 +9,7 @@
 #include "memory.h"
 #include "run_blocks.h"
 
-/* As in engine/mapreduce/record_reader.py. */
+/* As in engine/mapreduce/inputs/record_reader.py. */
 #define RECORDS_BYTES_MAX ((size_t)64 << 20)
 #define RECORDS_TABLE_MIN ((size_t)64 << 10)
 #define RECORDS_TABLE_MAX ((size_t)2 << 30) /* offsets have 32 bits */

@@ -53,7 +53,7 @@ CORES = (
     "engine.backup.store_server",
     "engine.kv.state.state_machine",
     "engine.locks.lock_server",
-    "engine.mapreduce.scheduler",
+    "engine.mapreduce.scheduling.scheduler",
     "engine.raft.node",
     "engine.rpc",
     "engine.shards.configurations",
@@ -116,6 +116,27 @@ def test_upward_import_is_found() -> None:
     bad = Source("engine/wire/codec.py", "def f():\n    from engine.kv import aio\n")
     files = {"engine.wire.codec": bad, "engine.kv.aio": Source("engine/kv/aio.py", "")}
     assert list(upward_imports(files))
+
+
+MAPREDUCE_LAYERS = (
+    "scheduling", "outputs", "inputs", "loading", "execution", "monitoring", "environments",
+    "sinks", "spark",
+)  # fmt: skip
+
+
+def test_packages_of_mapreduce_import_only_those_before_them() -> None:
+    def level(module: str) -> int | None:
+        name = module.removeprefix("engine.mapreduce.").partition(".")[0]
+        return MAPREDUCE_LAYERS.index(name) if name in MAPREDUCE_LAYERS else None
+
+    between = [
+        (module, target)
+        for module, targets in graph(product(sources()), typing_too=True).items()
+        for target in targets
+        if level(module) is not None and level(target) is not None
+    ]
+    assert between
+    assert not [(module, target) for module, target in between if level(module) < level(target)]
 
 
 def imports_of_testing(files: dict[str, Source]) -> Iterator[str]:

@@ -8,9 +8,9 @@ shuffled to a worker and *reduced* to one output file. Only the coordinator puts
 (`OutputDirectory`). The *journal*, a write-ahead log, records each accepted file, so a new
 coordinator can resume the job after a crash.
 
-Read `job`, `client` and `planner` first, then `messages`, `scheduler` with its parts,
-`coordinator`, `worker`, `executor` and `shuffle_reader`. Guarantees and their limits:
-`docs/guarantees.md`.
+Read `job`, `client` and `planner` first, then `messages` and the packages, which import only those
+before them: `scheduling`, `outputs`, `inputs`, `loading`, `execution`, `monitoring`,
+`environments`, `sinks` and `spark`. Guarantees and their limits: `docs/guarantees.md`.
 
 Differences from the paper (Dean and Ghemawat, "MapReduce", OSDI 2004)
 
@@ -20,7 +20,7 @@ Differences from the paper (Dean and Ghemawat, "MapReduce", OSDI 2004)
   the first *report* of a task wins and is journaled, and only the coordinator renames files.
 * Section 3.6: there, the last tasks of a phase get backup executions. On one computer such a copy
   takes CPU time from its original, so a task is copied only if its worker is stopped or gets far
-  less CPU time than the others (`stragglers`, `dispatcher`).
+  less CPU time than the others (`scheduling.stragglers`).
 """
 
 from __future__ import annotations

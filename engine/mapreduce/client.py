@@ -7,7 +7,7 @@ Where a job runs (`engine.mapreduce.runners`):
   starting two workers takes longer than counting 16 MB.
 * else in worker processes on this computer, one per core.
 
-An output for a store or a URL is written to a local directory first (`engine.mapreduce.staging`).
+An output for a store or a URL is written to a local directory first (`sinks.staging`).
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from time import monotonic
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.finished_output import check_same_job, finished_summary, last_step
-from engine.mapreduce.input_files import is_url, public_name
+from engine.mapreduce.inputs.input_files import is_url, public_name
 from engine.mapreduce.job import Pipeline
-from engine.mapreduce.job_loader import find_job_class
-from engine.mapreduce.output_committer import (
+from engine.mapreduce.loading.job_loader import find_job_class
+from engine.mapreduce.outputs.output_committer import (
     OutputDirectory,
     read_manifest,
 )
@@ -49,7 +49,7 @@ def run(request: Request) -> Summary:
         with termination():
             if not is_url(request.out):
                 return _run_steps(request)
-            from engine.mapreduce.staging import run_staged
+            from engine.mapreduce.sinks.staging import run_staged
 
             return run_staged(request, _run_steps)
     except OSError as error:

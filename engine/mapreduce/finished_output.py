@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from engine.errors import RefusedError
-from engine.mapreduce import splits
+from engine.mapreduce.inputs import splits
 from engine.mapreduce.job import Job, Pipeline
-from engine.mapreduce.job_loader import absolute_job_name, find_job_class, step_classes
-from engine.mapreduce.output_formats import format_of_manifest
+from engine.mapreduce.loading.job_loader import absolute_job_name, find_job_class, step_classes
+from engine.mapreduce.outputs.output_formats import format_of_manifest
 from engine.mapreduce.planner import inputs_for_manifest, output_format_of
 from engine.mapreduce.request import Request, Summary
 

@@ -6,12 +6,12 @@ import sys
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from engine.mapreduce.job_environment import JobEnvironment
-from engine.mapreduce.scheduler import JobResult, Scheduler
+from engine.mapreduce.environments.job_environment import JobEnvironment
+from engine.mapreduce.scheduling.scheduler import JobResult, Scheduler
 from engine.sansio import Event, Ready, Server
 
 if TYPE_CHECKING:
-    from engine.mapreduce.monitor import Monitor
+    from engine.mapreduce.monitoring.monitor import Monitor
 
 
 def run_to_end(scheduler: Scheduler, environment: JobEnvironment) -> JobResult:
@@ -38,8 +38,8 @@ class _ObservedServer(Server):
     """Server that passes the inputs and outputs of each iteration to the job's observers."""
 
     def __init__(self, scheduler: Scheduler, environment: JobEnvironment) -> None:
-        from engine.mapreduce.progress_bar import ProgressBar
-        from engine.mapreduce.progress_meter import ProgressMeter
+        from engine.mapreduce.monitoring.progress_bar import ProgressBar
+        from engine.mapreduce.monitoring.progress_meter import ProgressMeter
 
         super().__init__(scheduler, environment)
         request, now = environment.plan.request, monotonic()

@@ -19,8 +19,8 @@ from engine.errors import UsageError
 from engine.kernels.shuffle_values import forget_dataclasses
 from engine.mapreduce import client
 from engine.mapreduce.job import Job
-from engine.mapreduce.job_loader import end_import_of, job_name_of
-from engine.mapreduce.output_reader import read_output
+from engine.mapreduce.loading.job_loader import end_import_of, job_name_of
+from engine.mapreduce.outputs.output_reader import read_output
 from engine.mapreduce.request import Request, Summary
 from engine.storage.files import remove_tree
 

@@ -128,14 +128,13 @@ class JobConfig(Record):
     skip_bad: int
     isa: str
     state_path: str = ""
-    """Path of the values that the job's program has set, or "": `engine.mapreduce.program_state`.
-    """
+    """Path of the values that the job's program has set (`loading.program_state`), or ""."""
     ranges: tuple[bytes, ...] = ()
     """With `Job.total_order`: the first encoded key of each partition but the first."""
     output_format: tuple[str, str] = ("text", "")
-    """Fields of an `engine.mapreduce.output_formats.OutputFormat`."""
+    """Fields of an `engine.mapreduce.outputs.output_formats.OutputFormat`."""
     timed: bool = False
-    """The job has a record timeout: see `engine.mapreduce.timed_methods`."""
+    """The job has a record timeout: see `engine.mapreduce.execution.timed_methods`."""
 
 
 @register_message(33)

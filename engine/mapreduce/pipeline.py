@@ -12,12 +12,17 @@ from collections import Counter
 from collections.abc import Callable
 
 from engine.errors import JobFailed, RefusedError, UsageError
+from engine.mapreduce.inputs.splits import find_inputs
 from engine.mapreduce.job import Job, Pipeline, shipped_paths
-from engine.mapreduce.job_loader import STEP_MARK, absolute_job_name, step_classes
-from engine.mapreduce.job_sources import shipped_checksum, source_checksums
-from engine.mapreduce.output_committer import STEPS, OutputDirectory, read_manifest, write_manifest
+from engine.mapreduce.loading.job_loader import STEP_MARK, absolute_job_name, step_classes
+from engine.mapreduce.loading.job_sources import shipped_checksum, source_checksums
+from engine.mapreduce.outputs.output_committer import (
+    STEPS,
+    OutputDirectory,
+    read_manifest,
+    write_manifest,
+)
 from engine.mapreduce.request import Request, Summary
-from engine.mapreduce.splits import find_inputs
 from engine.storage.files import DirectoryLock, remove_tree, write_atomically
 
 RunJob = Callable[[Request], Summary]

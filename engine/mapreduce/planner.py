@@ -15,22 +15,27 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
-from engine.mapreduce import splits
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.input_copies import Copier, make_input_copies, spool_streams
-from engine.mapreduce.input_files import is_local
+from engine.mapreduce.inputs import splits
+from engine.mapreduce.inputs.input_copies import Copier, make_input_copies, spool_streams
+from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.job import shipped_paths
-from engine.mapreduce.job_loader import JOB_PREFIX, absolute_job_name, create_job, find_job_class
+from engine.mapreduce.loading.job_loader import (
+    JOB_PREFIX,
+    absolute_job_name,
+    create_job,
+    find_job_class,
+)
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
-from engine.mapreduce.output_committer import SCRATCH_PREFIX, STEPS, OutputDirectory
-from engine.mapreduce.output_formats import OutputFormat
+from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, STEPS, OutputDirectory
+from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import Request
-from engine.mapreduce.scheduler_types import RecoveredJob
+from engine.mapreduce.scheduling.scheduler_types import RecoveredJob
 from engine.record import Record
 
 if TYPE_CHECKING:
     from engine.mapreduce.job import Job
-    from engine.mapreduce.program_state import ProgramState
+    from engine.mapreduce.loading.program_state import ProgramState
 
 MEMORY_BYTES = 512 << 20
 """Memory for the table and sort buffers of a worker: enough for five million distinct words."""
@@ -131,7 +136,7 @@ def make_plan(
         options = (("words", "letters"), *options)  # the only rule at that time
     job = create_job(cls, app, options)
     if not job.native:
-        from engine.mapreduce.job_errors import check_job
+        from engine.mapreduce.loading.job_errors import check_job
 
         check_job(job)
     output_format_of(request, job).check(job)
@@ -163,7 +168,7 @@ def make_plan(
         extra += (("given", _encode_names(names)),) if names else ()
         cut = splits.make_splits(inputs, job, workers, copies)
         if job.total_order is True:
-            from engine.mapreduce.total_order import sample_ranges
+            from engine.mapreduce.execution.total_order import sample_ranges
 
             timeout = request.record_timeout
             ranges = sample_ranges(job, inputs, copies, names, request.reducers, timeout)
@@ -286,24 +291,24 @@ def _job_fingerprint(
 
     extra = [("engine", __version__), ("letters", _letters_table(job))]
     if request.app not in BUILT_IN:
-        from engine.mapreduce.job_sources import source_checksums
+        from engine.mapreduce.loading.job_sources import source_checksums
 
         extra += source_checksums(sys.modules[type(job).__module__])
     if program_state is not None:
         from engine.kernels.checksum import crc32c
-        from engine.mapreduce.program_state import encode_state
+        from engine.mapreduce.loading.program_state import encode_state
 
         extra.append(("state", f"{crc32c(encode_state(program_state)):08x}"))
     if not job.native:
         extra.append(("hash", _hash_seed(job, request, seeded, program_state)))
     if job.shipped_files:
-        from engine.mapreduce.job_sources import shipped_checksum
+        from engine.mapreduce.loading.job_sources import shipped_checksum
 
         extra.append(("files", shipped_checksum(shipped_paths(type(job)).values())))
     extra.append(("output", " ".join(output_format_of(request, job))))
     encoding = request.encoding
     if encoding:
-        from engine.mapreduce.text_encodings import check_encoding
+        from engine.mapreduce.inputs.text_encodings import check_encoding
 
         encoding = check_encoding(encoding)
     return (*extra, ("encoding", encoding))
@@ -315,7 +320,7 @@ def _check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[
     The version itself may differ: file formats have versions of their own, and a built-in job is
     defined by its options and its rule for words.
     """
-    from engine.mapreduce.job_sources import is_built_in
+    from engine.mapreduce.loading.job_sources import is_built_in
 
     journaled = {"output": " ".join(OutputFormat())} | journaled
     ignored = {"engine", "hash", "given", "state", "ranges"}
@@ -338,7 +343,7 @@ def _must_start_over(job: Job, journaled: dict[str, str], now: dict[str, str]) -
         return False
     if "hash" in journaled:
         return journaled["hash"] != now["hash"] or now["hash"] == "random"
-    from engine.mapreduce.job_sources import uses_hash
+    from engine.mapreduce.loading.job_sources import uses_hash
 
     return uses_hash(sys.modules[type(job).__module__])  # e89d710 did not fix the seed
 
@@ -353,7 +358,7 @@ def _hash_seed(job: Job, request: Request, seeded: bool, program_state: ProgramS
         return HASH_UNUSED
     if program_state is None and _is_program_class(request):
         return "random"
-    from engine.mapreduce.job_sources import uses_hash
+    from engine.mapreduce.loading.job_sources import uses_hash
 
     if not uses_hash(sys.modules[type(job).__module__]):
         return HASH_UNUSED

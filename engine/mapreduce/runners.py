@@ -13,20 +13,20 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.job_loader import JOB_PREFIX, find_job_class, is_native
-from engine.mapreduce.output_committer import OutputDirectory
+from engine.mapreduce.inputs.splits import find_inputs
+from engine.mapreduce.loading.job_loader import JOB_PREFIX, find_job_class, is_native
+from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import HASH_SEED, MEMORY_BYTES, Plan, make_job_config, make_plan
 from engine.mapreduce.request import Request, Summary, limit_warnings
-from engine.mapreduce.splits import find_inputs
 from engine.sansio import SECOND
 from engine.storage.files import remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
 
 if TYPE_CHECKING:
+    from engine.mapreduce.environments.job_environment import JobEnvironment
     from engine.mapreduce.job import Job
-    from engine.mapreduce.job_environment import JobEnvironment
-    from engine.mapreduce.program_state import ProgramState
-    from engine.mapreduce.scheduler import JobResult
+    from engine.mapreduce.loading.program_state import ProgramState
+    from engine.mapreduce.scheduling.scheduler import JobResult
 
 Runner = Callable[[Request, OutputDirectory, bool, float], Summary]
 """(request, locked output directory, whether to resume, start time) -> summary"""
@@ -64,7 +64,11 @@ def _capture_state(request: Request) -> ProgramState | None:
         return None
     if reason := import_obstacle(cls):
         raise UsageError(f"Workers import the job again, but {reason}, or run it with --on inline.")
-    from engine.mapreduce.program_state import ProgramState, capture_settings, capture_values
+    from engine.mapreduce.loading.program_state import (
+        ProgramState,
+        capture_settings,
+        capture_values,
+    )
 
     spec = getattr(sys.modules[cls.__module__], "__spec__", None)
     module = "" if spec is None or cls.__module__.startswith(JOB_PREFIX) else spec.name
@@ -94,7 +98,7 @@ def choose_runner(request: Request) -> tuple[Runner, Request]:
     request = request._replace(job=cls)
     if is_native(cls):
         return run_inline, request
-    from engine.mapreduce.forked_environment import can_fork
+    from engine.mapreduce.environments.forked_environment import can_fork
 
     if can_fork():
         return run_forked, request
@@ -112,7 +116,7 @@ def run_inline(request: Request, output: OutputDirectory, resume: bool, start: f
 
 
 def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summary:
-    from engine.mapreduce.inline_environment import InlineEnvironment
+    from engine.mapreduce.environments.inline_environment import InlineEnvironment
 
     with _open_journal(plan, output) as journal:
         environment = InlineEnvironment(plan, journal, output)
@@ -122,8 +126,8 @@ def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summa
 
 def run_forked(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
     """Run the job in child processes that are forked from this one; without `fork`, in one."""
-    from engine.mapreduce import python_executor  # noqa: F401  # before the fork
-    from engine.mapreduce.forked_environment import ForkedEnvironment, can_fork
+    from engine.mapreduce.environments.forked_environment import ForkedEnvironment, can_fork
+    from engine.mapreduce.execution import python_executor  # noqa: F401  # before the fork
     from engine.runtime.limits import usable_cores
 
     workers = (request.workers or usable_cores()) if request.fork else 1
@@ -145,9 +149,9 @@ def run_local(request: Request, output: OutputDirectory, resume: bool, start: fl
     Workers of the built-in jobs are forked from this process, which has already imported what they
     need. Others import the job again, in processes with the same hash seed for the whole job.
     """
-    from engine.mapreduce import native_executor, python_executor, worker  # noqa: F401
-    from engine.mapreduce.executor import flush_streams
-    from engine.mapreduce.job_loader import preload
+    from engine.mapreduce.execution import native_executor, python_executor, worker  # noqa: F401
+    from engine.mapreduce.execution.executor import flush_streams
+    from engine.mapreduce.loading.job_loader import preload
     from engine.runtime.limits import usable_cores
     from engine.runtime.supervisor import Supervisor
 
@@ -167,7 +171,7 @@ def run_local(request: Request, output: OutputDirectory, resume: bool, start: fl
             if request.listen is None:
                 supervisor.start(range(workers))  # they connect once the listener exists
         # These imports are only for the coordinator, and run while the workers start.
-        from engine.mapreduce.coordinator import CoordinatorEnvironment
+        from engine.mapreduce.environments.coordinator import CoordinatorEnvironment
         from engine.wire.endpoint import Listener
 
         listener = stack.enter_context(Listener(address, token=token))
@@ -186,11 +190,11 @@ def run_local(request: Request, output: OutputDirectory, resume: bool, start: fl
 
 
 def run_spark(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run the job on the executors of a Spark cluster; see `engine.mapreduce.spark_job`."""
-    from engine.mapreduce.program_state import encode_state
-    from engine.mapreduce.spark_archive import JobArchive
-    from engine.mapreduce.spark_job import SparkJob
-    from engine.mapreduce.spark_session import open_session
+    """Run the job on the executors of a Spark cluster; see `engine.mapreduce.spark.cluster_job`."""
+    from engine.mapreduce.loading.program_state import encode_state
+    from engine.mapreduce.spark.archive import JobArchive
+    from engine.mapreduce.spark.cluster_job import SparkJob
+    from engine.mapreduce.spark.session import open_session
 
     if request.listen is not None:
         raise UsageError("On Spark the executors are the workers, so others cannot join.")
@@ -244,7 +248,7 @@ def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
         os.makedirs(scratch, mode=0o700, exist_ok=True)
         os.makedirs(output.parts_path, mode=0o700, exist_ok=True)
         if plan.program_state is not None:
-            from engine.mapreduce.program_state import write_state
+            from engine.mapreduce.loading.program_state import write_state
 
             write_state(output.state_path, plan.program_state)
         yield journal
@@ -256,7 +260,7 @@ def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
 
 def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> JobResult:
     from engine.mapreduce.job_loop import run_to_end
-    from engine.mapreduce.scheduler import Scheduler, SchedulerConfig
+    from engine.mapreduce.scheduling.scheduler import Scheduler, SchedulerConfig
 
     plan = environment.plan
     request, planned = plan.request, plan.planned
@@ -332,7 +336,7 @@ def _warnings(plan: Plan, counters: dict[str, int]) -> tuple[str, ...]:
     warnings = list(dict.fromkeys(entry.warning for entry in plan.inputs if entry.warning))
     warnings = limit_warnings(warnings, "such inputs")
     if counters["malformed"]:
-        from engine.mapreduce.malformed_text import describe_malformed
+        from engine.mapreduce.inputs.malformed_text import describe_malformed
 
         encoding = dict(plan.planned.extra).get("encoding", "")
         warnings += describe_malformed(plan.inputs, plan.job, encoding)

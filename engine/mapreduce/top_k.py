@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from engine.errors import JobFailed, NotFoundError
-from engine.mapreduce.input_files import is_url
-from engine.mapreduce.output_committer import OUTPUT_PREFIX, read_manifest
+from engine.mapreduce.inputs.input_files import is_url
+from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX, read_manifest
 
 
 def top_k(out: str, k: int) -> list[tuple[str, int]]:
@@ -59,9 +59,9 @@ def _candidates(out: str, k: int) -> Iterator[tuple[int, bytes]]:
 
 def _counts(out: str) -> Iterator[tuple[int, bytes]]:
     """Yield (-value, key) of all records of an output in any format."""
-    from engine.mapreduce.output_reader import read_files
-    from engine.mapreduce.output_rows import cell_text
-    from engine.mapreduce.staging import open_sink
+    from engine.mapreduce.outputs.output_reader import read_files
+    from engine.mapreduce.outputs.output_rows import cell_text
+    from engine.mapreduce.sinks.staging import open_sink
 
     for path, records in open_sink(out).read_files() if is_url(out) else read_files(out):
         for number, record in enumerate(records, 1):

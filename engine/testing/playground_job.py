@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator
 
 from engine.mapreduce.apps.wordcount import WordCount
+from engine.mapreduce.inputs.splits import SPLIT_BYTES_MIN
 from engine.mapreduce.job import Pair
-from engine.mapreduce.splits import SPLIT_BYTES_MIN
 
 BYTES_PER_SECOND = SPLIT_BYTES_MIN
 """Speed of a worker: one task per second, so that the progress is steady."""

@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from engine.errors import UsageError
-from engine.mapreduce.input_files import is_url, public_name
+from engine.mapreduce.inputs.input_files import is_url, public_name
 from engine.storage.files import write_atomically
 from engine.web.job_page import HEAD, render_page
 

@@ -24,7 +24,7 @@ from support import ci_or_full
 
 from engine.kernels.shuffle import GroupReader, GroupTable, decode_key, encode_key
 from engine.kernels.shuffle_values import forget_dataclasses, pack_exactly, unpack_exactly
-from engine.mapreduce.pair_files import decode_pairs, pair_encoder
+from engine.mapreduce.outputs.pair_files import decode_pairs, pair_encoder
 
 EXAMPLES = settings(max_examples=ci_or_full(40, 2000), deadline=None, derandomize=True)
 

@@ -9,8 +9,8 @@ import pytest
 
 from engine.mapreduce import Job, runners
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.output_committer import OutputDirectory
-from engine.mapreduce.pair_files import read_pairs
+from engine.mapreduce.outputs.output_committer import OutputDirectory
+from engine.mapreduce.outputs.pair_files import read_pairs
 
 
 class Collect(Job):

@@ -11,7 +11,7 @@ import pytest
 from engine.errors import DamagedData, JobFailed, NotFoundError, RefusedError, UsageError
 from engine.mapreduce import client
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.output_committer import OutputDirectory
+from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.storage.journal import Journal
 
 
@@ -125,7 +125,9 @@ def test_force_removes_the_scratch_of_a_killed_job(folder, monkeypatch):
     os.mkdir("scratch")
     monkeypatch.setattr(OutputDirectory, "release", lambda self, keep=False: self._unlock())
     monkeypatch.setattr("engine.mapreduce.runners.remove_tree", lambda path: None)
-    monkeypatch.setattr("engine.mapreduce.job_environment.remove_tree", lambda path: None)
+    monkeypatch.setattr(
+        "engine.mapreduce.environments.job_environment.remove_tree", lambda path: None
+    )
     run(request(scratch="scratch"))
     assert os.listdir("scratch")
     os.unlink("out/manifest.json")
@@ -147,7 +149,8 @@ def test_disk_error_raises_job_failed(folder, monkeypatch):
 
 def test_sigterm_cleans_up(folder, monkeypatch):
     monkeypatch.setattr(
-        "engine.mapreduce.splits.make_splits", lambda *_: os.kill(os.getpid(), signal.SIGTERM)
+        "engine.mapreduce.inputs.splits.make_splits",
+        lambda *_: os.kill(os.getpid(), signal.SIGTERM),
     )
     with pytest.raises(client.Terminated):
         run(request())

@@ -14,9 +14,9 @@ from mapreduce.input_jobs import Collect, records, request
 from support import ci_or_full
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce import csv_records
 from engine.mapreduce.client import run
-from engine.mapreduce.record_reader import read_records, record_offset
+from engine.mapreduce.inputs import csv_records
+from engine.mapreduce.inputs.record_reader import read_records, record_offset
 
 pytestmark = pytest.mark.usefixtures("folder")
 ROWS = [{"name": "Lovelace, Ada", "note": 'a "b"'}, {"name": "Zoë", "note": ""}]

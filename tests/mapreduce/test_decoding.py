@@ -20,8 +20,8 @@ from threading import main_thread
 import pytest
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce import (
-    Job,
+from engine.mapreduce import Job
+from engine.mapreduce.inputs import (
     decoding,
     formats,
     malformed_text,

@@ -23,19 +23,13 @@ from support import eventually, run
 
 from engine.errors import ConnectionFailed, UsageError
 from engine.kernels.checksum import crc32c
-from engine.mapreduce import (
-    Job,
-    executor,
-    inline_environment,
-    progress,
-    python_executor,
-    shuffle_reader,
-    worker,
-)
+from engine.mapreduce import Job, progress
 from engine.mapreduce import messages as m
-from engine.mapreduce.executor import AttemptFailed, Executor
-from engine.mapreduce.splits import file_identity
-from engine.mapreduce.task_runner import TaskRunner, make_executor
+from engine.mapreduce.environments import inline_environment
+from engine.mapreduce.execution import executor, python_executor, shuffle_reader, worker
+from engine.mapreduce.execution.executor import AttemptFailed, Executor
+from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
+from engine.mapreduce.inputs.splits import file_identity
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.progress_pages import ProgressPages
 from engine.sansio import Job as WorldJob
@@ -421,7 +415,7 @@ def test_full_disk_fails_the_attempt_with_reason_space(
     def full(fd: int, data: bytes) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr("engine.mapreduce.row_writer.write_all", full)
+    monkeypatch.setattr("engine.mapreduce.execution.row_writer.write_all", full)
     with pytest.raises(AttemptFailed, match="no space left") as caught:
         reduce_to_text(echo, found)
     assert caught.value.reason == "space"

@@ -14,8 +14,9 @@ from mapreduce.input_jobs import collected, leave_killed_job, records, request
 from support import import_or_skip
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
-from engine.mapreduce import Job, splits
+from engine.mapreduce import Job
 from engine.mapreduce.client import Request, run
+from engine.mapreduce.inputs import splits
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,7 @@ import pytest
 
 from engine.errors import NotFoundError, UsageError
 from engine.mapreduce import Job
-from engine.mapreduce.job_loader import absolute_job_name, load_job
+from engine.mapreduce.loading.job_loader import absolute_job_name, load_job
 
 ONE = """
 from engine.mapreduce import Job

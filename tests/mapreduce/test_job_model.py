@@ -18,7 +18,7 @@ import pytest
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.kernels.shuffle import LargeGroup
 from engine.mapreduce import Job, JoinJob, progress, run
-from engine.mapreduce.output_formats import OutputFormat
+from engine.mapreduce.outputs.output_formats import OutputFormat
 
 pytestmark = pytest.mark.usefixtures("folder")
 

@@ -10,13 +10,13 @@ import pytest
 from support import ci_or_full
 
 from engine.mapreduce import messages as m
-from engine.mapreduce import monitor as monitor_module
 from engine.mapreduce import progress
-from engine.mapreduce.monitor import DEAD_WORKERS_MAX, ERRORS_MAX, RATES_MAX, Monitor
-from engine.mapreduce.progress_bar import fit_line, line_parts
-from engine.mapreduce.progress_meter import ProgressMeter
-from engine.mapreduce.scheduler import RecoveredJob, Scheduler, SchedulerConfig
-from engine.mapreduce.timeline import SPANS_MAX, Span, Timeline
+from engine.mapreduce.monitoring import monitor as monitor_module
+from engine.mapreduce.monitoring.monitor import DEAD_WORKERS_MAX, ERRORS_MAX, RATES_MAX, Monitor
+from engine.mapreduce.monitoring.progress_bar import fit_line, line_parts
+from engine.mapreduce.monitoring.progress_meter import ProgressMeter
+from engine.mapreduce.monitoring.timeline import SPANS_MAX, Span, Timeline
+from engine.mapreduce.scheduling.scheduler import RecoveredJob, Scheduler, SchedulerConfig
 from engine.mapreduce.units import format_duration
 from engine.sansio import SECOND, Link, ProcessExited, ProgressChanged, Received, Synced
 from engine.web.job_page import render_page

@@ -9,10 +9,10 @@ import pytest
 
 from engine.mapreduce import messages as m
 from engine.mapreduce import progress
-from engine.mapreduce.executor import AttemptFailed
-from engine.mapreduce.native_executor import NativeExecutor
-from engine.mapreduce.splits import file_identity
-from engine.mapreduce.task_runner import make_executor
+from engine.mapreduce.execution.executor import AttemptFailed
+from engine.mapreduce.execution.native_executor import NativeExecutor
+from engine.mapreduce.execution.task_runner import make_executor
+from engine.mapreduce.inputs.splits import file_identity
 
 
 def new_executor(folder: Path, **options: str) -> NativeExecutor:

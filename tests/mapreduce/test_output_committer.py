@@ -10,7 +10,7 @@ import pytest
 from engine.errors import RefusedError
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.messages import OutputAccepted, Publish
-from engine.mapreduce.output_committer import OutputDirectory, read_manifest
+from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
 
 
 class Interrupted(Exception):

@@ -20,11 +20,17 @@ import pytest
 from support import import_or_skip
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
-from engine.mapreduce import Job, Pipeline, client, output_rows, parquet_output
+from engine.mapreduce import Job, Pipeline, client
 from engine.mapreduce.apps.wordcount import WordCount
-from engine.mapreduce.output_committer import OutputDirectory, read_manifest
-from engine.mapreduce.output_formats import COMPRESSIONS, FORMATS, OutputFormat, measure_file
-from engine.mapreduce.output_reader import read_output
+from engine.mapreduce.outputs import output_rows, parquet_output
+from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
+from engine.mapreduce.outputs.output_formats import (
+    COMPRESSIONS,
+    FORMATS,
+    OutputFormat,
+    measure_file,
+)
+from engine.mapreduce.outputs.output_reader import read_output
 from engine.mapreduce.top_k import top_k
 
 TEXT = "the whale and the sea\nthe café and a whale\n"
@@ -246,7 +252,9 @@ def kill_at(monkeypatch, point):
             self.output.interrupted = True  # keeps the files, as a kill does
             raise Killed
 
-    monkeypatch.setattr("engine.mapreduce.job_environment.JobEnvironment.crash_point", crash_point)
+    monkeypatch.setattr(
+        "engine.mapreduce.environments.job_environment.JobEnvironment.crash_point", crash_point
+    )
 
 
 @pytest.mark.parametrize("point", ["synced", "renamed", "placed", "complete"])

@@ -22,8 +22,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from engine.errors import UsageError
-from engine.mapreduce import object_codec
-from engine.mapreduce.program_state import (
+from engine.mapreduce.loading import object_codec
+from engine.mapreduce.loading.program_state import (
     ProgramState,
     capture_values,
     encode_state,

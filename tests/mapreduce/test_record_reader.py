@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from engine.errors import JobFailed
-from engine.mapreduce import Job, record_reader
+from engine.mapreduce import Job
+from engine.mapreduce.inputs import record_reader
 
 
 class Files(Job):

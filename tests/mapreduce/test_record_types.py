@@ -13,10 +13,10 @@ from mapreduce.input_jobs import Collect, collected, records, request
 from support import import_or_skip
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce import parquet_records, splits
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.pair_files import pair_encoder
-from engine.mapreduce.record_reader import read_records, record_place
+from engine.mapreduce.inputs import parquet_records, splits
+from engine.mapreduce.inputs.record_reader import read_records, record_place
+from engine.mapreduce.outputs.pair_files import pair_encoder
 
 
 @pytest.fixture(autouse=True)

@@ -23,8 +23,8 @@ from mapreduce.input_jobs import collected
 from support import ci_or_full, engine, import_or_skip, run
 
 from engine.errors import UsageError
-from engine.mapreduce import splits
-from engine.mapreduce.input_files import public_name
+from engine.mapreduce.inputs import splits
+from engine.mapreduce.inputs.input_files import public_name
 
 COLLECT = ("mr", "run", f"{input_jobs.__file__}:Collect", "--out", "out", "--reducers", "1")
 LOGIN = "ada:hunter2"

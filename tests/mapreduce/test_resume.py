@@ -15,10 +15,11 @@ import pytest
 from engine.errors import JobFailed, RefusedError
 from engine.kernels.checksum import crc32c
 from engine.kernels.words import LETTERS
-from engine.mapreduce import messages, planner, runners, splits
+from engine.mapreduce import messages, planner, runners
 from engine.mapreduce.apps import index
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.output_committer import OutputDirectory
+from engine.mapreduce.inputs import splits
+from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.storage.journal import Journal
 
 JOB = """
@@ -153,7 +154,7 @@ def test_inline_job_without_hash_is_resumed(folder, monkeypatch, app):
 
 def test_inline_job_of_a_program_starts_over(folder, monkeypatch):
     """The program may have set other values, which are only compared for jobs on workers."""
-    from engine.mapreduce.job_loader import find_job_class, job_name_of
+    from engine.mapreduce.loading.job_loader import find_job_class, job_name_of
 
     monkeypatch.syspath_prepend(str(folder))
     job = find_job_class("job:Count")
@@ -165,7 +166,7 @@ def test_inline_job_of_a_program_starts_over(folder, monkeypatch):
 
 def test_job_on_workers_starts_over_when_program_values_changed(folder, monkeypatch):
     """Also if they change by themselves, such as the program's start time."""
-    from engine.mapreduce.job_loader import find_job_class, job_name_of
+    from engine.mapreduce.loading.job_loader import find_job_class, job_name_of
 
     monkeypatch.syspath_prepend(str(folder))
     text = JOB.replace("class", "import time\nSTARTED = time.time()\nclass")

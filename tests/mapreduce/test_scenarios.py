@@ -23,7 +23,7 @@ import pytest
 from scenario_runner import check_golden, find_command, scenarios
 
 from engine.mapreduce import messages as m
-from engine.mapreduce.scheduler import RecoveredJob, Scheduler, SchedulerConfig
+from engine.mapreduce.scheduling.scheduler import RecoveredJob, Scheduler, SchedulerConfig
 from engine.sansio import (
     SECOND,
     Event,

@@ -11,8 +11,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from support import ci_or_full
 
 from engine.mapreduce import messages as m
-from engine.mapreduce.attempts import MAP, REDUCE, WorkerState
-from engine.mapreduce.failure_tracker import (
+from engine.mapreduce.progress import IDLE, MAPPING, PAGE_WORDS, PHASE, RECORD, UPDATES
+from engine.mapreduce.scheduling.attempts import MAP, REDUCE, WorkerState
+from engine.mapreduce.scheduling.failure_tracker import (
     BAD_FILES_MAX,
     CRASHES_MAX,
     DEATHS_MAX,
@@ -20,10 +21,9 @@ from engine.mapreduce.failure_tracker import (
     FailureTracker,
     is_crash,
 )
-from engine.mapreduce.job_state import JobState
-from engine.mapreduce.progress import IDLE, MAPPING, PAGE_WORDS, PHASE, RECORD, UPDATES
-from engine.mapreduce.scheduler import RecoveredJob, Scheduler, SchedulerConfig
-from engine.mapreduce.split_queue import SplitQueue
+from engine.mapreduce.scheduling.job_state import JobState
+from engine.mapreduce.scheduling.scheduler import RecoveredJob, Scheduler, SchedulerConfig
+from engine.mapreduce.scheduling.split_queue import SplitQueue
 from engine.sansio import (
     SECOND,
     Link,

@@ -15,9 +15,9 @@ from engine.mapreduce import Pipeline, client, progress, run
 from engine.mapreduce import messages as m
 from engine.mapreduce.apps.sort import Sort
 from engine.mapreduce.apps.wordcount import WordCount
-from engine.mapreduce.executor import AttemptFailed
-from engine.mapreduce.splits import file_identity
-from engine.mapreduce.task_runner import make_executor
+from engine.mapreduce.execution.executor import AttemptFailed
+from engine.mapreduce.execution.task_runner import make_executor
+from engine.mapreduce.inputs.splits import file_identity
 from engine.storage.external_merge import fan_in
 
 MEMORY = 1 << 20
@@ -134,7 +134,7 @@ def reduce(executor, *runs):
 
 
 def test_table_is_committed_before_it_would_spill(tmp_path, monkeypatch):
-    monkeypatch.setattr("engine.mapreduce.executor.monotonic_ns", lambda: 0)
+    monkeypatch.setattr("engine.mapreduce.execution.executor.monotonic_ns", lambda: 0)
     executor, due = new_executor(tmp_path), []
     for task in range(3):
         scan(executor, task, b"x" * 150_000 + b"\n")
@@ -157,7 +157,7 @@ def test_abandoned_splits_leave_nothing(tmp_path):
 
 @pytest.mark.parametrize(("app", "output"), [("sort", b"a\nb\n"), ("wordcount", b"a 1\nb 1\n")])
 def test_reduce_keeps_uncommitted_splits(tmp_path, monkeypatch, app, output):
-    monkeypatch.setattr("engine.mapreduce.native_executor.RELEASE_BYTES", 0)
+    monkeypatch.setattr("engine.mapreduce.execution.native_executor.RELEASE_BYTES", 0)
     executor = new_executor(tmp_path, app, 8 << 20)
     scan(executor, 0, b"b\n")
     first = executor.commit()

@@ -11,15 +11,17 @@ import pytest
 from support import import_or_skip, run
 
 from engine.errors import ConnectionFailed, NotFoundError, UsageError
-from engine.mapreduce import Job, client, spark_job, spark_messages
-from engine.mapreduce.job_loader import find_job_class
+from engine.mapreduce import Job, client
+from engine.mapreduce.loading.job_loader import find_job_class
 from engine.mapreduce.messages import Map
 from engine.mapreduce.request import Request
-from engine.mapreduce.spark_archive import JobArchive
-from engine.mapreduce.spark_driver import explain_failure
-from engine.mapreduce.spark_messages import ClusterStatus, TaskReport, TaskSettings, pack, unpack
-from engine.mapreduce.spark_session import session_settings
-from engine.mapreduce.spark_status import NOTICE_SECONDS, StatusLine
+from engine.mapreduce.spark import cluster_job
+from engine.mapreduce.spark import messages as spark_messages
+from engine.mapreduce.spark.archive import JobArchive
+from engine.mapreduce.spark.driver import explain_failure
+from engine.mapreduce.spark.messages import ClusterStatus, TaskReport, TaskSettings, pack, unpack
+from engine.mapreduce.spark.session import session_settings
+from engine.mapreduce.spark.status import NOTICE_SECONDS, StatusLine
 
 JOB = """
 from engine.mapreduce import Job
@@ -52,7 +54,7 @@ def no_master(tmp_path, monkeypatch):
 @pytest.fixture
 def installed(monkeypatch):
     """Let the check of the installation find Java and the extra."""
-    monkeypatch.setattr("engine.mapreduce.spark_session._check_installation", lambda: None)
+    monkeypatch.setattr("engine.mapreduce.spark.session._check_installation", lambda: None)
 
 
 # --- refusals ------------------------------------------------------------------------------------
@@ -173,14 +175,14 @@ def test_shipped_file_must_exist_and_be_relative(no_master, tmp_path):
 )
 def test_splits_are_grouped_in_order(sizes, cores, lengths):
     splits = [Map(1, task, "a", 0, size, (0, 0, 0), ()) for task, size in enumerate(sizes)]
-    groups = spark_job.group_splits(splits, cores)
+    groups = cluster_job.group_splits(splits, cores)
     assert [len(group) for group in groups] == lengths
     assert [split for group in groups for split in group] == splits
 
 
 def test_executor_without_the_shared_folder_says_so(tmp_path):
     arrow = import_or_skip("pyarrow", "spark")
-    from engine.mapreduce.spark_tasks import run_tasks
+    from engine.mapreduce.spark.tasks import run_tasks
 
     settings = pack(TaskSettings(str(tmp_path / "out"), str(tmp_path / "out/failure")))
     batch = arrow.record_batch({"number": [0], "argument": [b""]})

@@ -13,8 +13,8 @@ from support import eventually
 
 from engine.mapreduce import messages as m
 from engine.mapreduce import progress
-from engine.mapreduce.dispatcher import COPIES_MAX
-from engine.mapreduce.scheduler import RecoveredJob, Scheduler, SchedulerConfig
+from engine.mapreduce.scheduling.dispatcher import COPIES_MAX
+from engine.mapreduce.scheduling.scheduler import RecoveredJob, Scheduler, SchedulerConfig
 from engine.runtime.process_activity import maps_file, read_activity
 from engine.sansio import (
     SECOND,

@@ -10,8 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from engine.errors import JobFailed, NotFoundError, UsageError
-from engine.mapreduce import Job, splits
-from engine.mapreduce.output_committer import FORMAT
+from engine.mapreduce import Job
+from engine.mapreduce.inputs import splits
+from engine.mapreduce.outputs.output_committer import FORMAT
 
 
 class Lines(Job):

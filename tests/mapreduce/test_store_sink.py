@@ -21,9 +21,10 @@ from support import run as run_command
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
 from engine.kv.client.store import Store
 from engine.kv.commands import ROWS_MAX
-from engine.mapreduce import Job, Pipeline, client, store_sink
+from engine.mapreduce import Job, Pipeline, client
 from engine.mapreduce.apps.wordcount import WordCount
-from engine.mapreduce.store_sink import PipelinedStore
+from engine.mapreduce.sinks import store_sink
+from engine.mapreduce.sinks.store_sink import PipelinedStore
 from engine.mapreduce.store_url import StoreUrl, parse_store_url
 from engine.mapreduce.top_k import top_k
 

@@ -14,8 +14,9 @@ from support import ci_or_full, engine
 from engine.errors import ConnectionFailed, UsageError
 from engine.kv import commands
 from engine.kv.client import Store
-from engine.mapreduce import Job, store_source
+from engine.mapreduce import Job
 from engine.mapreduce.client import Request, run
+from engine.mapreduce.inputs import store_source
 
 
 @contextmanager

@@ -22,7 +22,8 @@ from mapreduce.watched_jobs import JOBS, Gate, address_of, status_at
 from support import eventually, is_running
 
 from engine.errors import JobFailed
-from engine.mapreduce import client, progress_bar
+from engine.mapreduce import client
+from engine.mapreduce.monitoring import progress_bar
 from engine.mapreduce.request import Summary
 from engine.web.job_report import default_report_path
 from engine_cmd import main as program

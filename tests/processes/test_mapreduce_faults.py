@@ -89,7 +89,7 @@ PHASES = {
 def kill_during(world, module, cls, method, when, name="SIGKILL"):
     """Return code that sends a signal to the first worker that reaches this point."""
     code = STRIKE_ONCE.format(marker=str(world.marker), signal=name)
-    code += f"import engine.mapreduce.{module} as module\n"
+    code += f"import engine.mapreduce.execution.{module} as module\n"
     code += f"original = module.{cls}.{method}\n"
     code += "def replaced(self, *arguments):\n"
     code += "    strike()\n" if when == "before" else ""
@@ -161,7 +161,7 @@ def test_killed_workers_keep_value_order(world):
 
 POINTS = """
 import os, signal
-import engine.mapreduce.coordinator as server
+import engine.mapreduce.environments.coordinator as server
 count = 0
 def crash_point(self, name):
     global count
@@ -451,7 +451,7 @@ def test_changed_input_fails_job(world):
 
 DAMAGE = """
 import os
-import engine.mapreduce.coordinator as server
+import engine.mapreduce.environments.coordinator as server
 from engine.mapreduce.messages import {record}
 original = server.CoordinatorEnvironment.write
 done = False

@@ -27,9 +27,10 @@ from spark_cluster import PACKAGES, START_SECONDS, SparkCluster, make_python
 from support import ci_or_full, engine, eventually, is_running, run, scaled_timeout
 
 from engine.errors import JobFailed
-from engine.mapreduce import client, spark_job
+from engine.mapreduce import client
 from engine.mapreduce.request import Request
-from engine.mapreduce.spark_session import close_idle_session, shared_session
+from engine.mapreduce.spark import cluster_job
+from engine.mapreduce.spark.session import close_idle_session, shared_session
 
 pytestmark = pytest.mark.processes
 in_soak = pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
@@ -73,7 +74,7 @@ def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setattr(sys, "path_importer_cache", {})
-    run_job = spark_job.SparkJob.run
+    run_job = cluster_job.SparkJob.run
 
     def run_without_code(job, plan):
         os.rename("code", "hidden")
@@ -82,7 +83,7 @@ def project(tmp_path, monkeypatch):
         finally:
             os.rename("hidden", "code")
 
-    monkeypatch.setattr(spark_job.SparkJob, "run", run_without_code)
+    monkeypatch.setattr(cluster_job.SparkJob, "run", run_without_code)
     yield tmp_path
     for name in ("words", "words.splitting", "words.base", "words.job", "letters"):
         sys.modules.pop(name, None)
@@ -132,7 +133,7 @@ def flags_of(cluster, **more):
 def test_word_count_runs_its_kernel_and_decodes_on_executors(cluster, project, monkeypatch):
     Path("texts/e.txt.gz").write_bytes(gzip.compress("Grüße aus Köln\n".encode("utf-16")))
     locally("wordcount", "texts")
-    monkeypatch.setattr("engine.mapreduce.decoding.make_copies", None)  # not in this process
+    monkeypatch.setattr("engine.mapreduce.inputs.decoding.make_copies", None)  # not in this process
     summary = on_spark(cluster, "wordcount", "texts")
     assert files_of("spark") == files_of("local")
     assert "Grüße 1\n".encode() in b"".join(files_of("spark").values())

@@ -1,7 +1,7 @@
 """Streaming: shell commands as map and reduce, which exchange lines of `key TAB value`.
 
-`engine.mapreduce.stream_executor` runs the commands. The methods here convert between their lines
-and pairs.
+`engine.mapreduce.execution.stream_executor` runs the commands. The methods here convert between
+their lines and pairs.
 """
 
 from __future__ import annotations

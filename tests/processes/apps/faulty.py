@@ -11,7 +11,8 @@ import resource
 import signal
 from pathlib import Path
 
-from engine.mapreduce import Job, executor
+from engine.mapreduce import Job
+from engine.mapreduce.execution import executor
 
 MARKED_WORD = "marked"
 FOLDER = Path(os.environ["FAULT_FOLDER"])

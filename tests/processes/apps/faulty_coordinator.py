@@ -15,7 +15,9 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from engine.mapreduce import coordinator, dispatcher, job_loop, messages, runners
+from engine.mapreduce import job_loop, messages, runners
+from engine.mapreduce.environments import coordinator
+from engine.mapreduce.scheduling import dispatcher
 from engine.sansio import Received
 from engine.storage import journal
 from engine_cmd.main import main

@@ -23,7 +23,6 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from engine.mapreduce.job_state import JobState
 from engine.mapreduce.messages import (
     DeleteFiles,
     DeleteScratch,
@@ -35,7 +34,8 @@ from engine.mapreduce.messages import (
     RunAccepted,
     Stop,
 )
-from engine.mapreduce.scheduler_types import JobResult
+from engine.mapreduce.scheduling.job_state import JobState
+from engine.mapreduce.scheduling.scheduler_types import JobResult
 from engine.testing.simulations.mapreduce.job_files import JOURNAL, MANIFEST, JobFiles, output_name
 from engine.testing.simulations.mapreduce.simulated_worker import format_counts, partition_of
 from engine.testing.simulator.runner import InvariantViolation

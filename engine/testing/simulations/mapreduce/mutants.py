@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from engine.mapreduce.attempts import MAP, REDUCE, Attempt, AttemptTable, WorkerState
-from engine.mapreduce.dispatcher import Dispatcher
-from engine.mapreduce.failure_tracker import EXITS_MAX, FailureTracker
-from engine.mapreduce.job_state import JobState
 from engine.mapreduce.messages import Committed, JobCounted, KeysSkipped, RunAccepted, RunDropped
-from engine.mapreduce.scheduler import Scheduler
-from engine.mapreduce.scheduler_types import JobResult
-from engine.mapreduce.stragglers import StragglerDetector
-from engine.mapreduce.worker_pool import WorkerPool
+from engine.mapreduce.scheduling.attempts import MAP, REDUCE, Attempt, AttemptTable, WorkerState
+from engine.mapreduce.scheduling.dispatcher import Dispatcher
+from engine.mapreduce.scheduling.failure_tracker import EXITS_MAX, FailureTracker
+from engine.mapreduce.scheduling.job_state import JobState
+from engine.mapreduce.scheduling.scheduler import Scheduler
+from engine.mapreduce.scheduling.scheduler_types import JobResult
+from engine.mapreduce.scheduling.stragglers import StragglerDetector
+from engine.mapreduce.scheduling.worker_pool import WorkerPool
 from engine.testing.simulator.mutation import MutantTable
 
 MUTANTS = MutantTable()

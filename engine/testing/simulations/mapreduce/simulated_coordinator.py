@@ -17,7 +17,7 @@ from engine.mapreduce.messages import (
     Publish,
     Spawn,
 )
-from engine.mapreduce.scheduler import RecoveredJob, Scheduler, SchedulerConfig
+from engine.mapreduce.scheduling.scheduler import RecoveredJob, Scheduler, SchedulerConfig
 from engine.sansio import Job, JobFinished, Nanos, ProgressChanged, Synced, Write
 from engine.testing.simulations.mapreduce.invariants import InvariantChecker
 from engine.testing.simulations.mapreduce.job_files import JOURNAL, MANIFEST, JobFiles, output_name

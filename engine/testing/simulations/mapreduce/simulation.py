@@ -12,10 +12,10 @@ import random
 from collections.abc import Sequence
 from typing import Any
 
-from engine.mapreduce.failure_tracker import SPAWN_FAILURES_MAX
 from engine.mapreduce.messages import Activity, JobConfig, Stop
 from engine.mapreduce.progress import RECORD
-from engine.mapreduce.scheduler import SchedulerConfig
+from engine.mapreduce.scheduling.failure_tracker import SPAWN_FAILURES_MAX
+from engine.mapreduce.scheduling.scheduler import SchedulerConfig
 from engine.sansio import (
     Event,
     JobFinished,

@@ -1,0 +1,214 @@
+"""Coordinator environment: real processes, sockets, files and clocks for the scheduler.
+
+`engine.mapreduce.scheduling.scheduler` makes the decisions; this module collects events, carries
+out what the scheduler requests, and waits. The loop iteration is `engine.sansio.Server.run_once`,
+as in the simulation.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from engine.kernels.fsync_thread import FsyncThread
+from engine.kernels.zmq_frames import Poller
+from engine.mapreduce import messages, progress
+from engine.mapreduce.environments.job_environment import JobEnvironment, poll_timeout
+from engine.runtime.process_activity import maps_file
+from engine.runtime.progress_pages import ProgressPages
+from engine.runtime.supervisor import Supervisor
+from engine.sansio import Event, Job, Nanos, ProcessExited, ProgressChanged, Send, Synced, Write
+from engine.wire.endpoint import ASSIGNED_NODE_FIRST, Listener
+
+PROGRESS_PAGES = 1024
+"""Maximum number of workers at one time; the page of a dead worker is reused."""
+WAIT_MS_MAX = 200
+"""Longest wait: limits the delay after a lost wake-up, and keeps the progress bar moving."""
+STOP_LINGER_MS = 1000
+"""Time limit for sending the last messages to joined workers."""
+
+
+class CoordinatorEnvironment(JobEnvironment):
+    """Implements `engine.sansio.Environment` for one thread, with processes of this computer."""
+
+    def __init__(self, listener: Listener, supervisor: Supervisor | None, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.listener, self.supervisor = listener, supervisor
+        self.pages = ProgressPages.create(self.output.pages_path, PROGRESS_PAGES)
+        self._slots: dict[int, int] = {}
+        self._free_slots = list(range(PROGRESS_PAGES - 1, -1, -1))
+        self._positions: dict[int, tuple[int, ...]] = {}
+        self._local_nodes: set[int] = set()
+        self._started = False
+        self._exited: list[ProcessExited] = []
+        self._fsync_thread = FsyncThread()
+        self._journal_ends: deque[tuple[int, int]] = deque()
+        """Unsynced tickets, each with the size of the journal."""
+        self._publish_thread: threading.Thread | None = None
+        self._wake_read, self._wake_write = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        self._poller = Poller()
+        for source in listener.pollables():
+            self._poller.add(source)
+        self._polled_fds: set[int] = set()
+
+    # --- engine.sansio.Environment ---
+
+    def poll(self, frames: int, size: int) -> list[Event]:
+        """Return syncs first, then messages, then exits, so that a worker's last messages count."""
+        if not self._started:
+            # Worker processes are already running. The scheduler registers them in its first
+            # iteration, and must not get a message from one before.
+            self._started = True
+            return []
+        self._release_slots()
+        events: list[Event] = []
+        synced = self._fsync_thread.durable()
+        if synced > self._synced_ticket:
+            self._synced_ticket = synced
+            while self._journal_ends and self._journal_ends[0][0] <= synced:
+                self.journal.mark_synced(self._journal_ends.popleft()[1])
+            events.append(Synced(synced))
+        events += self._take_events()
+        if self.supervisor is not None:
+            self._exited = self.supervisor.events()
+        events += self.listener.poll(frames, size)
+        events += self._progress_events(bool(self._exited))
+        return events + self._exited
+
+    def send(self, sends: Iterable[Send]) -> None:
+        """Send messages. A full or closed pipe loses them, which the leases handle."""
+        for link, message in sends:
+            if isinstance(message, messages.JobConfig):
+                if link.node not in self._slots and not self._free_slots:
+                    message = messages.Stop("too many workers")
+                else:
+                    message = message._replace(slot=self._assign_slot(link.node))
+            self.listener.send(link, message)
+
+    def write(self, writes: Sequence[Write]) -> int:
+        """Append to the journal now; the fsync thread syncs it."""
+        ticket = super().write(writes)
+        self._journal_ends.append((ticket, self.journal.end))
+        self._fsync_thread.submit(ticket, (self.journal.fileno(),))
+        return ticket
+
+    def spawn(self, node: int) -> None:
+        """Start a worker process."""
+        assert self.supervisor is not None, "a job without supervised workers spawned one"
+        self.supervisor.spawn(node)
+        self._assign_slot(node)
+
+    def kill(self, node: int) -> None:
+        """Kill a worker if it is supervised."""
+        if self.supervisor is not None:
+            self.supervisor.kill(node)
+
+    def is_local(self, node: int, pid: int) -> bool:
+        """Return whether a worker is supervised, or its pid is of a process with this job's pages.
+
+        A joined worker may run on another host or in a container, with pids of its own.
+        """
+        if node >= ASSIGNED_NODE_FIRST and node not in self._local_nodes:
+            if not maps_file(pid, self.output.pages_path):
+                return False
+            self._local_nodes.add(node)
+        return True
+
+    # --- waiting ---
+
+    def wait(self, deadline: Nanos | None) -> None:
+        """Block until input arrives or `deadline` passes, at most `WAIT_MS_MAX`."""
+        if self._events:
+            return
+        self._update_polled_fds()
+        self._poller.poll(poll_timeout(deadline, WAIT_MS_MAX))
+        try:
+            os.read(self._wake_read, 4096)
+        except BlockingIOError:
+            pass
+
+    def _update_polled_fds(self) -> None:
+        wanted = {self._wake_read, *self._fsync_thread.pollables()}
+        if self.supervisor is not None:
+            wanted.update(self.supervisor.filenos())
+        for removed in self._polled_fds - wanted:
+            self._poller.remove(removed)
+        for added in wanted - self._polled_fds:
+            self._poller.add(added)
+        self._polled_fds = wanted
+
+    # --- progress pages and exits ---
+
+    def _assign_slot(self, node: int) -> int:
+        if node not in self._slots:
+            assert self._free_slots, f"more than {PROGRESS_PAGES} workers at one time"
+            slot = self._slots[node] = self._free_slots.pop()
+            view = self.pages.slot(slot)
+            for word in range(progress.PAGE_WORDS):
+                view[word] = 0
+        return self._slots[node]
+
+    def bytes_read(self) -> int:
+        """Return the input bytes that all workers, dead ones too, have read so far."""
+        alive = sum(self.pages.slot(slot)[progress.BYTES] for slot in self._slots.values())
+        return self._bytes_of_exited + alive
+
+    def _progress_events(self, force_sample: bool) -> list[Event]:
+        if not self._is_sample_due(force_sample):
+            return []
+        self.listener.check_socket()
+        moved: list[Event] = []
+        for node, slot in self._slots.items():
+            position = self.pages.read(slot)
+            if position != self._positions.get(node):
+                self._positions[node] = position
+                moved.append(ProgressChanged(node, position))
+        return moved
+
+    def _release_slots(self) -> None:
+        """Free the pages of dead workers, once the scheduler has their last progress."""
+        for event in self._exited:
+            slot = self._slots.pop(event.process, None)
+            self._positions.pop(event.process, None)
+            if slot is not None:
+                self._bytes_of_exited += self.pages.slot(slot)[progress.BYTES]
+                self._free_slots.append(slot)
+        self._exited = []
+
+    # --- publishing ---
+
+    def publish(self, job: Job) -> None:
+        """Carry out a `Publish` job in a thread of its own."""
+        if self.supervisor is not None:  # workers stop soon
+            self.peak_memory = self.supervisor.peak_memory()
+        self._publish_thread = threading.Thread(target=self._publish, args=(job,), name="publish")
+        self._publish_thread.start()
+
+    def _publish(self, job: Job) -> None:
+        try:
+            super().publish(job)
+        except BaseException as error:  # or the loop would wait forever
+            self._finish(job, error=f"publishing failed with {error!r}")
+        os.write(self._wake_write, b"!")
+
+    # --- shutdown ---
+
+    def close(self) -> None:
+        """Close pages and sockets; kill supervised workers and wait for them."""
+        if self.supervisor is not None:
+            self.supervisor.close()
+        if self._publish_thread is not None:
+            self._publish_thread.join()  # also after an interrupt: publishing must not stop halfway
+        self._fsync_thread.close()
+        # The scheduler sends Stop only to workers that have joined, so send it to the others here.
+        not_joined = [link for link in self.listener.links if link.node >= ASSIGNED_NODE_FIRST]
+        for link in not_joined:
+            self.listener.send(link, messages.Stop("over"))
+        # The scheduler's last messages may not be sent yet.
+        self.listener.close(STOP_LINGER_MS)
+        self.pages.close()
+        os.close(self._wake_read)
+        os.close(self._wake_write)

@@ -1,0 +1,77 @@
+"""Environment that runs tasks in the calling process.
+
+Scheduler, executor, runs and journal are the same as with worker processes, so a job that works
+here works there. Nothing runs in the background: a debugger stops in the job's code, and an
+exception of that code is the cause of the `JobFailed` that the caller gets.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Any
+
+from engine.mapreduce import messages, progress
+from engine.mapreduce.environments.job_environment import JobEnvironment
+from engine.mapreduce.execution.executor import AttemptFailed
+from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
+from engine.sansio import Event, Link, Nanos, ProgressChanged, Received, Send
+
+
+class InlineEnvironment(JobEnvironment):
+    """Implements `engine.sansio.Environment` with this process as the worker."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.page = memoryview(bytearray(8 * progress.PAGE_WORDS)).cast("Q")
+        self._inbox: deque[tuple[Link, Any]] = deque()
+        self._task_runner: TaskRunner | None = None
+        self._link = Link("worker", 0)
+
+    def poll(self, frames: int, size: int) -> list[Event]:
+        """Return pending events, or else handle the next message and return its events."""
+        if not self._events and self._inbox:
+            self._link, message = self._inbox.popleft()
+            self._handle_message(message)
+        return self._take_events()
+
+    def _handle_message(self, message: Any) -> None:
+        if isinstance(message, messages.JobConfig):
+            self._drop_worker()
+            executor = make_executor(message, self.page, self.plan.job)
+            self._task_runner = TaskRunner(executor, self._on_report)
+        elif isinstance(message, messages.Stop):
+            self._drop_worker()
+        else:
+            assert self._task_runner is not None, "a task before JobConfig"
+            try:
+                self._task_runner.run_task(message)
+            except AttemptFailed as error:
+                self.user_error = error.__cause__
+                self._task_runner.report_failure(message, error)
+
+    def _drop_worker(self) -> None:
+        """Remove the current worker with its uncommitted splits."""
+        if self._task_runner is not None:
+            self._task_runner.executor.abandon()
+            self._task_runner = None
+
+    def _on_report(self, report: Any) -> None:
+        self._events.append(ProgressChanged(self._link.node, tuple(self.page)))
+        self._events.append(Received(self._link, report))
+
+    def bytes_read(self) -> int:
+        """Return the input bytes that were read so far."""
+        return self.page[progress.BYTES]
+
+    def send(self, sends: Iterable[Send]) -> None:
+        """Queue messages, which `poll` handles later."""
+        self._inbox.extend((link, message) for link, message in sends)
+
+    def spawn(self, node: int) -> None:
+        """Register this process as the worker."""
+        self._events.append(Received(Link("worker", node), messages.Join(0)))
+
+    def wait(self, deadline: Nanos | None) -> None:
+        """Sync the journal and return, since `poll` does the work."""
+        self._sync_journal()

@@ -1,0 +1,161 @@
+"""Base class of the environments in which the scheduler of a job runs.
+
+Where a job runs decides how its workers get tasks and how the journal is synced. Files, publishing
+and the clock are the same everywhere.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections import deque
+from collections.abc import Sequence
+from time import monotonic_ns
+from typing import Any
+
+from engine.errors import JobFailed
+from engine.mapreduce import messages
+from engine.mapreduce.outputs.output_committer import OutputDirectory
+from engine.mapreduce.planner import Plan, build_manifest
+from engine.runtime.process_activity import read_activity
+from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Synced, Write
+from engine.storage.files import is_disk_full, remove_tree, unlink_if_exists
+from engine.storage.journal import Journal
+
+PAGE_SAMPLE_NS = 50_000_000
+"""Interval between reads of the progress pages: leases last seconds, and the progress bar is drawn
+five times a second."""
+REMOVE_TRIES = 100
+
+
+class JobEnvironment(Environment):
+    """Implements the parts of `engine.sansio.Environment` that do not depend on the workers."""
+
+    def __init__(self, plan: Plan, journal: Journal, output: OutputDirectory) -> None:
+        self.plan, self.journal, self.output = plan, journal, output
+        self.user_error: BaseException | None = None
+        """Exception that the job's own code has raised in this process."""
+        self.peak_memory = 0
+        """Largest resident memory of any worker process, in bytes; known once the job has ended."""
+        self._events: deque[Event] = deque()
+        self._ticket = self._synced_ticket = 0
+        self._sampled_at = self._bytes_of_exited = 0
+
+    def now(self) -> Nanos:
+        """Return CLOCK_MONOTONIC."""
+        return monotonic_ns()
+
+    def write(self, writes: Sequence[Write]) -> int:
+        """Append to the journal now; it is synced later."""
+        try:
+            self.journal.append([write.record for write in writes])
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            advice = "free some, or name another disk with --out"
+            raise JobFailed(f"{self.journal.path}: no space left; {advice}.") from error
+        self._ticket += 1
+        return self._ticket
+
+    def _sync_journal(self) -> None:
+        if self._synced_ticket < self._ticket:
+            self.journal.sync()
+            self._synced_ticket = self._ticket
+            self._events.append(Synced(self._ticket))
+
+    def _take_events(self) -> list[Event]:
+        events = []
+        while self._events:
+            events.append(self._events.popleft())
+        return events
+
+    def start(self, job: Job) -> None:
+        """Carry out a job at once."""
+        work = job.work
+        if isinstance(work, messages.Publish):
+            self.publish(job)
+            return
+        if isinstance(work, messages.Probe):
+            self._finish(job, self._probe(work))
+            return
+        self._finish(job)
+        if isinstance(work, messages.Spawn):
+            self.spawn(work.node)
+        elif isinstance(work, messages.Kill):
+            self.kill(work.node)
+        elif isinstance(work, messages.DeleteFiles):
+            for path in work.paths:
+                unlink_if_exists(path)
+        else:
+            _remove_while_written(self.plan.planned.scratch)
+            _remove_while_written(self.output.parts_path)
+
+    def _probe(self, work: messages.Probe) -> tuple[messages.Activity, ...]:
+        local = ((node, pid) for node, pid in work.processes if self.is_local(node, pid))
+        found = ((node, read_activity(pid)) for node, pid in local)
+        return tuple(messages.Activity(node, *activity) for node, activity in found if activity)
+
+    def publish(self, job: Job) -> None:
+        """Carry out a `Publish` job; errors of the disk are the job's error."""
+        manifest = build_manifest(self.plan, job.work)
+        try:
+            lost = self.output.publish(job.work, manifest, self.crash_point)
+            self._finish(job, lost)
+        except JobFailed as error:
+            self._finish(job, error=str(error))
+        except OSError as error:
+            where = error.filename or self.output.path
+            text = f"{where}: the output cannot be put in place ({error.strerror})."
+            self._finish(job, error=f"{text} Correct that, then continue with --resume.")
+
+    def _finish(self, job: Job, result: Any = None, error: str = "") -> None:
+        self._events.append(JobFinished(job.number, result, error))
+
+    def crash_point(self, name: str) -> None:
+        """Do nothing: tests replace this method."""
+
+    def _is_sample_due(self, force_sample: bool) -> bool:
+        """Return whether to read the progress pages now."""
+        now = monotonic_ns()
+        if not force_sample and now - self._sampled_at < PAGE_SAMPLE_NS:
+            return False
+        self._sampled_at = now
+        return True
+
+    # --- methods of the subclasses ---
+
+    def spawn(self, node: int) -> None:
+        """Start the worker with this number."""
+        raise NotImplementedError
+
+    def kill(self, node: int) -> None:
+        """Kill the worker with this number."""
+
+    def is_local(self, node: int, pid: int) -> bool:
+        """Return whether the pid that a worker has reported is valid in this process."""
+        return True
+
+    def bytes_read(self) -> int:
+        """Return the input bytes that all workers, dead ones too, have read so far."""
+        raise NotImplementedError
+
+    def wait(self, deadline: Nanos | None) -> None:
+        """Block until there is input or `deadline` passes."""
+        raise NotImplementedError
+
+
+def _remove_while_written(path: str) -> None:
+    """Remove a directory in which superseded attempts may still create their few files."""
+    for tries_left in reversed(range(REMOVE_TRIES)):
+        try:
+            remove_tree(path)
+            return
+        except OSError as error:
+            if error.errno != errno.ENOTEMPTY or not tries_left:
+                raise
+
+
+def poll_timeout(deadline: Nanos | None, timeout_max: int) -> int:
+    """Return the milliseconds until `deadline`, at most `timeout_max`."""
+    if deadline is None:
+        return timeout_max
+    return min(timeout_max, max(0, -(-(deadline - monotonic_ns()) // 1_000_000)))

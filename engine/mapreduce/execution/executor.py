@@ -1,0 +1,338 @@
+"""Executor of a worker: maps splits into a table, writes tables as runs, reduces runs to outputs.
+
+An executor has one table, which it uses until the worker exits. `scan` adds a split to the table,
+and writes a section of the current run when the memory limit is reached. `commit` closes the run,
+which then contains every split since the last commit. `reduce` merges one partition of all runs.
+`NativeExecutor` counts words with compiled kernels; `PythonExecutor` calls the job's own functions.
+
+The executor knows nothing of processes and connections, so worker processes, the inline environment
+and the tests use the same one.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from time import monotonic_ns
+from typing import Any, NoReturn
+
+from engine.errors import JobFailed
+from engine.mapreduce import progress
+from engine.mapreduce.execution.shuffle_reader import DamagedRun, ShuffleReader
+from engine.mapreduce.inputs.splits import check_unchanged
+from engine.mapreduce.job import Job, job_counters
+from engine.mapreduce.messages import Committed, JobConfig, Map, Reduce, Reduced
+from engine.mapreduce.outputs.output_formats import OutputFormat
+from engine.storage.files import is_disk_full, unlink_if_exists
+from engine.storage.sorted_runs import RunWriter, SegmentRange
+
+COMMIT_COST_FACTOR = 30
+"""A run is committed when its work took this many times as long as writing it will take. So commits
+cost about 3 %, and little work is lost when a worker dies."""
+COMMIT_COST_MIN_NS = 5_000_000
+"""Minimum estimate for the cost of a commit: each run is a file, a message, a synced journal
+record, and one more file to open when a partition is reduced."""
+UNCOMMITTED_NS_MAX = 10_000_000_000
+"""Commit after this much work, whatever it costs."""
+SAMPLES_MAX = 5
+"""Maximum number of skipped records in a report."""
+
+Segments = list[tuple[int, int, int]]
+"""(offset, length, records) of each partition, as kernels return them."""
+MergedPart = tuple[int, int, int, int]
+"""(keys, total, bytes, digest) of the output of a partition."""
+
+
+class AttemptFailed(Exception):
+    """An attempt has failed; the fields are those of `messages.Failed`."""
+
+    def __init__(self, reason: str, text: str, run: int = 0, detail: str = "") -> None:
+        super().__init__(text)
+        self.reason, self.text, self.run, self.detail = reason, text, run, detail
+
+
+class Executor:
+    """Base class of both executors.
+
+    It decides when to commit or to spill the table, opens the current run, and updates the progress
+    page.
+    """
+
+    kind = 0
+    """Kind of the run's blocks; see `engine.storage.sorted_runs`."""
+    key_cost_ns = 100.0
+    """Initial estimate of the time to write one key; updated by each commit."""
+    merge_to_section: Callable[..., tuple[int, int, int]]
+    """Function of the kernel that merges segments into one."""
+
+    def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
+        self.config, self.job, self.page = config, job, page
+        self.output_format = OutputFormat(*config.output_format)
+        self._job_counters = job_counters(job)
+        self._job_counters.clear()  # of `__init__`, which runs once in each worker
+        self.shuffle_reader = ShuffleReader(config)
+        self._pid = os.getpid()
+        self._writer: RunWriter | None = None
+        self._attempts: list[int] = []
+        self._bytes = self._records = self._skipped = self._malformed = 0
+        self._samples: list[str] = []
+        self._keys_written = 0
+        self._uncommitted_ns = 0
+        self._last_task = -2
+        self._first_task = 0
+
+    # --- map ---
+
+    def scan(self, task: Map) -> None:
+        """Add a split to the table. Raises AttemptFailed if it cannot be read or mapped."""
+        started_at = monotonic_ns()
+        self._update_progress(task.attempt, progress.READING, task.task)
+        with self._wrap_errors(task.path):
+            check_unchanged(task.path, task.identity)
+            if task.task != self._last_task + 1:
+                self._on_split_gap(task)
+            self._attempts.append(task.attempt)
+            with self._exit_forked_copies():
+                self._read_split(task)
+            check_unchanged(task.path, task.identity)
+        self._last_task = task.task
+        self._bytes += task.end - task.start
+        self._uncommitted_ns += monotonic_ns() - started_at
+        self._update_progress(task.attempt, progress.IDLE, task.task)
+
+    def should_commit(self) -> bool:
+        """Return whether the work since the last commit is worth the cost of a commit."""
+        if not self._attempts:
+            return False
+        keys = self.keys + self._keys_written
+        cost_ns = max(COMMIT_COST_MIN_NS, keys * self.key_cost_ns)
+        return self._uncommitted_ns > min(COMMIT_COST_FACTOR * cost_ns, UNCOMMITTED_NS_MAX)
+
+    def commit(self) -> Committed | None:
+        """Write the rest of the table and close the run; None if there is nothing to commit."""
+        if not self._attempts:
+            return None
+        started_at = monotonic_ns()
+        keys = self.keys + self._keys_written
+        self._update_progress(self._attempts[-1], progress.COMMITTING, self._last_task)
+        with self._wrap_errors(self.config.scratch):
+            self._spill()
+            assert self._writer is not None
+            info = self._writer.close()
+        if keys > 1000:  # with fewer keys, most of the time is that of the file system
+            self.key_cost_ns = (monotonic_ns() - started_at) / keys
+        attempts, samples = tuple(self._attempts), tuple(self._samples)
+        counters = (self._bytes, self._records, self._skipped, self._malformed)
+        own = tuple(self._job_counters.items())
+        sizes = self._writer.partition_bytes()
+        done = Committed(attempts, info.path, info.size, info.digest, counters, samples, own, sizes)
+        self._reset()
+        self._update_progress(done.attempts[-1], progress.IDLE, 0)
+        return done
+
+    def abandon(self) -> None:
+        """Drop all uncommitted splits, and delete their file."""
+        if self._writer is not None:
+            self._writer.abandon()
+        self._clear_table()
+        self._reset()
+
+    def _reset(self) -> None:
+        self._writer = None
+        self._attempts = []
+        self._samples = []
+        self._job_counters.clear()
+        self._bytes = self._records = self._skipped = self._malformed = 0
+        self._keys_written = self._uncommitted_ns = 0
+        self._last_task = -2
+
+    def _spill(self) -> None:
+        """Spill the table: write it as a sorted section of the current run, and empty it."""
+        config = self.config
+        if self._writer is None:
+            name = f"run-{self._attempts[0]}-{os.getpid()}"
+            path = os.path.join(config.scratch, name)
+            self._writer = RunWriter(path, self.kind, config.job, config.partitions)
+        if self.keys:
+            self._keys_written += self.keys
+            segments = self._write_section(self._writer, self._first_task, self._attempts[-1])
+            self._writer.add_section(self._first_task, segments)
+
+    # --- reduce ---
+
+    def reduce(self, task: Reduce) -> Reduced:
+        """Merge a partition of all runs into a new file. Raises AttemptFailed for damaged runs."""
+        self._update_progress(task.attempt, progress.REDUCING, task.partition)
+        name = f"part-{task.partition}-{task.attempt}-{os.getpid()}"
+        path = os.path.join(self.config.parts_path, name)
+        self._free_table_memory()
+        arguments = self._merge_arguments(task)
+        merge = partial(self.merge_to_section, task=0, attempt=task.attempt, **arguments)
+        # The table may hold uncommitted splits, whose counters belong to their own report.
+        uncommitted = dict(self._job_counters)
+        self._job_counters.clear()
+        try:
+            with self._wrap_errors(path):
+                with self.shuffle_reader.merged_segments(task, merge) as segments:
+                    keys, total, size, digest = self._write_part(segments, path, task)
+                # No key is in progress from here on, so --record-timeout does not apply.
+                self._update_progress(task.attempt, progress.REDUCING, task.partition)
+                size, digest = self.output_format.convert(self.job, path) or (size, digest)
+            own = tuple(self._job_counters.items())
+        except BaseException:
+            unlink_if_exists(path)
+            raise
+        finally:
+            self._job_counters.clear()
+            self._job_counters.update(uncommitted)
+        self._update_progress(task.attempt, progress.IDLE, task.partition)
+        return Reduced(task.attempt, path, size, digest, keys, total, job_counters=own)
+
+    def _write_part(self, segments: list[SegmentRange], path: str, task: Reduce) -> MergedPart:
+        # The file becomes an output, so the umask decides its mode; its directory is private.
+        out = os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, 0o666)
+        try:
+            with self._exit_forked_copies():
+                return self._merge_partition(segments, out, task)
+        finally:
+            os.close(out)
+
+    def _merge_arguments(self, task: Reduce) -> dict[str, Any]:
+        """Return the arguments that all merges of this reduce have in common."""
+        job, memory = self.config.job, self.config.memory
+        return {"job": job, "partition": task.partition, "memory": memory, "page": self.page}
+
+    # --- methods of the subclasses ---
+
+    @property
+    def keys(self) -> int:
+        """Return the number of keys in the table."""
+        raise NotImplementedError
+
+    def _read_split(self, task: Map) -> None:
+        raise NotImplementedError
+
+    def _clear_table(self) -> None:
+        raise NotImplementedError
+
+    def _on_split_gap(self, task: Map) -> None:
+        """Handle a split that does not follow the last one."""
+        if not self.keys:
+            self._first_task = task.task
+
+    def _write_section(self, writer: RunWriter, task: int, attempt: int) -> Segments:
+        raise NotImplementedError
+
+    def _free_table_memory(self) -> None:
+        """Free memory for the merge."""
+
+    def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
+        """Write the merged partition to `out`."""
+        raise NotImplementedError
+
+    # --- progress page and errors ---
+
+    def _update_progress(self, attempt: int, phase: int, task: int) -> None:
+        page = self.page
+        page[progress.ATTEMPT] = attempt
+        page[progress.PHASE] = phase
+        page[progress.TASK] = task
+        page[progress.RECORD] = 0
+        page[progress.RECORD_STARTED_AT] = monotonic_ns()
+        page[progress.KEYS] = self.keys
+        page[progress.UPDATES] += 1
+
+    @contextmanager
+    def _exit_forked_copies(self) -> Iterator[None]:
+        """End a process that the job's own code has forked, when it leaves that code.
+
+        Otherwise it would continue as a second worker, with the files and connections of this one.
+        """
+        error: BaseException | None = None
+        try:
+            yield
+        except BaseException as raised:
+            error = raised
+            raise
+        finally:
+            if os.getpid() != self._pid:
+                _exit_copy(error)
+
+    @contextmanager
+    def _wrap_errors(self, path: str) -> Iterator[None]:
+        """Convert errors of files, memory and runs to AttemptFailed; others pass through."""
+        try:
+            yield
+        except DamagedRun as error:
+            raise AttemptFailed("run", str(error), error.number) from error
+        except JobFailed as error:
+            raise AttemptFailed("input", str(error)) from error
+        except MemoryError as error:
+            raise AttemptFailed("memory", f"{path}: out of memory; lower --memory.") from error
+        except OSError as error:
+            if is_disk_full(error):
+                raise AttemptFailed("space", self._describe_full_disk(path)) from error
+            _raise_os_error(error, path)
+
+    def _describe_full_disk(self, path: str) -> str:
+        """Return the message for a full disk. Reducing a part writes to two directories."""
+        folder, flags = self.config.scratch, "--scratch"
+        parts = self.config.parts_path
+        if os.path.dirname(path) == parts:
+            with suppress(OSError):
+                if os.stat(parts).st_dev == os.stat(folder).st_dev:
+                    folder, flags = parts, "--out or --scratch"
+                elif _free_bytes(parts) < _free_bytes(folder):
+                    folder, flags = parts, "--out"
+        return f"{folder}: no space left; free some, or name another disk with {flags}."
+
+
+def _free_bytes(folder: str) -> int:
+    found = os.statvfs(folder)
+    return found.f_bavail * found.f_frsize
+
+
+def _exit_copy(error: BaseException | None) -> NoReturn:
+    """End this process as Python would: with the code of `sys.exit`, or after a traceback."""
+    code = 1
+    try:
+        last = error
+        while last is not None and not isinstance(last, SystemExit):
+            last = last.__cause__
+        if isinstance(last, SystemExit) and (last.code is None or isinstance(last.code, int)):
+            code = last.code or 0
+        elif error is None:
+            code = 0
+        else:
+            sys.stderr.write(format_traceback(error) if last is None else f"{last}\n")
+        flush_streams()
+    finally:
+        os._exit(code & 0xFF)
+
+
+def flush_streams() -> None:
+    """Flush stdout and stderr, since `os._exit` and signals discard buffered output."""
+    # The last one is for jobs that have replaced `sys.stdout`.
+    for stream in (sys.stdout, sys.stderr, sys.__stdout__):
+        if stream is not None:
+            try:
+                stream.flush()
+            except (AttributeError, OSError, ValueError):
+                pass  # the pipe's reader has exited, or the job has closed or replaced the stream
+
+
+def _raise_os_error(error: OSError, path: str) -> NoReturn:
+    name = error.filename
+    where = name.decode(errors="replace") if isinstance(name, bytes) else name or path
+    text = f"{where}: {error.strerror or error}."
+    raise AttemptFailed("input", text) from error
+
+
+def format_traceback(error: BaseException) -> str:
+    """Return the traceback, as Python prints it."""
+    import traceback
+
+    return "".join(traceback.format_exception(error))

@@ -1,0 +1,113 @@
+"""Reduces the groups of one partition to rows, and skips or explains the keys that fail."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from engine.kernels.shuffle import GroupReader, ReduceLoop
+from engine.mapreduce.execution.executor import AttemptFailed, MergedPart
+from engine.mapreduce.execution.row_writer import RowWriter
+from engine.mapreduce.execution.secondary_sort import ValueSorter
+from engine.mapreduce.job import Job, job_counters, restore_counters
+from engine.mapreduce.loading.job_errors import (
+    JOB_EXCEPTIONS,
+    MethodFailed,
+    describe_cause,
+    explain_error,
+    user_traceback,
+)
+from engine.mapreduce.messages import JobConfig
+from engine.mapreduce.outputs.output_formats import OutputFormat
+
+
+class PartitionReducer:
+    """Runs an attempt of a reduce task. `skip` has the numbers of the keys that ended workers."""
+
+    def __init__(
+        self, job: Job, config: JobConfig, reader: GroupReader, skip: Sequence[int]
+    ) -> None:
+        self.skipped_keys: list[str] = []
+        """Descriptions of the skipped keys, each with its reason."""
+        self._job, self._reader = job, reader
+        self._skip, self._skip_bad = frozenset(skip), config.skip_bad
+        self._sorter = ValueSorter(job, config)
+        self._saved_counters: dict[str, int] = {}
+
+    def write(self, out: int, form: OutputFormat) -> MergedPart:
+        """Write the rows of all groups to a file. Raises AttemptFailed, DamagedBlock, OSError."""
+        writer = self._writer = RowWriter(out)
+        row = form.row_function(self._job)
+        loop = ReduceLoop(
+            self._reader,
+            self._job.reduce,
+            None if getattr(row, "__func__", None) is Job.line else row,
+            form.row_type,
+            writer.rows,
+            writer.flush,
+            self._prepare if self._skip or self._skip_bad or self._job.secondary_sort else None,
+            self._check_files,
+        )
+        try:
+            while failed := _run_until_failure(loop, form.name == "text"):
+                self._check_files()  # raises if the cause was a damaged run
+                self._on_bad_key(loop.key, failed)
+                writer.rollback()
+                restore_counters(self._job, self._saved_counters)
+        finally:
+            self._sorter.close()
+        writer.flush()
+        return loop.groups - len(self.skipped_keys), writer.lines, writer.size, writer.digest
+
+    def _prepare(self, number: int, key: Any, values: Sequence[Any]) -> Sequence[Any] | None:
+        if number in self._skip:
+            self._skip_key(key, "it ended its workers, or took too long")
+            return None
+        if self._skip_bad:
+            self._writer.mark()
+            self._saved_counters = job_counters(self._job).copy()
+        return self._sorter.sort(values) if self._job.secondary_sort else values
+
+    def _check_files(self) -> None:
+        self._reader.check()
+        self._sorter.check()
+
+    def _on_bad_key(self, key: Any, failed: MethodFailed) -> None:
+        """Skip a key, or fail the attempt if the limit is reached."""
+        error = failed.__cause__
+        assert error is not None
+        if len(self.skipped_keys) < self._skip_bad:
+            self._skip_key(key, f"{failed.method}: {describe_cause(failed.method, error)}")
+            return
+        text = explain_error(self._job, failed.method, f"key {key!r:.200}", error, failed.line)
+        raise AttemptFailed("user", text, 0, user_traceback(error)) from error
+
+    def _skip_key(self, key: Any, reason: str) -> None:
+        self.skipped_keys.append(f"key {key!r:.200}: {reason}"[:500])
+
+
+def _run_until_failure(loop: ReduceLoop, calls_line: bool) -> MethodFailed | None:
+    """Run the loop; return the failure of the job's code that has interrupted it, if any."""
+    try:
+        loop.run()
+    except MethodFailed as failed:
+        return failed
+    except JOB_EXCEPTIONS as error:
+        if not loop.method:
+            raise
+        return _failure_of(loop, error, calls_line)
+    return None
+
+
+def _failure_of(loop: ReduceLoop, error: BaseException, calls_line: bool) -> MethodFailed:
+    method, pair = loop.method, loop.pair
+    is_pair = isinstance(pair, tuple | list) and len(pair) == 2
+    if method == "line" and not is_pair and not user_traceback(error):
+        method = "reduce"
+        error = TypeError(f"it yielded {pair!r:.80}, not a pair; write `yield key, value` instead")
+    if not calls_line:
+        method = "reduce"  # whose pair does not fit the format
+    frame = getattr(loop.result, "gi_frame", None)
+    failed = MethodFailed(method, frame.f_lineno if frame and method == "reduce" else 0)
+    failed.__cause__ = error
+    return failed

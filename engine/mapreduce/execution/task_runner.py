@@ -1,0 +1,117 @@
+"""Task runner: the worker's side of the protocol. It executes tasks and reports their results.
+
+The worker process receives tasks from a socket, the inline environment from a queue.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable
+from typing import Any
+
+from engine.errors import ConnectionFailed, EngineError
+from engine.mapreduce import messages, progress
+from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
+from engine.mapreduce.job import Job
+
+HEARTBEAT_MS = 200
+HEARTBEAT_PHASES = sum(
+    1 << phase
+    for phase in (progress.MAPPING, progress.COMMITTING, progress.REDUCING, *progress.TIMED_METHODS)
+)
+"""Phases in which a worker may show no progress for long: a thread updates the heartbeat. Reading
+is not among them, since it updates the page itself; if it does not, the disk hangs."""
+
+
+class TaskRunner:
+    """Runs tasks with an executor, and sends the reports through `send`."""
+
+    def __init__(self, executor: Executor, send: Callable[[Any], None]) -> None:
+        self.executor, self.send = executor, send
+
+    def run(self, receive: Callable[[], Any]) -> None:
+        """Run tasks until `Stop` arrives."""
+        while not isinstance(task := receive(), messages.Stop):
+            self.handle(task)
+
+    def handle(self, task: Any) -> None:
+        """Run one task and report its result or its error."""
+        try:
+            self.run_task(task)
+        except AttemptFailed as error:
+            self.report_failure(task, error)
+        except EngineError as error:
+            self.report_failure(task, AttemptFailed("user", str(error)))
+        except (Exception, SystemExit) as error:
+            # Errors in a job's methods are AttemptFailed, so this is a bug in engine: no retry.
+            text = f"a worker failed with {type(error).__name__}: {error}"
+            self.report_failure(task, AttemptFailed("user", text, 0, format_traceback(error)))
+
+    def report_failure(self, task: Any, error: AttemptFailed) -> None:
+        """Drop uncommitted splits, and report the error."""
+        self.executor.abandon()
+        attempt = getattr(task, "attempt", 0)
+        self.send(messages.Failed(attempt, error.reason, error.text, error.run, error.detail))
+
+    def run_task(self, task: Any) -> None:
+        """Run one task and report its result. Raises AttemptFailed if it fails."""
+        executor = self.executor
+        if isinstance(task, messages.Map):
+            executor.scan(task)
+            self.send(messages.Scanned(task.attempt))
+            if executor.should_commit():
+                self._commit()
+        elif isinstance(task, messages.Commit):
+            self._commit()
+        elif isinstance(task, messages.Reduce):
+            self.send(executor.reduce(task))
+        else:
+            raise ConnectionFailed(f"The coordinator sent {type(task).__name__}: other version?")
+
+    def _commit(self) -> None:
+        committed = self.executor.commit()
+        if committed is not None:
+            self.send(committed)
+
+
+def start_heartbeat(page: memoryview) -> None:
+    """Start the thread that updates the heartbeat of this worker's progress page."""
+    from engine.kernels import process
+
+    counter, phase = progress.HEARTBEAT, progress.PHASE
+    process.start_heartbeat(page, counter, phase, HEARTBEAT_PHASES, HEARTBEAT_MS)
+
+
+def tune_gc() -> None:
+    """Collect garbage rarely: the table has millions of objects without cycles.
+
+    Only the job's own code may create cycles. Objects that exist already are never scanned again,
+    so a forked worker neither copies their memory nor runs their finalizers.
+    """
+    gc.freeze()
+    gc.set_threshold(50_000, 10, 50)
+    gc.enable()
+
+
+def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None = None) -> Executor:
+    """Return the executor of `job`, or of the job named in `config`, which is then loaded."""
+    if job is None:
+        from engine.mapreduce.loading.job_loader import load_job
+
+        job = load_job(config.app, config.options, config.state_path)
+    if job.native:
+        from engine.mapreduce.execution.native_executor import make_native_executor
+
+        return make_native_executor(config, job, page)
+    from engine.mapreduce.apps.stream import Stream
+    from engine.mapreduce.execution.python_executor import PythonExecutor
+
+    if config.timed:
+        from engine.mapreduce.execution.timed_methods import time_methods
+
+        time_methods(job, page)
+    if isinstance(job, Stream):
+        from engine.mapreduce.execution.stream_executor import StreamExecutor
+
+        return StreamExecutor(config, job, page)
+    return PythonExecutor(config, job, page)

@@ -1,0 +1,101 @@
+"""Worker process: one connection, one executor, one message at a time.
+
+It handles messages synchronously, so it does not respond while it runs user code. Its progress page
+shows the coordinator where it is, and the coordinator kills it to cancel its task. It exits when it
+receives `Stop` or loses its coordinator.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+from typing import Any
+
+from engine.errors import ConnectionFailed, EngineError
+from engine.kernels.process import set_title
+from engine.mapreduce import messages, progress
+from engine.mapreduce.execution.executor import flush_streams
+from engine.mapreduce.execution.task_runner import (
+    TaskRunner,
+    make_executor,
+    start_heartbeat,
+    tune_gc,
+)
+from engine.runtime.limits import raise_descriptor_limit
+from engine.runtime.progress_pages import ProgressPages
+from engine.runtime.supervisor import parent_pipe
+from engine.wire.endpoint import Dialer
+
+CONNECT_SECONDS = 30.0
+"""Time limit for a joining worker whose coordinator does not listen yet."""
+
+
+def main(node: int, address: str, arguments: tuple[Any, ...]) -> None:
+    """Run a supervised worker (`engine.runtime.supervisor`) until the job has ended."""
+    token = arguments[0] if arguments else None
+    pipe = parent_pipe()
+    watch = () if pipe is None else (pipe,)
+    with Dialer(address, role="worker", node=node, token=token, watched_fds=watch) as dialer:
+        # The coordinator may plan for a long time before it listens. The pipe closes if it dies.
+        _serve(dialer, None if watch else CONNECT_SECONDS)
+
+
+def join(address: str, token: str | None = None) -> None:
+    """Work for the coordinator at `address` until its job has ended (`engine mr worker --join`).
+
+    `token` is the path of its token file, for TCP.
+
+    Raises ConnectionFailed if there is no coordinator, or if it exits before the end of the job.
+    """
+    set_title("engine: worker (joined)")
+    with Dialer(address, role="worker", node=-1, token=token) as dialer:
+        _serve(dialer, CONNECT_SECONDS)
+
+
+def _serve(dialer: Dialer, timeout: float | None) -> None:
+    raise_descriptor_limit()
+    gc.disable()
+    dialer.connect(timeout)
+    dialer.send(messages.Join(os.getpid()))
+    first = dialer.receive()
+    if isinstance(first, messages.Stop):
+        return
+    assert isinstance(first, messages.JobConfig), first
+    page = ProgressPages.attach(first.pages_path).slot(first.slot)
+    start_heartbeat(page)
+    # Importing the job's module may take long, so send heartbeats, but without a record.
+    page[progress.RECORD] = 0
+    page[progress.PHASE] = progress.MAPPING
+    try:
+        executor = make_executor(first, page)
+    except EngineError as error:
+        dialer.send(messages.Failed(0, "user", str(error), 0, ""))
+        return
+    page[progress.PHASE] = progress.IDLE
+    if not executor.job.native:
+        tune_gc()
+
+    def send(report: Any) -> None:
+        flush_streams()  # after the last report of a job its workers are killed
+        dialer.send(report)
+
+    try:
+        TaskRunner(executor, send).run(dialer.receive)
+    except ConnectionFailed:
+        if not _received_stop(dialer):
+            raise
+
+
+def _received_stop(dialer: Dialer) -> bool:
+    """Return whether the coordinator sent Stop before the connection ended.
+
+    If so, the closed connection is not an error: the job may end while a worker repeats a task that
+    another worker has finished.
+    """
+    try:
+        while (message := dialer.receive(0)) is not None:
+            if isinstance(message, messages.Stop):
+                return True
+    except ConnectionFailed:
+        pass
+    return False

@@ -1,0 +1,115 @@
+"""Spools inputs that cannot be read twice: standard input, stores, and URLs without a version.
+
+Each is written to a file in the job's directory and synced before the journal exists. Repeated
+tasks and a resumed job read that file, so all of them see the same data.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import sys
+from hashlib import blake2b
+from typing import IO
+
+from engine.errors import JobFailed, RefusedError, UsageError
+from engine.mapreduce.inputs.input_files import STDIN, InputFile
+from engine.mapreduce.inputs.record_types import format_suffix
+from engine.mapreduce.inputs.splits import file_identity
+from engine.mapreduce.job import Job
+from engine.mapreduce.store_url import is_store_url, parse_store_url
+from engine.storage.files import is_disk_full, sync_directory, sync_file
+
+_CHUNK_BYTES = 1 << 20
+
+
+def spool_input(
+    entry: InputFile, job: Job, folder: str, *, planned: bool, resume: bool
+) -> InputFile:
+    """Return a stream with the path and identity of its file in `folder`, which may exist already.
+
+    `planned`: the job has a journal. `resume`: the user has asked to resume it.
+    """
+    path = os.path.join(folder, _file_name(entry, job))
+    warning = ""
+    if os.path.exists(path):
+        warning = f"{entry.path} was not read again: the job used the data from its first start."
+    elif planned:
+        raise RefusedError(
+            f"{entry.path} was not an input of the job that was killed; "
+            "give the same command, or start over with --force."
+        )
+    else:
+        os.makedirs(folder, mode=0o700, exist_ok=True)
+        try:
+            with open(f"{path}.part", "wb") as file:
+                warning = _write_stream(entry, job, file, resume)
+                file.flush()
+                sync_file(file.fileno())
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            raise JobFailed(
+                f"{folder}: no space left for the data of {entry.path}; "
+                "free some, or name an --out on another disk."
+            ) from error
+        os.rename(f"{path}.part", path)
+        sync_directory(folder)
+        sync_directory(os.path.dirname(folder))
+    return entry._replace(identity=file_identity(path), source=path, warning=warning)
+
+
+def _file_name(entry: InputFile, job: Job) -> str:
+    """Return a name that depends on the input, with the suffix that `records = "auto"` needs."""
+    digest = blake2b(os.fsencode(entry.path), digest_size=16).hexdigest()
+    if is_store_url(entry.path):
+        return digest + (".pairs" if job.records in ("pairs", "auto") else ".txt")
+    return digest + format_suffix(entry.path)[:20]
+
+
+def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> str:
+    """Write the data of a stream; return a warning, or ""."""
+    if entry.path == STDIN:
+        _copy_stdin(file)
+        if resume and not file.tell():
+            raise UsageError(
+                "Standard input is empty, and no earlier start of the job has saved all of it; "
+                "give the data again."
+            )
+    elif is_store_url(entry.path):
+        return _copy_store(entry, job, file)
+    else:
+        from engine.mapreduce.inputs.remote_files import download
+
+        download(entry.source, None, file.name)
+    return ""
+
+
+def _copy_stdin(file: IO[bytes]) -> None:
+    stream = getattr(sys.stdin, "buffer", None)
+    if stream is None or stream.closed:
+        raise UsageError("INPUT - is standard input, which this program does not have.")
+    while (data := stream.read(_CHUNK_BYTES)) != b"":
+        if data is None:  # another program has made the pipe non-blocking
+            select.select([stream], [], [])
+            continue
+        file.write(data)
+        if len(data) < _CHUNK_BYTES and stream.isatty():
+            break  # a terminal reports its end only once
+
+
+def _copy_store(entry: InputFile, job: Job, file: IO[bytes]) -> str:
+    if job.records not in ("pairs", "auto", "lines") and job.native != "words":
+        raise UsageError(
+            f'{entry.path} cannot be read with records = "{job.records}"; '
+            'the keys of a store are "pairs" or "lines".'
+        )
+    from engine.mapreduce.inputs.store_source import save_keys
+
+    url, folder = parse_store_url(entry.source), os.path.dirname(file.name)
+    if not save_keys(url, file, folder, as_pairs=job.records in ("pairs", "auto")):
+        return (
+            f"{entry.path} changed faster than it could be read, so its keys are not all of one "
+            "revision; run the job again when fewer of them are written."
+        )
+    return "" if file.tell() else f"{entry.path} has no keys; check the prefix."

@@ -1,0 +1,156 @@
+"""Error messages about mistakes in a job's own code: where they are, and how to correct them.
+
+The traceback of an error in one of the job's methods has frames of the job. An error without such
+frames was raised by the engine, because of a value that a method has returned or yielded; its text
+explains it.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import UsageError
+from engine.kernels.shuffle import CODECS
+from engine.mapreduce.job import Job
+from engine.mapreduce.loading.job_sources import APPS_FOLDER, ENGINE_FOLDER, is_user_file
+
+if TYPE_CHECKING:  # its import takes too long for small jobs
+    from traceback import FrameSummary, TracebackException
+
+METHOD_SIGNATURES = {
+    "map": "def map(self, document, record)",
+    "combine": "def combine(self, key, values)",
+    "partition": "def partition(self, key, partitions)",
+    "reduce": "def reduce(self, key, values)",
+    "line": "def line(self, key, value)",
+    "secondary_sort": "def secondary_sort(self, value)",
+}
+JOB_EXCEPTIONS = (Exception, SystemExit)
+"""Exceptions of a job's own code: `sys.exit` in it fails the record, and does not end the worker.
+"""
+
+
+class MethodFailed(Exception):
+    """A method of the job failed for a key; `__cause__` is the job's exception."""
+
+    def __init__(self, method: str, line: int = 0) -> None:
+        super().__init__(method)
+        self.method, self.line = method, line
+
+
+def check_job(job: Job) -> None:
+    """Raise `UsageError` if a job that is not native lacks a method or has an invalid attribute."""
+    where = f"{_relative_path(_job_file(job))}, class {type(job).__name__}"
+    for method in ("reduce",) if job.records == "pairs" else ("map", "reduce"):
+        if getattr(getattr(job, method), "__func__", None) is getattr(Job, method):
+            advice = f"write `{METHOD_SIGNATURES[method]}`, which yields (key, value) pairs"
+            raise UsageError(f"{where}: it has no {method}; {advice}.")
+    if job.keys not in CODECS:
+        known = ", ".join(f'"{name}"' for name in CODECS)
+        raise UsageError(f"{where}: keys must be one of {known}, not {job.keys!r}.")
+    for method, signature in METHOD_SIGNATURES.items():
+        found = getattr(job, method)
+        is_flag = method == "secondary_sort" and isinstance(found, bool)
+        if found is not None and not callable(found) and not is_flag:
+            wanted = f"{method} must be a method, `{signature}`"
+            raise UsageError(f"{where}: {wanted}, not {found!r:.80}.")
+    if job.total_order is True and job.partition is not None:
+        raise UsageError(f"{where}: total_order chooses the partitions; remove it or partition.")
+    if not isinstance(job.split_bytes, int | float):
+        raise UsageError(f"{where}: split_bytes must be a number, not {job.split_bytes!r:.80}.")
+
+
+def explain_error(job: Job, method: str, subject: str, error: BaseException, line: int = 0) -> str:
+    """Return one sentence with file, line, method, the record or key, and the cause.
+
+    `line` is used if the error has no frame of the job; 0 stands for the method's first line.
+    """
+    path, number = _error_location(job, method, error, line)
+    where = f"{_relative_path(path)}, line {number}, in {method}, for {subject}"
+    return f"{where}: {describe_cause(method, error)}"
+
+
+def describe_cause(method: str, error: BaseException) -> str:
+    """Return the cause: the engine's text, or the exception that the method has raised.
+
+    Raises KeyboardInterrupt if the user has left a debugger, which ends the program.
+    """
+    if type(error).__name__ == "BdbQuit":
+        raise KeyboardInterrupt from error
+    try:
+        text = str(error)
+    except Exception:  # the job's own exception may fail in __str__
+        text = ""
+    if "LargeGroup" in text:
+        text += (
+            "; this key has more values than fit into memory at once, and they are read from disk: "
+            "use list(values)"
+        )
+    if _user_frames(error):
+        return f"{type(error).__name__}: {text}" if text else type(error).__name__
+    if f"{method}() " in text:  # wrong number of parameters
+        return f"{text}; write `{METHOD_SIGNATURES[method]}`"
+    return text
+
+
+def user_traceback(error: BaseException) -> str:
+    """Return the traceback without the engine's own frames; "" if there are no others."""
+    if not _user_frames(error):
+        return ""
+    from traceback import StackSummary, TracebackException
+
+    report = TracebackException.from_exception(error)
+    part: TracebackException | None = report
+    while part is not None:
+        part.stack = StackSummary.from_list(
+            [frame for frame in part.stack if not _is_engine_file(frame.filename)]
+        )
+        part = part.__cause__ or part.__context__
+    return "".join(report.format())
+
+
+def user_location(error: BaseException) -> str:
+    """Return `FILE, line N` of the last frame in the user's own code, or ""."""
+    frames = [frame for frame in _user_frames(error) if is_user_file(frame.filename)]
+    return f"{frames[-1].filename}, line {frames[-1].lineno}" if frames else ""
+
+
+def _error_location(job: Job, method: str, error: BaseException, line: int) -> tuple[str, int]:
+    frames = _user_frames(error)
+    if frames:
+        source = _job_file(job)
+        inside = [frame for frame in frames if frame.filename == source]
+        frame = (inside or frames)[-1]
+        return frame.filename, frame.lineno or 0
+    function: Any = getattr(job, method)
+    code = getattr(getattr(function, "__func__", function), "__code__", None)
+    if code is None:
+        return _job_file(job), line
+    return code.co_filename, line or code.co_firstlineno
+
+
+def _user_frames(error: BaseException) -> list[FrameSummary]:
+    """Return the frames of the job and of the functions that it calls."""
+    from traceback import extract_tb
+
+    frames = extract_tb(error.__traceback__)
+    return [frame for frame in frames if not _is_engine_file(frame.filename)]
+
+
+def _is_engine_file(path: str) -> bool:
+    if path.startswith(ENGINE_FOLDER):
+        return not path.startswith(APPS_FOLDER)  # built-in jobs are treated like those of users
+    return path.endswith((".pyx", ".pxi", "importlib/__init__.py")) or path.startswith("<frozen")
+
+
+def _job_file(job: Job) -> str:
+    module = sys.modules.get(type(job).__module__)
+    return getattr(module, "__file__", None) or type(job).__module__
+
+
+def _relative_path(path: str) -> str:
+    """Return the path relative to the working directory if it is below that."""
+    here = os.path.join(os.getcwd(), "")
+    return path.removeprefix(here)

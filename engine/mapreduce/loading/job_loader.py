@@ -1,0 +1,338 @@
+"""Finds a job by its name: a built-in job, `module:Class`, or a Python file with a `Job` in it.
+
+Each process that runs a job imports it by name; code is never sent. A job file is imported under
+another name than `__main__`, so the code under its `if __name__ == "__main__"` does not run again.
+Values that the program has set before the job follow as data: `program_state`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
+from engine.mapreduce.job import Job, Pipeline
+
+if TYPE_CHECKING:
+    from types import ModuleType
+
+JOB_PREFIX = "engine_job_"
+"""Prefix of the module name under which a job file is imported."""
+STEP_MARK = "#"
+"""Separates the name of a pipeline from the number of one of its steps."""
+YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
+"""Accepted texts of a boolean option, in any case."""
+
+_importing: list[str] = []
+"""Names of the modules that are being imported to find a job in them."""
+
+
+def load_job(app: str, options: tuple[tuple[str, str], ...] = (), state_path: str = "") -> Job:
+    """Return the job named `app` with these options.
+
+    `state_path` is the path of the values that its program has set, or "". Raises NotFoundError,
+    UsageError or, if importing the job's module fails, JobFailed.
+    """
+    if not state_path:
+        return create_job(find_job_class(app), app, options)
+    from engine.mapreduce.loading.program_state import read_state
+
+    program = read_state(state_path)
+    cls = _import_named(program.module, app) if program.module else find_job_class(app)
+    program.apply(sys.modules[cls.__module__])
+    return create_job(cls, app, options)
+
+
+def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -> Job:
+    """Check the class attributes, convert the options, and create the job."""
+    if not isinstance(cls.options, Mapping):
+        raise UsageError(f"{app}: options must be a dict of defaults, not {cls.options!r:.80}.")
+    if isinstance(cls.shipped_files, str):
+        raise UsageError(f"{app}: shipped_files must be a list, such as [{cls.shipped_files!r}].")
+    unknown = [name for name, _ in options if name not in cls.options]
+    if unknown:
+        known = ", ".join(sorted(cls.options)) or "none"
+        raise UsageError(f"{app} has no option {unknown[0]!r}; its options: {known}.")
+    settings = {name: _convert_option(app, name, text, cls.options[name]) for name, text in options}
+    try:
+        job = cls(**settings)
+    except EngineError:
+        raise
+    except (Exception, SystemExit) as error:
+        raise _constructor_failed(error, app) from error
+    if job.records != "lines":
+        from engine.mapreduce.inputs.record_reader import check_record_type
+
+        check_record_type(job, app)
+    if job.native and not is_native(cls):
+        vars(job)["native"] = ""
+    return job
+
+
+def _constructor_failed(error: BaseException, app: str) -> JobFailed:
+    """Return the error message for an exception in the job's `__init__`."""
+    from engine.mapreduce.loading.job_errors import describe_cause, user_location, user_traceback
+
+    if isinstance(error, TypeError) and not user_traceback(error):  # __init__ was not called
+        advice = "write `def __init__(self, **settings)`, which gets the options"
+        return JobFailed(f"{app}: {error}; {advice}.")
+    place = user_location(error) or app
+    failure = JobFailed(f"{place}, in __init__: {describe_cause('__init__', error)}.")
+    failure.add_note(user_traceback(error))
+    return failure
+
+
+def _convert_option(app: str, name: str, text: str, default: Any) -> Any:
+    """Return the text of an option as the type of its default."""
+    kind = type(default)
+    if default is None or isinstance(default, str):
+        return text
+    if kind is bool:
+        if text.lower() in YES + NO:
+            return text.lower() in YES
+        raise UsageError(f"{app}: option {name} is yes or no, not {text!r}.")
+    if kind in (int, float):
+        try:
+            return kind(text)
+        except ValueError:
+            what = "a whole number" if kind is int else "a number"
+            raise UsageError(f"{app}: option {name} is {what}, not {text!r}.") from None
+    raise UsageError(
+        f"{app}: option {name} cannot be given as text, since its default is of type "
+        f"{kind.__name__}; make the default a string, a number or a boolean."
+    )
+
+
+def is_native(cls: type[Job]) -> bool:
+    """Return whether this class runs in a compiled kernel, which would not call a subclass's own
+    methods."""
+    for base in cls.__mro__:
+        if "native" in vars(base):
+            break
+        if any(callable(value) for name, value in vars(base).items() if name != "__init__"):
+            return False
+    return bool(cls.native)
+
+
+def preload(app: str) -> None:
+    """Import a built-in job, so that processes forked from this one have it already."""
+    from engine.mapreduce.apps import BUILT_IN
+
+    if app in BUILT_IN:
+        find_job_class(app)
+
+
+def absolute_job_name(app: str) -> str:
+    """Return a name of the job that is valid in any working directory."""
+    whole, step = _split_step(app)
+    path, name = _split_name(whole)
+    if not path:
+        return app
+    return os.path.abspath(path) + (f":{name}" if name else "") + (f"#{step}" if step else "")
+
+
+def find_job_class(app: str) -> type[Job]:
+    """Return the class with the name `app`, after importing its module if necessary."""
+    from engine.mapreduce.apps import BUILT_IN
+
+    app, step = _split_step(BUILT_IN.get(app, app))
+    if step:
+        return step_classes(find_job_class(app), app)[step - 1]
+    path, name = _split_name(app)
+    if path:
+        return _select_job_class(_import_file(path), name, app)
+    if not name:
+        known = ", ".join(sorted(BUILT_IN))
+        raise NotFoundError(
+            f"No job is called {app!r}: give a built-in ({known}), module:Class, or a .py file."
+        )
+    return _import_named(app.partition(":")[0], app)
+
+
+def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
+    """Return a subclass of each step of a pipeline, with its records and options as a step."""
+    assert issubclass(pipeline, Pipeline), pipeline
+    steps = pipeline.steps if isinstance(pipeline.steps, list | tuple) else ()
+    valid = [s for s in steps if isinstance(s, type) and issubclass(s, Job)]
+    if not steps or len(valid) < len(steps) or any(issubclass(s, Pipeline) for s in valid):
+        raise UsageError(
+            f"{app}: steps must be a list of Job classes, such as [First, Second], "
+            f"not {pipeline.steps!r:.80}."
+        )
+    found = []
+    for number, step in enumerate(steps, 1):
+        attributes: dict[str, Any] = {
+            "__module__": pipeline.__module__,
+            "__qualname__": f"{pipeline.__qualname__}{STEP_MARK}{number}",
+            "options": {**pipeline.options, **step.options, **pipeline.own_options},
+        }
+        if number > 1:
+            attributes |= {"records": "pairs", "native": ""}
+        else:
+            attributes |= _declared(pipeline, ("records", "record_bytes", "csv_delimiter"))
+        if number == len(steps):
+            attributes |= _declared(pipeline, ("output_format", "output_columns", "total_order"))
+        found.append(type(step.__name__, (step,), attributes))
+    return found
+
+
+def _declared(cls: type[Job], names: tuple[str, ...]) -> dict[str, Any]:
+    """Return those of these attributes that differ from the defaults of `Job`."""
+    return {name: getattr(cls, name) for name in names if getattr(cls, name) != getattr(Job, name)}
+
+
+def _split_step(app: str) -> tuple[str, int]:
+    """Return the name of a job without the number of a step, and that number or 0."""
+    whole, _, step = app.rpartition(STEP_MARK)
+    return (whole, int(step)) if whole and step.isdecimal() else (app, 0)
+
+
+def _split_name(app: str) -> tuple[str, str]:
+    """Return (path, class) if `app` names a Python file, else ("", class); the class may be ""."""
+    if app.endswith(".py"):
+        return app, ""
+    path, _, name = app.rpartition(":")
+    return (path, name) if path.endswith(".py") else ("", app.partition(":")[2])
+
+
+# --- importing -----------------------------------------------------------------------------------
+
+
+def check_not_importing(job: type[Job]) -> None:
+    """Raise UsageError if a job file starts its job while the engine imports that file."""
+    if job.__module__ in _importing:
+        file = getattr(sys.modules[job.__module__], "__file__", job.__module__)
+        raise UsageError(
+            f"{file} starts its job whenever it is imported, and workers import it; put the call "
+            'that starts it under `if __name__ == "__main__":`.'
+        )
+
+
+class _ImportEnded(BaseException):
+    """A job's file has called `run` while the engine imported it."""
+
+
+def end_import_of(job: type[Job] | str) -> None:
+    """End the import of a job's file at its call of `run`, where the job's class is defined."""
+    if _importing and _importing[-1].startswith(JOB_PREFIX):
+        raise _ImportEnded
+    if not isinstance(job, str):
+        check_not_importing(job)
+
+
+def job_name_of(job: type[Job]) -> str:
+    """Return the name by which workers find a program's class: that of its file, if it has one."""
+    file = getattr(sys.modules.get(job.__module__), "__file__", None) or job.__module__
+    return f"{file}:{job.__qualname__}"
+
+
+def _import_named(module: str, app: str) -> type[Job]:
+    """Return the class of `app` from `module`."""
+    app, step = _split_step(app)
+    cls = _select_job_class(_import_module(module, app), _split_name(app)[1], app)
+    return step_classes(cls, app)[step - 1] if step else cls
+
+
+def _import_module(module: str, app: str) -> ModuleType:
+    import importlib
+
+    if module == "__main__":
+        raise UsageError(f"{app}: __main__ is not imported again; name the job by its file.")
+    if os.getcwd() not in sys.path:  # a module in the working directory, as with `python -m`
+        sys.path.append(os.getcwd())
+    with _wrap_import_errors(module, app):
+        return importlib.import_module(module)
+
+
+def _import_file(path: str) -> ModuleType:
+    import importlib.util
+
+    if not os.path.isfile(path):
+        raise NotFoundError(f"{path}: no such file; name a job by the path of its Python file.")
+    name = JOB_PREFIX + os.path.splitext(os.path.basename(path))[0]
+    spec = importlib.util.spec_from_file_location(name, path)
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[name] = module
+    folder = os.path.dirname(os.path.abspath(path))
+    if folder not in sys.path:  # for modules beside the job's file
+        sys.path.append(folder)
+    try:
+        with _wrap_import_errors(name, path):
+            spec.loader.exec_module(module)
+    except _ImportEnded:
+        pass
+    return module
+
+
+@contextmanager
+def _wrap_import_errors(module: str, app: str) -> Iterator[None]:
+    """Convert exceptions during the import of a job's module to errors with their location."""
+    _importing.append(module)
+    try:
+        yield
+    except EngineError:
+        raise
+    except ModuleNotFoundError as error:
+        if error.name and module.startswith(error.name):
+            raise NotFoundError(f"{app}: cannot import {error.name!r}; is it installed?") from error
+        raise _import_failed(error, app) from error
+    except (Exception, SystemExit) as error:
+        raise _import_failed(error, app) from error
+    finally:
+        _importing.remove(module)
+
+
+def _import_failed(error: BaseException, app: str) -> JobFailed:
+    from engine.mapreduce.loading.job_errors import user_location, user_traceback
+
+    if isinstance(error, SyntaxError):
+        return JobFailed(f"{error.filename}, line {error.lineno}: {error.msg}.")
+    place = user_location(error) or app
+    if isinstance(error, ModuleNotFoundError):
+        what = f"cannot import {error.name!r}; install it, or put it beside the job's file"
+    elif isinstance(error, ImportError) and "relative import" in str(error):
+        what = (
+            "relative imports need the name of the package; name the job as "
+            f"{_module_name(place.partition(',')[0])}:CLASS, from the folder that holds the package"
+        )
+    elif isinstance(error, SystemExit):
+        what = (
+            f"the file ended the program (exit code {error.code}) while it was imported; put what "
+            'only the program does under `if __name__ == "__main__":`'
+        )
+    else:
+        what = f"{type(error).__name__}: {error}, while the job's file was imported"
+    failure = JobFailed(f"{place}: {what}.")
+    failure.add_note(user_traceback(error))
+    return failure
+
+
+def _module_name(path: str) -> str:
+    """Return the name under which the file of a package is imported."""
+    folder, name = os.path.split(path.removesuffix(".py"))
+    while os.path.isfile(os.path.join(folder, "__init__.py")):
+        folder, package = os.path.split(folder)
+        name = f"{package}.{name}"
+    return name
+
+
+def _select_job_class(module: ModuleType, name: str, app: str) -> type[Job]:
+    if name:
+        found: Any = module
+        for part in name.split("."):
+            found = getattr(found, part, None)
+        if not (isinstance(found, type) and issubclass(found, Job)):
+            raise NotFoundError(f"{app}: {module.__name__} has no Job class called {name}.")
+        return found
+    classes = dict.fromkeys(value for value in vars(module).values() if isinstance(value, type))
+    jobs = [c for c in classes if issubclass(c, Job) and c.__module__ == module.__name__]
+    jobs = [job for job in jobs if issubclass(job, Pipeline)] or jobs
+    if len(jobs) != 1:
+        names = ", ".join(job.__name__ for job in jobs) or "none"
+        raise UsageError(f"{app} must hold one Job, or name it as FILE.py:Class; found: {names}.")
+    return jobs[0]

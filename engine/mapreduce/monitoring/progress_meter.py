@@ -1,0 +1,190 @@
+"""Progress meter: how much of a job is done, and how long its current phase will still take.
+
+It follows the scheduler without changing it. The progress line and the monitor both use it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import DamagedData
+from engine.mapreduce import messages, progress
+from engine.mapreduce.scheduling.attempts import MAP, REDUCE
+from engine.record import Record
+from engine.sansio import Received
+from engine.storage.sorted_runs import open_run
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from engine.mapreduce.planner import Plan
+    from engine.mapreduce.scheduling.scheduler import Scheduler
+    from engine.sansio import Event, Ready
+
+
+class Estimate(Record):
+    """Progress of a job at one moment."""
+
+    phase: str
+    fraction: float
+    """Part of the current phase that is done, from 0 to 1."""
+    seconds_left: float | None
+    """Time until the current phase ends; None until some of its work has been measured."""
+    bytes_done: int
+    """Input that is mapped. It decreases when the work of a dead worker is lost."""
+    bytes_per_second: float
+    """Average of the map phase, without the work of earlier coordinators."""
+
+
+class ProgressMeter:
+    """Measures one job, or one step of a pipeline. Times are seconds of a monotonic clock."""
+
+    def __init__(self, scheduler: Scheduler, plan: Plan, now: float) -> None:
+        self.scheduler, self.plan = scheduler, plan
+        self.bytes_total = sum(split[2] - split[1] for split in plan.planned.splits)
+        self.partition_bytes = [0] * plan.planned.partitions
+        """Output of map so far, by partition."""
+        self._counted = bytearray(len(plan.planned.splits))
+        """1 for each split that is included in `partition_bytes`."""
+        self._resumed_bytes = scheduler.job_state.counters().bytes
+        self._map_started_at = now
+        self._map_ended_at: float | None = None
+        self._has_sent_split = False
+        self._reduce_started_at: dict[int, float] = {}
+        """Start of each current reduce attempt, by number."""
+        self._reduce_seconds, self._reduced_weight = 0.0, 0
+        """Time and weight of the partitions that were reduced, whose ratio predicts the others."""
+        for run in scheduler.job_state.runs.values():
+            self._add_run(run.tasks, self._read_partition_bytes(run))
+
+    # --- observing ---
+
+    def observe(self, now: float, events: Sequence[Event], ready: Ready) -> None:
+        """Take note of one iteration of the scheduler: its inputs and its outputs."""
+        for record, report in accepted_reports(events, ready):
+            if isinstance(report, messages.Committed):
+                self._add_run(record.tasks, report.partition_bytes)
+            else:
+                self._reduce_seconds += now - self._reduce_started_at.pop(report.attempt, now)
+                self._reduced_weight += self._weight(record.partition)
+        for _, message in ready.sends:
+            if isinstance(message, messages.Reduce):
+                self._reduce_started_at[message.attempt] = now
+            elif isinstance(message, messages.Map) and not self._has_sent_split:
+                self._has_sent_split, self._map_started_at = True, now
+        if not self.scheduler.job_state.map_done:
+            self._map_ended_at = None
+        elif self._map_ended_at is None:
+            self._map_ended_at = now
+
+    def _add_run(self, tasks: tuple[int, ...], sizes: Sequence[int]) -> None:
+        """Add a run to `partition_bytes`, without the share of splits that are read again."""
+        new = [task for task in tasks if not self._counted[task]]
+        for task in new:
+            self._counted[task] = 1
+        for partition, size in enumerate(sizes[: len(self.partition_bytes)]):
+            self.partition_bytes[partition] += size * len(new) // len(tasks)
+
+    def _read_partition_bytes(self, run: messages.RunAccepted) -> list[int]:
+        """Return the sizes of the partitions of an earlier coordinator's run, from its index."""
+        planned = self.plan.planned
+        try:
+            with open_run(run.path, job=planned.job, partitions=planned.partitions) as reader:
+                rows = ([segment[1] for segment in one.segments] for one in reader.sections)
+                return [sum(column) for column in zip(*rows, strict=True)]
+        except (DamagedData, OSError):
+            return []  # the reducer that needs the run reports this
+
+    # --- estimating ---
+
+    def estimate(self, now: float) -> Estimate:
+        """Return the progress. Its cost grows with the number of partitions and of attempts."""
+        phase = self.scheduler.status().phase
+        done = self._bytes_mapped()
+        seconds = (self._map_ended_at or now) - self._map_started_at
+        rate = max(0, done - self._resumed_bytes) / seconds if seconds > 0 else 0.0
+        job_state = self.scheduler.job_state
+        if not job_state.map_done:
+            remaining = self.bytes_total - done
+            # With everything read, only commits remain, whose time is unknown.
+            left = remaining / rate if rate and remaining else None
+            return Estimate(phase, done / max(1, self.bytes_total), left, done, rate)
+        weights = {
+            partition: self._weight(partition)
+            for partition in range(job_state.partitions)
+            if partition not in job_state.outputs
+        }
+        total = sum(self.partition_bytes) + job_state.partitions
+        left = self._reduce_seconds_left(now, weights)
+        return Estimate(phase, (total - sum(weights.values())) / total, left, done, rate)
+
+    def _weight(self, partition: int) -> int:
+        """Return the amount of work in a partition; an empty one takes some time too."""
+        return self.partition_bytes[partition] + 1
+
+    def _bytes_mapped(self) -> int:
+        """Return the input bytes that are committed, or in the table of a living worker."""
+        scheduler, splits = self.scheduler, self.plan.planned.splits
+        if scheduler.job_state.map_done:
+            return self.bytes_total
+        committed = scheduler.job_state.counters()
+        by_split: dict[int, int] = {}  # a split with two attempts counts once
+        for worker in scheduler.pool.usable():
+            for number in worker.uncommitted + worker.in_flight:
+                attempt = scheduler.attempts.current[number]
+                if attempt.kind != MAP or scheduler.job_state.run_of[attempt.item]:
+                    continue
+                start, end = splits[attempt.item][1:3]
+                done = end - start
+                if number in worker.in_flight:
+                    on_page = worker.position[progress.ATTEMPT] == number
+                    done = min(done, self._position(worker.position, start, committed) * on_page)
+                by_split[attempt.item] = max(done, by_split.get(attempt.item, 0))
+        return min(self.bytes_total, committed.bytes + sum(by_split.values()))
+
+    def _position(self, page: Sequence[int], start: int, committed: messages.Counters) -> int:
+        """Return the bytes of its current split that a worker has mapped."""
+        if self.plan.job.native:
+            return max(0, page[progress.OFFSET] - start)
+        # A Python job reads the whole split first, so its offset says nothing about `map`.
+        return page[progress.RECORD] * committed.bytes // max(1, committed.records)
+
+    def _reduce_seconds_left(self, now: float, weights: dict[int, int]) -> float | None:
+        """Return the time for the remaining partitions, at least that for the largest one."""
+        if not weights or not self._reduced_weight:
+            return None
+        cost = self._reduce_seconds / self._reduced_weight
+        seconds = {partition: weight * cost for partition, weight in weights.items()}
+        current = self.scheduler.attempts.current
+        started = self._reduce_started_at
+        self._reduce_started_at = {
+            number: started[number] for number in started if number in current
+        }
+        for number, started_at in self._reduce_started_at.items():
+            kind, partition = current[number].kind, current[number].item
+            if kind == REDUCE and partition in weights:
+                left = max(0.0, weights[partition] * cost - (now - started_at))
+                seconds[partition] = min(seconds[partition], left)
+        workers = max(1, len(self.scheduler.pool.usable()))
+        # At 0, all remaining partitions take longer than predicted.
+        return max(sum(seconds.values()) / workers, *seconds.values()) or None
+
+
+def accepted_reports(
+    events: Sequence[Event], ready: Ready
+) -> list[tuple[Any, messages.Committed | messages.Reduced]]:
+    """Return the journal record and the worker's report of each file that the iteration accepts."""
+    if not ready.writes:
+        return []
+    reports = {
+        event.message.path: event.message
+        for event in reversed(events)
+        if isinstance(event, Received)
+        and isinstance(event.message, messages.Committed | messages.Reduced)
+    }
+    return [
+        (record, reports[record.path])
+        for (record,) in ready.writes
+        if isinstance(record, messages.RunAccepted | messages.OutputAccepted)
+        and record.path in reports
+    ]

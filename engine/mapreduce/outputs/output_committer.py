@@ -1,0 +1,400 @@
+"""Output committer: locks the output directory, and publishes results atomically.
+
+::
+
+    OUT/mr-out-0 … mr-out-(R-1)   with the suffix of their format; there only when complete
+    OUT/manifest.json             written last: if it exists, all outputs are complete
+                                  (`_manifest.json` beside Parquet files)
+    OUT/.job/                     while a job runs, or after it was killed:
+        lock                        held by the coordinator
+        journal                     accepted files (engine.storage.journal)
+        parts/                      outputs of reduce attempts
+        scratch/                    runs, unless --scratch names another disk
+        pages                       progress of the workers
+        state                       values that the job's program has set
+        published                   names of the old and new outputs, once publishing has begun
+
+Only the coordinator renames files. Publishing can be repeated: if a coordinator dies halfway, the
+next one finds each part either in `.job/parts` or already in place.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Container
+from typing import Any, BinaryIO
+
+from engine.errors import EngineError, RefusedError
+from engine.mapreduce.messages import OutputAccepted, Publish
+from engine.mapreduce.outputs.output_formats import OutputFormat, format_of_manifest, measure_file
+from engine.storage.files import (
+    DirectoryLock,
+    remove_tree,
+    sync_directory,
+    sync_file,
+    unlink_if_exists,
+    write_atomically,
+)
+from engine.storage.journal import Journal
+from engine.wire.addresses import is_valid_socket_path, private_address
+
+MANIFEST = "manifest.json"
+MANIFESTS = (MANIFEST, f"_{MANIFEST}")
+"""Readers of a Parquet dataset fail on any other file, unless its name begins with "_" or "."."""
+OUTPUT_PREFIX = "mr-out-"
+FORMAT = "engine.mapreduce/1"
+SCRATCH_PREFIX = ".engine-mr-"
+"""Begins with a dot, so that no job reads the directory as a part of its input."""
+STEPS = ".steps"
+"""Directory with the outputs of the earlier steps of a pipeline, until the last one is complete."""
+_HEAD_BYTES = 4096
+"""The format is the first entry of a manifest."""
+
+
+class OutputDirectory:
+    """The output directory of one job, locked from `acquire` to `release`."""
+
+    def __init__(self, path: str) -> None:
+        self.path = os.path.abspath(path)
+        self.job_path = os.path.join(self.path, ".job")
+        self.journal_path = os.path.join(self.job_path, "journal")
+        self.parts_path = os.path.join(self.job_path, "parts")
+        self.pages_path = os.path.join(self.job_path, "pages")
+        self.state_path = os.path.join(self.job_path, "state")
+        self._published_path = os.path.join(self.job_path, "published")
+        self.created = False
+        self.interrupted = False
+        """Publishing has begun and not ended, so the journal must be kept for a resume."""
+        self.has_plan = False
+        """The job has started, and its plan is in the journal."""
+        self._lock: DirectoryLock | None = None
+
+    # --- acquire and release ---
+
+    def acquire(self, *, force: bool, resume: bool) -> str:
+        """Lock the directory; return "fresh", "resume" (there is a journal) or "complete".
+
+        Raises RefusedError, without changes, if the directory has files of another origin, or has a
+        job or its output and neither `force` (replace) nor `resume` (finish) is set.
+        """
+        if os.path.lexists(self.path) and not os.path.isdir(self.path):
+            raise RefusedError(f"{self.path} exists and is not a directory; name another --out.")
+        self._check_contents(force, resume)
+        self._create()
+        while self._lock is None:
+            self._lock = self._try_lock()
+        try:
+            # Check again: another job may have ended here before we got the lock.
+            manifest, journal = self._check_contents(force, resume)
+            if journal and resume:
+                return "resume"
+            if manifest and resume:
+                self.release()
+                return "complete"
+            self._clear_job_directory(interrupted=journal and not manifest)
+        except BaseException:
+            self._unlock()
+            raise
+        return "fresh"
+
+    def _check_contents(self, force: bool, resume: bool) -> tuple[bool, bool]:
+        """Return (our manifest exists, a journal exists). Raises RefusedError."""
+        manifest = read_manifest(self.path) is not None
+        journal = os.path.exists(self.journal_path)
+        if not manifest and not journal:
+            names = os.listdir(self.path) if os.path.isdir(self.path) else []
+            if set(names) - {".job", STEPS}:  # else no job has written its journal here
+                raise RefusedError(
+                    f"{self.path} is not empty and is not the output of a job, so it is not "
+                    "changed; name another --out."
+                )
+        elif not force and not resume:
+            if manifest:
+                raise RefusedError(
+                    f"{self.path} holds the output of a job: name another --out, "
+                    "or replace it with --force."
+                )
+            DirectoryLock(self.job_path).close()  # RefusedError if the job still runs
+            raise RefusedError(
+                f"{self.path} holds a job that was killed: finish it with --resume, "
+                "or start over with --force."
+            )
+        return manifest, journal
+
+    def _create(self) -> None:
+        self.created = not os.path.isdir(self.path)
+        os.makedirs(self.path, exist_ok=True)
+        if self.created:
+            sync_directory(os.path.dirname(self.path))
+        try:
+            os.mkdir(self.job_path, 0o700)
+        except FileExistsError:
+            pass
+
+    def _try_lock(self) -> DirectoryLock | None:
+        """Return the lock; None if the last owner has just deleted the file that we locked."""
+        try:
+            lock = DirectoryLock(self.job_path)
+        except FileNotFoundError:
+            self._create()
+            return None
+        if lock.is_valid():
+            return lock
+        lock.close()
+        return None
+
+    def _unlock(self) -> None:
+        if self._lock is not None:
+            self._lock.close()
+            self._lock = None
+
+    def read_journal(self) -> tuple[Any, ...]:
+        """Return the journal's records. Raises DamagedData, RefusedError, OSError."""
+        journal, records = Journal.open(self.journal_path)
+        journal.close()
+        return tuple(records)
+
+    def reset_job(self) -> None:
+        """Delete the files of a killed job that cannot be resumed, so that it starts over.
+
+        The socket of this job's own workers stays, since they may already be connected.
+        """
+        if read_manifest(self.path) is None:
+            self._remove_old_outputs()
+        self._remove_old_scratch()
+        unlink_if_exists(self.journal_path)
+        for folder in (self.parts_path, os.path.join(self.job_path, "scratch")):
+            remove_tree(folder)
+        os.mkdir(self.parts_path, 0o700)
+
+    def _clear_job_directory(self, *, interrupted: bool) -> None:
+        """Empty `.job`. `interrupted`: a job was killed here, perhaps while it published."""
+        self._remove_socket_directory()
+        if interrupted:
+            # Outputs without a manifest are from an interrupted publish. Delete them before the
+            # journal, which shows that they are ours.
+            self._remove_old_outputs()
+            self._remove_old_scratch()
+        unlink_if_exists(self.journal_path)
+        with os.scandir(self.job_path) as entries:
+            for entry in entries:
+                if entry.is_dir(follow_symlinks=False):
+                    remove_tree(entry.path)
+                elif entry.name != "lock":
+                    unlink_if_exists(entry.path)
+        os.mkdir(self.parts_path, 0o700)
+
+    def _remove_old_scratch(self) -> None:
+        """Delete the scratch directory of a killed job, whose journal has its path."""
+        try:
+            records = self.read_journal()
+        except (EngineError, OSError):
+            return  # it is unreadable, and will be deleted
+        if records and os.path.basename(records[0].scratch).startswith(SCRATCH_PREFIX):
+            remove_tree(records[0].scratch)
+
+    def worker_address(self) -> str:
+        """Return the address of the coordinator for its workers: a socket inside `.job`.
+
+        If its path is too long for a socket (107 bytes), a private temporary directory is used. Its
+        path is written to `.job`, so that a later cleanup finds it.
+        """
+        path = os.path.join(self.job_path, "socket")
+        if is_valid_socket_path(path):
+            return f"ipc://{path}"
+        self._remove_socket_directory()
+        address = private_address()
+        with open(os.path.join(self.job_path, "socket-directory"), "w") as file:
+            file.write(os.path.dirname(address.removeprefix("ipc://")))
+        return address
+
+    def _remove_socket_directory(self) -> None:
+        try:
+            with open(os.path.join(self.job_path, "socket-directory")) as file:
+                remove_tree(file.read())
+        except FileNotFoundError:
+            pass
+
+    def release(self, *, keep: bool = False) -> None:
+        """Delete `.job`, and the directory itself if this job created it and it is empty; then
+        unlock.
+
+        `keep` leaves all files for a later `--resume`.
+        """
+        if not keep and os.path.isdir(self.job_path):
+            self._remove_socket_directory()
+            unlink_if_exists(self.journal_path)
+            remove_tree(self.job_path)
+            if self.created and not os.listdir(self.path):
+                os.rmdir(self.path)
+        self._unlock()
+
+    # --- publishing ---
+
+    def publish(
+        self, work: Publish, manifest: dict[str, Any], crash_point: Callable[[str], None]
+    ) -> tuple[int, ...]:
+        """Put all parts in place, the manifest last; return the partitions whose part is lost."""
+        form = format_of_manifest(manifest)
+        paths = [self._find_intact(part, form) for part in work.parts]
+        if not all(paths):
+            return tuple(p.partition for p, path in zip(work.parts, paths, strict=True) if not path)
+        crash_point("publish verified")
+        parts = _align(form, work.parts, paths)
+        for part in parts:
+            if os.path.exists(part.path):
+                with open(part.path, "rb", buffering=0) as file:
+                    sync_file(file.fileno())
+        names = {_output_name(part, form) for part in parts}
+        self._record_names(names)
+        crash_point("publish synced")
+        self.interrupted = True
+        self._remove_manifest()
+        for part in parts:
+            self._publish_part(part, form)
+            crash_point("publish renamed")
+        self._remove_old_outputs(keep=names)
+        sync_directory(self.path)
+        crash_point("publish placed")
+        files = [_manifest_entry(part, form) for part in parts]
+        write_manifest(self.path, {"format": FORMAT, **manifest, "files": files})
+        self.interrupted = False
+        crash_point("publish complete")
+        return ()
+
+    def _publish_part(self, part: OutputAccepted, form: OutputFormat) -> None:
+        path = os.path.join(self.path, _output_name(part, form))
+        try:
+            os.rename(part.path, path)
+        except FileNotFoundError:  # already in place: an earlier coordinator was killed afterwards
+            if measure_file(path) != (part.size, part.digest):
+                raise
+
+    def _find_intact(self, part: OutputAccepted, form: OutputFormat) -> str:
+        """Return the path of a part, in `.job/parts` or already in place; "" if it is damaged."""
+        for path in (part.path, os.path.join(self.path, _output_name(part, form))):
+            try:
+                # Read the whole file: parts are not synced yet, so a crash may have damaged them.
+                return path if measure_file(path) == (part.size, part.digest) else ""
+            except FileNotFoundError:
+                continue
+        return ""
+
+    def _record_names(self, new: set[str]) -> None:
+        """Write down which files are outputs, before the old manifest that lists them is deleted.
+
+        A name with a suffix is not enough to tell: `mr-out-0.gz` may be a copy by the user.
+        """
+        old = listed_outputs(read_manifest(self.path))
+        names = [name for name in new | old | self._recorded_names() if not _is_plain_output(name)]
+        if names:
+            write_atomically(self._published_path, os.fsencode("/".join(sorted(names))))
+
+    def _recorded_names(self) -> set[str]:
+        try:
+            with open(self._published_path, "rb") as file:
+                return set(os.fsdecode(file.read()).split("/"))
+        except FileNotFoundError:
+            return set()
+
+    def _remove_manifest(self) -> None:
+        """Delete the old manifest: from now on, the outputs are incomplete."""
+        for name in MANIFESTS:
+            path = os.path.join(self.path, name)
+            if _read_manifest_file(path) is not None:
+                os.unlink(path)
+                sync_directory(self.path)
+
+    def _remove_old_outputs(self, keep: Container[str] = ()) -> None:
+        recorded = self._recorded_names()
+        for name in os.listdir(self.path):
+            if name not in keep and (name in recorded or _is_plain_output(name)):
+                os.unlink(os.path.join(self.path, name))
+
+
+def _output_name(part: OutputAccepted, form: OutputFormat) -> str:
+    return f"{OUTPUT_PREFIX}{part.partition}{form.suffix}"
+
+
+def _is_plain_output(name: str) -> bool:
+    return name.startswith(OUTPUT_PREFIX) and name.removeprefix(OUTPUT_PREFIX).isdecimal()
+
+
+def _align(
+    form: OutputFormat, accepted: tuple[OutputAccepted, ...], paths: list[str]
+) -> list[OutputAccepted]:
+    """Return the parts in their order, with copies for those that lack the common columns.
+
+    The originals stay in `.job/parts`, so a later coordinator makes the same copies again.
+    """
+    ordered = sorted(zip(accepted, paths, strict=True))
+    parts = [part for part, _ in ordered]
+    copies = [f"{part.path}.aligned" for part in parts]
+    for index in form.align([path for _, path in ordered], copies):
+        size, digest = measure_file(copies[index])
+        parts[index] = parts[index]._replace(path=copies[index], size=size, digest=digest)
+    return parts
+
+
+# --- manifests -----------------------------------------------------------------------------------
+
+
+def _manifest_entry(part: OutputAccepted, form: OutputFormat) -> dict[str, Any]:
+    return {
+        "name": _output_name(part, form),
+        "bytes": part.size,
+        "keys": part.keys,
+        "total": part.total,
+        "crc32c": f"{part.digest:08x}",
+    }
+
+
+def manifest_name(manifest: dict[str, Any]) -> str:
+    """Return the name of the file for a manifest."""
+    return MANIFESTS[format_of_manifest(manifest).name == "parquet"]
+
+
+def listed_outputs(manifest: dict[str, Any] | None) -> set[str]:
+    """Return the names of the output files in a manifest; they never lead to another folder."""
+    names = (str(entry["name"]) for entry in (manifest or {}).get("files", ()))
+    return {name for name in names if name.startswith(OUTPUT_PREFIX) and "/" not in name}
+
+
+def write_manifest(out: str, manifest: dict[str, Any]) -> None:
+    """Write or replace the manifest of an output directory, durably."""
+    import json
+
+    text = json.dumps(manifest, indent=1) + "\n"
+    write_atomically(os.path.join(out, manifest_name(manifest)), text.encode())
+
+
+def read_manifest(out: str) -> dict[str, Any] | None:
+    """Return the manifest of a complete output directory, or None if it has none of ours."""
+    for name in MANIFESTS:
+        if (manifest := _read_manifest_file(os.path.join(out, name))) is not None:
+            return manifest
+    return None
+
+
+def _read_manifest_file(path: str) -> dict[str, Any] | None:
+    try:
+        with open(path, "rb") as file:
+            return parse_manifest(file)
+    except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+        return None
+
+
+def parse_manifest(file: BinaryIO) -> dict[str, Any] | None:
+    """Return the manifest in an open file, or None if it is not one of ours."""
+    head = file.read(_HEAD_BYTES)
+    if FORMAT.encode() not in head:
+        return None  # data of this name, perhaps gigabytes
+    import json
+
+    try:
+        manifest = json.loads(head + file.read())
+    except ValueError:
+        return None
+    if isinstance(manifest, dict) and manifest.get("format") == FORMAT:
+        return manifest
+    return None

@@ -1,0 +1,229 @@
+"""Output formats: how the pairs of `reduce` become the bytes of an output file.
+
+A reduce task writes one row per pair into a plain file, each followed by a newline, so that the
+rows of a skipped key can be removed again. `convert` then turns that file into its final format.
+The columns of CSV and Parquet may depend on the data, so the committer finally gives all files of a
+job the same ones (`align`).
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from importlib import import_module
+from sys import version_info
+from typing import Any, BinaryIO
+
+from engine.errors import JobFailed, UsageError
+from engine.kernels.checksum import crc32c
+from engine.mapreduce.job import Job
+from engine.record import Record
+from engine.storage.files import unlink_if_exists
+
+FORMATS = ("text", "csv", "jsonl", "parquet", "pairs")
+ZSTD_MODULE = "compression.zstd" if version_info >= (3, 14) else "backports.zstd"
+"""Module that reads and writes zstd; the backport is installed by the extra `zstd`."""
+COMPRESSIONS = {
+    "gzip": (".gz", "gzip"),
+    "bz2": (".bz2", "bz2"),
+    "xz": (".xz", "lzma"),
+    "zstd": (".zst", ZSTD_MODULE),
+}
+"""Suffix and module of each compression."""
+PARQUET_COMPRESSIONS = ("", "gzip", "zstd")
+GZIP_LEVEL = 6
+"""Default level of the `gzip` program. Python's default, 9, is much slower for little gain."""
+XZ_PRESET = 3
+"""Needs 32 MB in each worker; the default, 6, needs 94 MB."""
+_CHUNK_BYTES = 1 << 20
+
+RowFunction = Callable[[Any, Any], str | bytes]
+
+
+class OutputFormat(Record):
+    """Format and compression of a job's output files."""
+
+    name: str = "text"
+    compression: str = ""
+
+    @property
+    def suffix(self) -> str:
+        """Return the end of the names of the files, after `mr-out-N`."""
+        suffix = "" if self.name == "text" else f".{self.name}"
+        return suffix + (COMPRESSIONS[self.compression][0] if self._is_compressed_stream else "")
+
+    @property
+    def row_type(self) -> type[str] | type[bytes]:
+        """Return the type of the rows of `row_function`."""
+        return str if self.name == "text" else bytes
+
+    @property
+    def _is_compressed_stream(self) -> bool:
+        """Return whether the whole file is compressed; Parquet compresses its pages instead."""
+        return bool(self.compression) and self.name != "parquet"
+
+    def check(self, job: Job | type[Job]) -> None:
+        """Raise UsageError if the job cannot be written in this format here."""
+        if self.name not in FORMATS:
+            raise UsageError(f"--format {self.name}: give one of {', '.join(FORMATS)}.")
+        if self.compression and self.compression not in COMPRESSIONS:
+            known = ", ".join(COMPRESSIONS)
+            raise UsageError(f"--compress {self.compression}: give one of {known}.")
+        if self.name == "parquet":
+            if self.compression not in PARQUET_COMPRESSIONS:
+                raise UsageError(f"--compress {self.compression}: Parquet has gzip and zstd only.")
+            require_parquet()
+        elif self.compression:
+            self._compression_module()
+        if self.name not in ("text", "pairs"):
+            self._column_row_function(job)  # checks `output_columns`
+
+    def row_function(self, job: Job) -> RowFunction:
+        """Return the function that makes the row of a pair, without its line end.
+
+        It raises TypeError or ValueError for a pair that does not fit the format.
+        """
+        if self.name == "text":
+            return job.line
+        if self.name == "pairs":
+            from engine.mapreduce.outputs.pair_files import pair_encoder
+
+            return pair_encoder()
+        return self._column_row_function(job)
+
+    def _column_row_function(self, job: Job | type[Job]) -> RowFunction:
+        if self.name == "jsonl":
+            from engine.mapreduce.outputs.output_rows import json_row_function
+
+            return json_row_function(job)
+        function: RowFunction = self._table_module().row_function(job)
+        return function
+
+    def convert(self, job: Job, path: str) -> tuple[int, int] | None:
+        """Replace a plain file by its final form; return (size, digest), or None if it is final.
+
+        The plain file of a native job is its text output; `Job.native_pairs` reads it. After an
+        error only `path` is left, which the caller deletes.
+        """
+        needs_rows = bool(job.native) and self.name != "text"
+        is_table = self.name in ("csv", "parquet")
+        if needs_rows:
+            with _replacing(path) as file:
+                self._write_native_rows(job, path, file)
+        if is_table:
+            with _replacing(path) as file, self.stream(file, "wb") as stream:
+                self._table_module().write_table(job, path, stream, self.compression)
+        elif self.compression:
+            with _replacing(path) as file, self.stream(file, "wb") as stream:
+                for chunk in _chunks(path):
+                    stream.write(chunk)
+        return measure_file(path) if needs_rows or is_table or self.compression else None
+
+    def align(self, paths: Sequence[str], copies: Sequence[str]) -> list[int]:
+        """Give the final files of a job the same columns, so that they can be read as one table.
+
+        A file that has to change is written to its path in `copies`. Returns the indexes of these.
+        """
+        if self.name not in ("csv", "parquet") or len(paths) < 2:
+            return []
+        module, layouts = self._table_module(), []
+        for path in paths:
+            with open(path, "rb") as file, self.stream(file, "rb") as source:
+                layouts.append(module.read_layout(source))
+        filled = [columns for columns, has_rows in layouts if has_rows]
+        common = module.merge_columns(filled or [layouts[0][0]])
+        changed = [index for index, (columns, _) in enumerate(layouts) if columns != common]
+        for index in changed:
+            with (
+                open(paths[index], "rb") as old,
+                self.stream(old, "rb") as source,
+                open(copies[index], "wb") as new,
+                self.stream(new, "wb") as target,
+            ):
+                module.copy_table(source, target, common, self.compression)
+        return changed
+
+    def stream(self, file: BinaryIO, mode: str) -> AbstractContextManager[BinaryIO]:
+        """Return a stream that compresses into an open file ("wb") or decompresses it ("rb").
+
+        Equal data gives equal bytes: headers have neither a time nor a name.
+        """
+        if not self._is_compressed_stream:
+            return nullcontext(file)
+        module = self._compression_module()
+        if self.compression == "gzip":
+            stream: BinaryIO = module.GzipFile("", mode, GZIP_LEVEL, file, mtime=0)
+        elif self.compression == "xz" and mode == "wb":
+            stream = module.open(file, mode, preset=XZ_PRESET)
+        else:
+            stream = module.open(file, mode)
+        if mode == "wb":
+            stream.write(b"")  # or zstd leaves an empty file without a frame, which is invalid
+        return closing(stream)
+
+    def _compression_module(self) -> Any:
+        name = COMPRESSIONS[self.compression][1]
+        try:
+            return import_module(name)
+        except ImportError as error:
+            needed = "engine[zstd]" if name == "backports.zstd" else f"a Python with {name}"
+            raise UsageError(f"--compress {self.compression}: install {needed}.") from error
+
+    def _table_module(self) -> Any:
+        if self.name == "csv":
+            from engine.mapreduce.outputs import csv_output
+
+            return csv_output
+        from engine.mapreduce.outputs import parquet_output
+
+        return parquet_output
+
+    def _write_native_rows(self, job: Job, path: str, file: BinaryIO) -> None:
+        make_row: Callable[[Any, Any], Any] = self.row_function(job)
+        for key, value in job.native_pairs(path):
+            try:
+                row = make_row(key, value)
+            except (TypeError, ValueError) as error:
+                where = f"{type(job).__name__}, key {key!r:.200}"
+                raise JobFailed(f"{where}: {error}.") from error
+            file.write(row + b"\n")
+
+
+def format_of_manifest(manifest: dict[str, Any]) -> OutputFormat:
+    """Return the format of the files that a manifest lists."""
+    return OutputFormat(**manifest.get("output", {}))
+
+
+def require_parquet() -> None:
+    """Raise UsageError if pyarrow is missing. It is not imported, since workers may be forked."""
+    from importlib.util import find_spec
+
+    if find_spec("pyarrow") is None:
+        raise UsageError("Parquet needs pyarrow: install engine[parquet].")
+
+
+def measure_file(path: str) -> tuple[int, int]:
+    """Return the size and the CRC-32C of a file."""
+    size = digest = 0
+    for chunk in _chunks(path):
+        size, digest = size + len(chunk), crc32c(chunk, digest)
+    return size, digest
+
+
+def _chunks(path: str) -> Iterator[bytes]:
+    with open(path, "rb", buffering=0) as file:
+        while chunk := file.read(_CHUNK_BYTES):
+            yield chunk
+
+
+@contextmanager
+def _replacing(path: str) -> Iterator[BinaryIO]:
+    """Yield a new file, which replaces `path` at the end, or is deleted after an error."""
+    temporary = f"{path}.new"
+    try:
+        with open(temporary, "wb") as file:
+            yield file
+        os.rename(temporary, path)
+    finally:
+        unlink_if_exists(temporary)

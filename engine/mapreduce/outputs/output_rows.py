@@ -1,0 +1,225 @@
+"""Rows of CSV, JSON lines and Parquet outputs: the columns of a pair, and its values as text.
+
+`docs/outputs.md` states the rules. Functions that are called for a pair raise TypeError or
+ValueError if it does not fit, so that the executor can name its key or skip it.
+"""
+
+from __future__ import annotations
+
+import json
+from binascii import b2a_base64
+from collections.abc import Callable, Iterator, Mapping
+from datetime import date, time, timedelta
+from decimal import Decimal
+from math import isfinite
+from typing import Any, get_origin
+
+from engine.errors import JobFailed, UsageError
+from engine.kernels.shuffle_values import dataclass_layout, is_instance, is_numpy_scalar
+from engine.mapreduce.job import Job
+from engine.mapreduce.outputs.pair_files import decode_pairs
+
+Row = dict[str, Any]
+JobOrClass = Job | type[Job]
+
+DEFAULT_COLUMNS = ("key", "value")
+COLUMNS_MAX = 2000
+"""Maximum number of columns that CSV and Parquet take from the fields of values."""
+BATCH_BYTES = 1 << 18
+_AS_ONE_VALUE = 'to write it as one value, set output_columns = {"key": str, "value": dict}'
+_JSON_TYPES = frozenset((str, int, bool, type(None)))
+_SCALAR_TYPES = _JSON_TYPES | {float, bytes}
+_encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+
+
+# --- columns -------------------------------------------------------------------------------------
+
+
+def class_name(job: JobOrClass) -> str:
+    """Return the name of a job's class, for errors."""
+    return (job if isinstance(job, type) else type(job)).__name__
+
+
+def declared_columns(job: JobOrClass) -> tuple[str, ...]:
+    """Return the names in `output_columns`. Raises UsageError if it is invalid."""
+    given: Any = job.output_columns
+    names = tuple(given) if isinstance(given, list | tuple | Mapping) else (None,)
+    if not all(type(name) is str and name for name in names) or len(set(names)) < len(names):
+        raise UsageError(
+            f"{class_name(job)}: output_columns must be different names, such as "
+            f'("word", "count") or {{"word": str, "count": int}}, not {given!r:.80}.'
+        )
+    return names
+
+
+def row_builder(job: JobOrClass) -> Callable[[Any, Any], Row]:
+    """Return the function that distributes a pair over the columns."""
+    columns = declared_columns(job)
+    if not columns:
+        return _default_row
+    known = frozenset(columns)
+    last = job.output_columns[columns[-1]] if isinstance(job.output_columns, Mapping) else None
+    keeps_dict = (get_origin(last) or last) is dict
+
+    def build_row(key: Any, value: Any) -> Row:
+        fields = _fields_of(value)
+        if fields is not None and fields.keys() <= known:
+            is_one_value = len(columns) == 2 and (keeps_dict or not fields)
+            if not is_one_value:
+                return _row_by_names(columns, key, fields)
+        return _row_by_position(columns, key, value)
+
+    return build_row
+
+
+def _fields_of(value: Any) -> Mapping[Any, Any] | None:
+    """Return the fields of a dict, a dataclass or a named tuple; None for other values."""
+    cls: type = type(value)
+    if cls in _SCALAR_TYPES:
+        return None
+    if isinstance(value, dict):
+        return value
+    if hasattr(cls, "__dataclass_fields__"):
+        return {name: getattr(value, name) for name in dataclass_layout(cls)[1]}
+    if isinstance(value, tuple) and hasattr(cls, "_fields"):
+        return dict(zip(cls._fields, value, strict=True))
+    return None
+
+
+def _default_row(key: Any, value: Any) -> Row:
+    fields = _fields_of(value)
+    if fields is None or not all(type(name) is str for name in fields):
+        return {"key": key, "value": value}
+    if key is None:
+        return dict(fields)
+    if "key" in fields and fields["key"] != key:
+        raise ValueError(f'the value has a field "key" that is not its key; {_AS_ONE_VALUE}')
+    return {"key": key, **fields}
+
+
+def _row_by_names(columns: tuple[str, ...], key: Any, fields: Mapping[str, Any]) -> Row:
+    """Return a row with the key in the first columns, unless the value has fields for them."""
+    row: Row = dict.fromkeys(columns)
+    free = next((n for n, name in enumerate(columns) if name in fields), len(columns))
+    parts = key if isinstance(key, tuple) and len(key) <= free else (key,)
+    row.update(zip(columns, parts, strict=False))
+    row.update(fields)
+    return row
+
+
+def _row_by_position(columns: tuple[str, ...], key: Any, value: Any) -> Row:
+    if len(columns) == 2 and key is not None:
+        return {columns[0]: key, columns[1]: value}
+    keys = key if isinstance(key, tuple) else (key,)
+    values = value if isinstance(value, tuple) else (value,)
+    choices = [(*keys, *values), (*keys, value), (key, *values)]
+    if key is None:
+        choices.insert(0, values)
+    if value is None:
+        choices.append(keys)
+    for cells in choices:
+        if len(cells) == len(columns):
+            return dict(zip(columns, cells, strict=True))
+    raise ValueError(
+        f"the value {value!r:.80} and its key do not fit output_columns ({', '.join(columns)}); "
+        "yield one item for each column, or fields with these names"
+    )
+
+
+def check_column_count(count: int) -> None:
+    """Raise JobFailed if the fields of the values make too many columns."""
+    if count > COLUMNS_MAX:
+        raise JobFailed(
+            f"The output would have more than {COLUMNS_MAX} columns, one for each key of a dict; "
+            f"{_AS_ONE_VALUE}."
+        )
+
+
+def read_batches(path: str) -> Iterator[list[Row]]:
+    """Yield the rows of a plain file of CSV or Parquet, whose lines are pairs (None, row)."""
+    with open(path, "rb") as file:
+        while data := file.read(BATCH_BYTES):
+            lines = data if data.endswith(b"\n") else data + file.readline()
+            yield [row for _, row in decode_pairs(lines)]
+
+
+# --- values --------------------------------------------------------------------------------------
+
+
+def json_row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
+    """Return the function that makes the line of a pair in JSON lines."""
+    build_row = row_builder(job)
+    return lambda key, value: json_bytes(build_row(key, value))
+
+
+def json_bytes(value: Any) -> bytes:
+    """Return a value as JSON in UTF-8."""
+    plain = to_json(value)
+    try:
+        return _encode_json(plain).encode()
+    except UnicodeEncodeError:  # lone surrogates can only be written as escapes
+        return json.dumps(plain, separators=(",", ":")).encode()
+
+
+def cell_text(value: Any) -> str:
+    """Return a value as text: its JSON, but without quotes around a string, and "" for None."""
+    if type(value) is str:
+        return value
+    if type(value) is int:
+        return str(value)
+    plain = to_json(value)
+    return plain if type(plain) is str else "" if plain is None else _encode_json(plain)
+
+
+def to_json(value: Any) -> Any:
+    """Return a value in the types of JSON; the result is the same in every process."""
+    if type(value) in _JSON_TYPES:
+        return value
+    if (fields := _fields_of(value)) is not None:
+        members = {cell_text(name): to_json(item) for name, item in fields.items()}
+        if len(members) < len(fields):
+            raise ValueError(f"two keys of {value!r:.80} are the same text; use keys of one type")
+        return members
+    if isinstance(value, list | tuple):
+        return [to_json(item) for item in value]
+    if isinstance(value, set | frozenset):
+        return [to_json(item) for item in sorted_items(value)]
+    return _scalar_to_json(to_builtin(value))
+
+
+def _scalar_to_json(value: Any) -> Any:
+    if type(value) is float:
+        return value if isfinite(value) else _encode_json(value)  # "NaN", "Infinity"
+    if type(value) is bytes:
+        return b2a_base64(value, newline=False).decode()
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    return str(value) if isinstance(value, Decimal) else value
+
+
+def to_builtin(value: Any) -> Any:
+    """Return a single value as None, bool, int, float, str, bytes, Decimal or a date or time."""
+    if type(value) in _SCALAR_TYPES or isinstance(value, date | time | timedelta | Decimal):
+        return value
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, int | float):
+        return int(value) if isinstance(value, int) else float(value)
+    if is_instance(value, "uuid", "UUID"):
+        return str(value)
+    if is_numpy_scalar(value):
+        return value.item()
+    raise TypeError(f"{type(value).__name__} is not a type of the output; convert it in `reduce`")
+
+
+def sorted_items(items: set[Any] | frozenset[Any]) -> list[Any]:
+    """Return the items of a set in an order that does not depend on their hashes."""
+    if all(type(item) is str for item in items) or all(
+        type(item) in (int, float) and item == item for item in items
+    ):
+        return sorted(items)
+    return sorted(items, key=json_bytes)

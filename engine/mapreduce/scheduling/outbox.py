@@ -1,0 +1,51 @@
+"""Outbox: collects what the scheduler's parts want to send, write and start."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from engine.mapreduce.messages import DeleteFiles
+from engine.mapreduce.scheduling.attempts import WorkerState
+from engine.sansio import Job, Nanos, Ready, Send, Write
+
+
+class Outbox:
+    """Collects one `Ready`. `ticket` is the number that the current group of writes will get."""
+
+    def __init__(self) -> None:
+        self.ticket = 1
+        self.failure: tuple[str, str] | None = None
+        """(sentence, traceback) of the first failure, which is the job's."""
+        self._writes: list[Write] = []
+        self._sends: list[Send] = []
+        self._jobs: list[Job] = []
+        self._files_to_delete: list[str] = []
+        self._last_job = 0
+
+    def write(self, record: Any) -> None:
+        self._writes.append(Write(record))
+
+    def send(self, worker: WorkerState, message: Any) -> None:
+        assert worker.link is not None, f"worker {worker.node} has not joined"
+        self._sends.append(Send(worker.link, message))
+
+    def start(self, work: Any) -> int:
+        """Request an I/O job; return its number."""
+        self._last_job += 1
+        self._jobs.append(Job(self._last_job, work))
+        return self._last_job
+
+    def delete_file(self, path: str) -> None:
+        self._files_to_delete.append(path)
+
+    def fail(self, text: str, detail: str = "") -> None:
+        if self.failure is None:
+            self.failure = (text, detail)
+
+    def take_ready(self, wake_at: Nanos | None) -> Ready:
+        if self._files_to_delete:
+            self.start(DeleteFiles(tuple(self._files_to_delete)))
+        writes, sends, jobs = tuple(self._writes), tuple(self._sends), tuple(self._jobs)
+        self.ticket += bool(writes)
+        self._writes, self._sends, self._jobs, self._files_to_delete = [], [], [], []
+        return Ready(writes, sends, (), jobs, wake_at)

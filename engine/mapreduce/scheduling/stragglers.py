@@ -1,0 +1,136 @@
+"""Straggler detection: finds workers that are slow because they do not get to run.
+
+A task that takes long is no reason for a copy: if its records are slow, the copy is just as slow,
+and repeats their side effects. So the detector ignores the duration of tasks. It *probes* the
+workers, that is, it asks the operating system for their state and CPU time. A worker is a
+*straggler* if it is
+
+* *stopped* in most of the last probes (SIGSTOP, also if it continues for a moment in between), or
+* *starved*: it is ready to run, but gets a far smaller share of a core than the other workers
+  have got, so that more workers than cores make no stragglers, or
+* *silent*: its progress page, heartbeat included, has not changed for half of the lease. This
+  finds frozen processes, hanging disks, and workers on other hosts, which cannot be probed.
+
+A worker that sleeps or waits for another program in the job's own code is none of these.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+
+from engine.mapreduce.messages import Activity, Probe
+from engine.mapreduce.scheduling.attempts import WorkerState
+from engine.mapreduce.scheduling.outbox import Outbox
+from engine.mapreduce.scheduling.scheduler_types import SchedulerConfig
+from engine.sansio import Nanos
+
+STOPPED_PROBES, STOPPED_WINDOW = 3, 4
+"""A worker counts as stopped if so many of its last probes found it stopped."""
+STARVED_WINDOW = 25
+"""Probes over which a worker's share of a core is averaged: many time slices of the kernel."""
+STARVED_FACTOR = 3
+"""A worker is starved if its share is this many times smaller than the usual one. Uneven placement
+of equal processes on cores makes a difference of at most two."""
+WORKERS_PER_INTERVAL = 20
+"""With more workers, probes are less frequent, so that they take about 3 % of one core at most."""
+
+_STOPPED_STATES, _READY_STATE = ("T", "t"), "R"
+
+
+class _History:
+    """Results of the consecutive probes of one worker."""
+
+    def __init__(self, now: Nanos, activity: Activity) -> None:
+        self.at, self.last = now, activity
+        self.stopped = deque([activity.state in _STOPPED_STATES], STOPPED_WINDOW)
+        self.speeds: deque[float] = deque(maxlen=STARVED_WINDOW)
+        """Part of each interval in which the worker ran, or slept of its own accord."""
+
+    def add(self, now: Nanos, activity: Activity) -> None:
+        stopped = activity.state in _STOPPED_STATES
+        self.stopped.append(stopped)
+        speed = 1.0
+        if (stopped or activity.state == _READY_STATE) and activity.running and now > self.at:
+            speed = (activity.running - self.last.running) / (now - self.at)
+        self.speeds.append(speed)
+        self.at, self.last = now, activity
+
+
+class StragglerDetector:
+    """Probes the workers while that is requested, and sets their `slow_since`.
+
+    Time in which a worker is found stopped does not count towards `record_timeout`.
+    """
+
+    def __init__(
+        self, config: SchedulerConfig, workers: Mapping[int, WorkerState], outbox: Outbox
+    ) -> None:
+        self._config, self._workers, self._outbox = config, workers, outbox
+        self._histories: dict[int, _History] = {}
+        self._shares: dict[int, float] = {}
+        """Share of a core that each worker has got since its start, while it was ready to run."""
+        self._probe_job = 0
+        self.probe_at: Nanos | None = None
+        """Time of the next probe; None while there is no reason for one."""
+
+    def observe(self, now: Nanos, workers: Sequence[WorkerState], wanted: bool) -> None:
+        """Start a probe if one is due, and classify the workers by the probes so far."""
+        if not wanted and self.probe_at is None:
+            return
+        interval = self._config.probe_interval * (1 + len(workers) // WORKERS_PER_INTERVAL)
+        if not wanted:
+            self.probe_at = None
+            self._histories.clear()
+            for worker in workers:
+                worker.slow_since = None
+            return
+        if self.probe_at is None or now >= self.probe_at:
+            # The first probe waits, too: the last tasks of a small job end sooner.
+            if self.probe_at is not None and not self._probe_job:
+                processes = tuple((worker.node, worker.pid) for worker in workers)
+                self._probe_job = self._outbox.start(Probe(processes))
+            self.probe_at = now + interval
+        for worker in workers:
+            self._classify(now, worker)
+
+    def on_probed(self, now: Nanos, job: int, found: Iterable[Activity] | None) -> None:
+        """Handle the end of a `Probe` job; ignores other jobs."""
+        if job != self._probe_job:
+            return
+        self._probe_job = 0
+        if self.probe_at is None:
+            return
+        earlier, self._histories, self._shares = self._histories, {}, {}
+        for activity in found or ():
+            history = earlier.get(activity.node)
+            if history is None:
+                history = _History(now, activity)
+            else:
+                if activity.state in _STOPPED_STATES:
+                    worker = self._workers[activity.node]
+                    worker.record_started_at = min(now, worker.record_started_at + now - history.at)
+                history.add(now, activity)
+            self._histories[activity.node] = history
+            if activity.running:
+                ready = activity.running + activity.waiting
+                self._shares[activity.node] = activity.running / ready
+
+    def _classify(self, now: Nanos, worker: WorkerState) -> None:
+        history = self._histories.get(worker.node)
+        stopped = history is not None and sum(history.stopped) >= STOPPED_PROBES
+        silent = worker.busy and now - worker.last_progress_at >= self._config.lease // 2
+        if not (stopped or silent or self._is_starved(worker.node)):
+            worker.slow_since = None
+        elif worker.slow_since is None:
+            worker.slow_since = now
+
+    def _is_starved(self, node: int) -> bool:
+        history = self._histories.get(node)
+        if history is None or len(history.speeds) < STARVED_WINDOW:
+            return False
+        speed = sum(history.speeds) / STARVED_WINDOW
+        if speed * STARVED_FACTOR >= 1:
+            return False
+        others = sorted(share for other, share in self._shares.items() if other != node)
+        return not others or speed * STARVED_FACTOR < others[len(others) // 2]

@@ -1,0 +1,300 @@
+"""Worker pool: starts worker processes, checks their timeouts, and finds the causes of deaths.
+
+A worker has three timeouts, measured by the coordinator's own clock. `JOIN_TIMEOUT` runs until it
+joins. The lease applies while it has attempts, and begins again when its progress page changes.
+`record_timeout` applies while it runs user code, and begins again with each record. When a timeout
+expires, the worker is dropped and its uncommitted tasks are free at once, even if the process still
+runs.
+"""
+
+from __future__ import annotations
+
+from engine.mapreduce.messages import Kill, Spawn
+from engine.mapreduce.progress import ATTEMPT, PHASE, RECORD, TIMED_METHODS, key_text
+from engine.mapreduce.scheduling.attempts import MAP, REDUCE, Attempt, AttemptTable, WorkerState
+from engine.mapreduce.scheduling.failure_tracker import (
+    CRASHES_MAX,
+    DEATHS_MAX,
+    EXITS_MAX,
+    SPAWN_FAILURES_MAX,
+    FailureTracker,
+    describe_exit,
+    is_crash,
+    was_killed,
+)
+from engine.mapreduce.scheduling.outbox import Outbox
+from engine.mapreduce.scheduling.scheduler_types import SchedulerConfig
+from engine.sansio import SECOND, Link, Nanos, earliest
+
+JOIN_TIMEOUT: Nanos = 30 * SECOND
+"""Time for a new process to join. Usually it takes 0.1 s, on an overloaded computer 5 s."""
+
+
+class WorkerPool:
+    """Workers by node number, also dead ones. Those below `_next_node` are supervised."""
+
+    def __init__(self, config: SchedulerConfig, attempts: AttemptTable, outbox: Outbox) -> None:
+        self.workers: dict[int, WorkerState] = {}
+        self.deaths = 0
+        self.failures = FailureTracker(config.skip_bad)
+        self._config = config
+        self._attempts = attempts
+        self._outbox = outbox
+        self._spawn_jobs: dict[int, int] = {}
+        self._next_node = 0
+        self._failed_starts = 0
+
+    def usable(self) -> list[WorkerState]:
+        return [worker for worker in self.workers.values() if worker.usable]
+
+    # --- links -----------------------------------------------------------------------------------
+
+    def worker_of(self, link: Link) -> WorkerState | None:
+        """Return the worker at the other end of a link; None if it has joined over a newer link."""
+        worker = self.workers.get(link.node)
+        if worker is None or worker.dead or worker.link != link:
+            return None
+        worker.unreachable = False
+        return worker
+
+    def join(self, now: Nanos, link: Link, pid: int) -> WorkerState | None:
+        """Register a worker; None if it is dead or the message is a duplicate.
+
+        Over a new link it counts as a new worker: attempts that were sent over the old one are
+        revoked.
+        """
+        worker = self.workers.get(link.node)
+        if worker is None:
+            worker = self.workers[link.node] = WorkerState(link.node, False, now)
+        if worker.dead or (worker.link is not None and link.incarnation <= worker.link.incarnation):
+            return None
+        self._attempts.revoke(worker)
+        if worker.supervised:
+            self._failed_starts = 0
+        worker.link, worker.unreachable, worker.preferred_split = link, False, -1
+        worker.pid = pid
+        return worker
+
+    def on_link_change(self, link: Link, up: bool) -> None:
+        """Revoke the tasks of a joined worker that disconnects.
+
+        A supervised worker keeps them: `on_exit` reports its death, and its lease covers a lost
+        link.
+        """
+        worker = self.workers.get(link.node)
+        if worker is not None and not worker.supervised and worker.link == link:
+            worker.unreachable, worker.unreachable_since = not up, None
+            if worker.unreachable:
+                self._attempts.revoke(worker)
+
+    def on_progress(self, now: Nanos, node: int, position: tuple[int, ...]) -> None:
+        worker = self.workers.get(node)
+        if worker is not None and not worker.dead:
+            # Pages are sampled, so this change may be older than a disconnect. Only a message
+            # shows that a disconnected worker is reachable again.
+            if worker.unreachable_since is not None:
+                worker.unreachable, worker.unreachable_since = False, None
+            worker.on_progress(now, position)
+
+    # --- processes -------------------------------------------------------------------------------
+
+    def start_missing(self, now: Nanos) -> None:
+        """Start processes until the configured number of workers is running."""
+        alive = sum(w.supervised and not w.dead for w in self.workers.values())
+        for _ in range(self._config.workers - alive):
+            node, self._next_node = self._next_node, self._next_node + 1
+            self.workers[node] = WorkerState(node, True, now)
+            self._spawn_jobs[self._outbox.start(Spawn(node))] = node
+
+    def kill_losers(self) -> None:
+        """Kill supervised workers that would not read `Stop` soon, at the end of the job."""
+        for worker in self.usable():
+            if worker.supervised and (worker.busy or worker.slow_since is not None):
+                self._outbox.start(Kill(worker.node))
+
+    def on_spawned(self, job: int, error: str) -> None:
+        """Handle the end of a `Spawn` job; ignores other jobs."""
+        node = self._spawn_jobs.pop(job, None)
+        if node is not None and error and not self.workers[node].dead:
+            self.workers[node].dead = True
+            self._on_spawn_failed(error)
+
+    def on_exit(self, node: int, code: int) -> None:
+        worker = self.workers.get(node)
+        if worker is None or worker.dead:
+            return
+        worker.dead = True
+        self.deaths += 1
+        if worker.link is None:
+            if was_killed(code):  # from outside: no start failure, but limited as well
+                self._count_death(None, describe_exit(code))
+            else:
+                self._on_spawn_failed(describe_exit(code))
+            return
+        attempt = self._attempts.current_attempt(worker)
+        if attempt is not None:
+            # Tasks are run in the order in which they were sent, so earlier ones were finished,
+            # even if their reports were lost.
+            for number in worker.in_flight + worker.uncommitted:
+                if number < attempt.number:
+                    before = self._attempts.current[number]
+                    self.failures.reset_exits(before.kind, before.item)
+        in_record = self._names_attempt(worker, attempt)
+        self._attempts.revoke(worker)
+        if attempt is None or was_killed(code) or not in_record:
+            self._count_death(attempt, describe_exit(code))
+        else:
+            self._on_exit_in_user_code(worker, attempt, code)
+
+    def _on_exit_in_user_code(self, worker: WorkerState, attempt: Attempt, code: int) -> None:
+        """Count a crash or an exit inside the job's own code against the current record."""
+        record = worker.position[RECORD] - 1
+        if is_crash(code):
+            if self.failures.record_crash(attempt.kind, attempt.item, record):
+                reason = f"ended {CRASHES_MAX} workers by {describe_exit(code)}"
+                self._skip_or_fail(worker, attempt, reason)
+                return
+        else:
+            exits = self.failures.record_exit(attempt.kind, attempt.item, record)
+            if exits >= EXITS_MAX:
+                reason = f"ended {EXITS_MAX} workers in a row with {describe_exit(code)}"
+                self._skip_or_fail(worker, attempt, reason)
+            if exits > 1:
+                return
+        self._count_death(attempt, describe_exit(code))
+
+    def _on_spawn_failed(self, reason: str) -> None:
+        self._failed_starts += 1
+        if self._failed_starts >= SPAWN_FAILURES_MAX:
+            self._outbox.fail(
+                f"{self._failed_starts} worker processes in a row ended before they could start "
+                f"(the last: {reason}); see their messages above"
+            )
+
+    # --- timeouts ---------------------------------------------------------------------------------
+
+    def drop_timed_out(self, now: Nanos) -> None:
+        """Drop workers whose timeout has expired; retry unreachable ones if none is healthy."""
+        none_healthy = self._none_healthy()
+        for worker in list(self.workers.values()):
+            limit = self._deadline_of(worker, none_healthy)
+            if limit is None or now < limit:
+                continue
+            if worker.unreachable:
+                worker.unreachable = False
+            elif worker.link is None:
+                worker.dead = True
+                self._outbox.start(Kill(worker.node))
+                self._on_spawn_failed(f"it did not join within {JOIN_TIMEOUT // SECOND} s")
+            else:
+                self._drop_worker(now, worker)
+
+    def deadline(self) -> Nanos | None:
+        """Return the time at which the next timeout ends."""
+        none_healthy = self._none_healthy()
+        limits = [self._deadline_of(worker, none_healthy) for worker in self.workers.values()]
+        return earliest(*limits)
+
+    def needs_probes(self, now: Nanos) -> bool:
+        """Return whether a timeout depends on probes for stragglers.
+
+        That is so if a record has used a quarter of `record_timeout`, since time in which its
+        worker is stopped does not count, and if an unreachable worker could be retried.
+        """
+        timeout = self._config.record_timeout
+        for worker in self.workers.values():
+            if worker.unreachable and worker.unreachable_since is not None and not worker.dead:
+                return True
+            in_record = worker.busy and worker.is_timed
+            if timeout is not None and in_record and now - worker.record_started_at >= timeout // 4:
+                return True
+        return False
+
+    def _none_healthy(self) -> bool:
+        return all(worker.slow_since is not None for worker in self.usable())
+
+    def on_loop_stalled(self, delay: Nanos) -> None:
+        """Extend all timeouts, because the coordinator itself did not run for this long."""
+        margin = self._config.lease // 4
+        if delay > margin:
+            for worker in self.workers.values():
+                worker.last_progress_at += delay + margin
+                worker.record_started_at += delay + margin
+                worker.started_at += delay + margin
+
+    def _deadline_of(self, worker: WorkerState, none_healthy: bool) -> Nanos | None:
+        if worker.unreachable and none_healthy and worker.unreachable_since is not None:
+            return worker.unreachable_since + self._config.lease
+        if worker.dead or worker.unreachable:
+            return None
+        if worker.link is None:
+            return worker.started_at + JOIN_TIMEOUT
+        if not worker.busy:
+            return None
+        limit = worker.last_progress_at + self._config.lease
+        if self._config.record_timeout is not None and worker.is_timed:
+            limit = min(limit, worker.record_started_at + self._config.record_timeout)
+        return limit
+
+    def _drop_worker(self, now: Nanos, worker: WorkerState) -> None:
+        """Free the tasks of a worker that hangs or is suspended, and kill it if possible."""
+        timeout = self._config.record_timeout
+        record_time = now - worker.record_started_at
+        hung = timeout is not None and worker.is_timed and record_time >= timeout
+        attempt = self._attempts.current_attempt(worker)
+        in_record = self._names_attempt(worker, attempt)
+        is_live = attempt is not None and attempt.number not in self._attempts.superseded
+        method = TIMED_METHODS.get(worker.position[PHASE])
+        self._attempts.revoke(worker)
+        worker.dead, worker.unreachable = worker.supervised, not worker.supervised
+        worker.unreachable_since = now
+        if worker.supervised:
+            self.deaths += 1
+        if worker.supervised or hung:
+            self._outbox.start(Kill(worker.node))
+        reason = f"took longer than --record-timeout {(timeout or 0) / SECOND:g}"
+        if hung and attempt is not None and in_record:
+            self._skip_or_fail(worker, attempt, reason)
+        elif hung and attempt is not None and is_live and method:
+            self._outbox.fail(
+                f"{method} {reason} for a key, after {self._describe_task(attempt)} was read; "
+                "correct the method, or raise the timeout"
+            )
+        elif worker.supervised:
+            self._count_death(attempt, "killed because it made no progress")
+
+    # --- causes of deaths ------------------------------------------------------------------------
+
+    def _names_attempt(self, worker: WorkerState, attempt: Attempt | None) -> bool:
+        """Return whether the worker's page shows user code, at a record of this live attempt.
+
+        A superseded attempt says nothing about its records: another attempt may have passed them.
+        """
+        if attempt is None or attempt.number in self._attempts.superseded:
+            return False
+        return worker.in_user_code and worker.position[ATTEMPT] == attempt.number
+
+    def _count_death(self, attempt: Attempt | None, reason: str) -> None:
+        """Count a death against the current task, or against idle workers."""
+        kind, item = (attempt.kind, attempt.item) if attempt is not None else ("idle", 0)
+        if self.failures.record_death(kind, item):
+            what = self._describe_task(attempt) if attempt is not None else "no task"
+            text = f"{DEATHS_MAX + 1} workers died with {what} assigned"
+            self._outbox.fail(f"{text} (the last: {reason})")
+
+    def _skip_or_fail(self, worker: WorkerState, attempt: Attempt, reason: str) -> None:
+        """Skip the current record from now on, or fail the job if the limit is reached."""
+        record = worker.position[RECORD] - 1
+        if self.failures.skip_record(attempt.kind, attempt.item, record):
+            return
+        key = key_text(worker.position) if attempt.kind == REDUCE else ""
+        what = f"key {key}" if key else f"record {record}"
+        self._outbox.fail(
+            f"{what} of {self._describe_task(attempt)} {reason}; "
+            f"--skip-bad {self.failures.skipped_count + 1} would skip it"
+        )
+
+    def _describe_task(self, attempt: Attempt) -> str:
+        if attempt.kind == MAP:
+            return self._config.describe_split(attempt.item)
+        return f"partition {attempt.item} of the output"

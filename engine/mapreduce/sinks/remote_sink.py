@@ -1,0 +1,148 @@
+"""`--out s3://BUCKET/DIR` and other URLs of fsspec: uploads the files of a job, the manifest last.
+
+An object store cannot rename, so the upload is announced by `_uploading.json`: the new manifest,
+with the names of the files that it replaces. While that exists, the output is incomplete, and a
+later job knows which files it may delete.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError, UsageError
+from engine.mapreduce.inputs.input_files import public_name
+from engine.mapreduce.outputs.output_committer import (
+    MANIFESTS,
+    listed_outputs,
+    manifest_name,
+    parse_manifest,
+)
+from engine.mapreduce.outputs.output_formats import format_of_manifest
+from engine.mapreduce.outputs.output_reader import read_records
+from engine.mapreduce.request import Request
+from engine.mapreduce.sinks.sink import SinkState
+
+UPLOADING = "_uploading.json"
+
+
+class RemoteSink:
+    """Implements `engine.mapreduce.sinks.sink.Sink` for a folder of a file system of fsspec."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self.name = self.identity = public_name(url).rstrip("/")
+        self._names: set[str] = set()
+        """Entries of the folder at the last `inspect`."""
+        self._manifests: dict[str, dict[str, Any]] = {}
+        """Manifests among them, by name."""
+        with self._explain_errors():
+            self._system, path = self._open()
+        self._folder = path.rstrip("/")
+
+    def _open(self) -> tuple[Any, str]:
+        scheme, where = self._url.partition("://")[0], f"--out {self.name}"
+        if scheme in ("http", "https") or "::" in scheme:
+            raise UsageError(f"{where}: this cannot be written; name a folder, such as s3://a/b.")
+        if scheme in ("s3", "s3a") and public_name(self._url) != self._url:
+            raise UsageError(f"{where}: give the credentials in AWS_ACCESS_KEY_ID, not in the URL.")
+        if not self._url.partition("://")[2].strip("/") or any(c in self.name for c in "*?["):
+            raise UsageError(f"{where}: name one folder, such as {scheme}://bucket/folder.")
+        try:
+            import fsspec
+
+            if scheme not in fsspec.available_protocols() and scheme not in fsspec.registry:
+                raise UsageError(f"{where}: unknown protocol; common ones are s3 and kv.")
+            system, path = fsspec.core.url_to_fs(self._url, use_listings_cache=False)
+        except ImportError as error:
+            is_extra = (error.name or "").startswith("fsspec") or scheme in ("s3", "s3a")
+            advice = "install engine[remote]" if is_extra else f"a package is missing ({error})"
+            raise UsageError(f"{where}: {advice}.") from None
+        return system, path
+
+    def prepare(self, request: Request) -> Request:
+        """Return the request unchanged, since files of any format can be uploaded."""
+        return request
+
+    def inspect(self) -> SinkState:
+        """Return the state. Raises RefusedError for a folder with files of another origin only."""
+        with self._explain_errors():
+            self._names, self._manifests = self._list(), {}
+            for name in (UPLOADING, *MANIFESTS):
+                if name in self._names:
+                    with self._system.open(self._path(name), "rb") as file:
+                        if (found := parse_manifest(file)) is not None:
+                            self._manifests[name] = found
+        if self._names and not self._manifests:
+            raise RefusedError(
+                f"{self.name} is not empty and is not the output of a job, so it is not changed; "
+                "name another --out."
+            )
+        manifest = next(iter(self._manifests.values()), None)
+        complete = manifest is not None and UPLOADING not in self._manifests
+        return SinkState(manifest, complete, bool(self._names))
+
+    def _list(self) -> set[str]:
+        try:
+            entries = self._system.ls(self._folder, detail=True)
+        except FileNotFoundError:
+            bucket = self._folder.partition("/")[0]
+            if self._url.startswith(("s3://", "s3a://")) and not self._system.exists(bucket):
+                raise NotFoundError(f"{self.name}: there is no bucket {bucket}.") from None
+            return set()
+        if any(one["name"] == self._folder and one["type"] == "file" for one in entries):
+            raise RefusedError(f"{self.name} exists and is not a folder; name another --out.")
+        paths = {one["name"].rstrip("/") for one in entries} - {self._folder}
+        return {path.rpartition("/")[2] for path in paths}
+
+    def load(self, folder: str, manifest: dict[str, Any]) -> None:
+        """Replace the files of the earlier job, if any, by those in `folder`."""
+        system, new = self._system, listed_outputs(manifest)
+        old: set[str] = set()
+        for found in self._manifests.values():
+            old |= listed_outputs(found) | listed_outputs({"files": found.get("replaces", ())})
+        stale = sorted((old & self._names) - new)
+        announcement = manifest | {"replaces": [{"name": name} for name in stale]}
+        with self._explain_errors():
+            if not self._url.startswith(("s3://", "s3a://")):  # there it would create a bucket
+                system.makedirs(self._folder, exist_ok=True)
+            system.pipe_file(self._path(UPLOADING), json.dumps(announcement).encode())
+            for name in [*(self._manifests.keys() - {UPLOADING}), *stale]:
+                system.rm_file(self._path(name))
+            for name in [*sorted(new), manifest_name(manifest)]:
+                system.put_file(os.path.join(folder, name), self._path(name))
+            system.rm_file(self._path(UPLOADING))
+
+    def read_files(self) -> Iterator[tuple[str, Iterator[Any]]]:
+        """Yield the URL of each file with its records."""
+        state = self.inspect()
+        if state.manifest is None or not state.complete:
+            raise NotFoundError(f"{self.name} holds no complete output of a job.")
+        for entry in state.manifest["files"]:
+            yield f"{self.name}/{entry['name']}", self._read_file(state.manifest, entry["name"])
+
+    def _read_file(self, manifest: dict[str, Any], name: str) -> Iterator[Any]:
+        with self._explain_errors(), self._system.open(self._path(name), "rb") as file:
+            yield from read_records(format_of_manifest(manifest), file)
+
+    def _path(self, name: str) -> str:
+        return f"{self._folder}/{name}"
+
+    @contextmanager
+    def _explain_errors(self) -> Iterator[None]:
+        """Convert the errors of fsspec's drivers, which share no class, to one sentence."""
+        try:
+            yield
+        except EngineError:
+            raise
+        except Exception as error:
+            kind = type(error).__name__
+            has_secret = public_name(self._url) != self._url  # which the text may repeat
+            reason = "" if has_secret else " ".join(str(error).split()).rstrip(".")[:200]
+            text = f"{self.name} cannot be accessed ({reason or kind})"
+            if isinstance(error, PermissionError) or "Credentials" in kind:
+                raise RefusedError(f"{text}; check the credentials.") from None
+            raise ConnectionFailed(f"{text}; check the URL and the server.") from None

@@ -1,0 +1,164 @@
+"""Runs a job whose output goes to a sink: first into a local directory, which is then loaded.
+
+The staging directory is named after the sink, so `--resume` finds it again::
+
+    SCRATCH/.engine-mr-out-DIGEST/    in the directory for temporary files unless --scratch is given
+        lock                          held from the start of the job to the end of the load
+        force                         the job was started with --force, so its resume may replace
+        out/                          an ordinary output directory
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from tempfile import gettempdir
+from time import monotonic
+from typing import Any
+
+from engine.errors import EngineError, JobFailed, RefusedError
+from engine.mapreduce.finished_output import check_same_job, finished_summary
+from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, read_manifest
+from engine.mapreduce.outputs.output_formats import measure_file
+from engine.mapreduce.request import Request, Summary
+from engine.mapreduce.sinks.sink import Sink
+from engine.mapreduce.store_url import is_store_url
+from engine.storage.files import DirectoryLock, remove_tree, unlink_if_exists, write_atomically
+
+_WAS_KILLED = "holds a job that was killed: finish it with --resume, or start over with --force."
+
+
+def open_sink(url: str) -> Sink:
+    """Return the sink of a URL; it does not connect yet. Raises UsageError."""
+    if is_store_url(url):
+        from engine.mapreduce.sinks.store_sink import StoreSink
+
+        return StoreSink(url)
+    from engine.mapreduce.sinks.remote_sink import RemoteSink
+
+    return RemoteSink(url)
+
+
+def run_staged(request: Request, run_job: Callable[[Request], Summary]) -> Summary:
+    """Run a job with `run_job` in the staging directory of its sink, and load the output."""
+    started_at = monotonic()
+    sink = open_sink(request.out)
+    request = sink.prepare(request)
+    with _locked_staging(request, sink) as folder:
+        out, force_path = os.path.join(folder, "out"), os.path.join(folder, "force")
+        has_begun = os.path.isdir(out)
+        if has_begun and not request.force and not request.resume:
+            raise RefusedError(f"{sink.name} {_WAS_KILLED}")
+        may_replace = request.force or (has_begun and os.path.exists(force_path))
+        if (finished := _check_sink(request, sink, may_replace)) is not None:
+            _discard(out)
+            return finished_summary(sink.name, finished)
+        if request.force:
+            _discard_finished(out)
+            write_atomically(force_path, b"")
+        elif not has_begun:
+            unlink_if_exists(force_path)
+        try:
+            summary = run_job(request._replace(out=out))
+        except RefusedError as error:
+            raise RefusedError(str(error).replace(out, sink.name)) from error
+        if _check_sink(request, sink, may_replace) is None:  # again, since the job took its time
+            _load(sink, out)
+        _discard(out)
+    notes = {name: value for name, value in summary.notes.items() if name != "complete"}
+    return summary._replace(seconds=monotonic() - started_at, output=sink.name, notes=notes)
+
+
+def _check_sink(request: Request, sink: Sink, may_replace: bool) -> dict[str, Any] | None:
+    """Refuse a sink that must not be written. Return its manifest if the job is finished there."""
+    state = sink.inspect()
+    if may_replace or not (state.manifest or state.has_data):
+        return None
+    if state.manifest is not None and request.resume:
+        check_same_job(request, sink.name, state.manifest)
+        return state.manifest if state.complete else None
+    if state.manifest is not None and not state.complete:
+        raise RefusedError(f"{sink.name} {_WAS_KILLED}")
+    what = "the output of a job" if state.manifest else "data that is not the output of a job"
+    raise RefusedError(f"{sink.name} holds {what}: name another --out, or replace it with --force.")
+
+
+def _load(sink: Sink, out: str) -> None:
+    manifest = read_manifest(out)
+    assert manifest is not None
+    try:
+        _verify_files(out, manifest)
+        sink.load(out, manifest)
+    except JobFailed:
+        _discard(out)
+        raise
+    except EngineError as error:
+        advice = f"The output is kept in {out}; finish with --resume."
+        raise type(error)(f"{sink.name} is not complete: {error} {advice}") from error
+
+
+def _verify_files(out: str, manifest: dict[str, Any]) -> None:
+    """Raise JobFailed if a file has changed, as it may while a load waits to be resumed."""
+    for entry in manifest["files"]:
+        path = os.path.join(out, entry["name"])
+        expected = (entry["bytes"], int(entry["crc32c"], 16))
+        if not os.path.exists(path) or measure_file(path) != expected:
+            raise JobFailed(f"{path} is missing or damaged; run the job again with --force.")
+
+
+@contextmanager
+def _locked_staging(request: Request, sink: Sink) -> Iterator[str]:
+    """Yield the staging directory. It is deleted at the end unless it has a job to resume."""
+    digest = sha256(os.fsencode(f"{os.getuid()} {sink.identity}")).hexdigest()[:24]
+    parent = os.path.abspath(request.scratch or gettempdir())
+    folder = os.path.join(parent, f"{SCRATCH_PREFIX}out-{digest}")
+    while (lock := _try_lock(folder, sink)) is None:
+        continue
+    with lock:
+        try:
+            yield folder
+        finally:
+            with suppress(OSError):
+                os.rmdir(os.path.join(folder, "out"))  # empty after some failed jobs
+            if not os.path.isdir(os.path.join(folder, "out")):
+                remove_tree(folder)
+
+
+def _try_lock(folder: str, sink: Sink) -> DirectoryLock | None:
+    """Return the lock; None if the last owner has just deleted the directory."""
+    with suppress(FileExistsError):
+        os.mkdir(folder, 0o700)
+    try:
+        status = os.lstat(folder)  # the name is predictable, and its parent may be shared
+        is_own = stat.S_ISDIR(status.st_mode) and status.st_uid == os.getuid()
+        lock = DirectoryLock(folder) if is_own else None
+    except FileNotFoundError:
+        return None
+    except RefusedError as error:
+        raise RefusedError(
+            f"{sink.name} is being written by another job: wait for it, or name another --out."
+        ) from error
+    if lock is None:
+        raise RefusedError(f"{folder} is not a directory of this user; name another --scratch.")
+    if lock.is_valid():
+        return lock
+    lock.close()
+    return None
+
+
+def _discard_finished(out: str) -> None:
+    """Delete a finished output, or a job that fails or is killed would leave it to be resumed."""
+    if read_manifest(out) is not None:
+        _discard(out)
+
+
+def _discard(out: str) -> None:
+    """Delete an output directory. It is renamed first, so that a crash leaves no part of it."""
+    old = f"{out}.old"
+    remove_tree(old)
+    with suppress(FileNotFoundError):
+        os.rename(out, old)
+    remove_tree(old)

@@ -1,0 +1,179 @@
+"""The archive that a job ships to Spark's executors, which need no installation of the engine.
+
+::
+
+    lib/engine, lib/msgpack    the engine with its compiled kernels, and what its tasks import
+    files/ABSOLUTE/PATH        the job's file, the user's modules that it imports, its shipped files
+    state                      values that the job's program has set, if it has one
+    paths                      working directory and import path, as on the driver
+
+Files keep their absolute paths below `files`, so their places relative to each other are the same
+as on the driver, and removing that prefix from a message gives the paths that the user knows.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import importlib.util
+import io
+import os
+import sys
+import tarfile
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine.mapreduce.job import Job, shipped_paths
+from engine.mapreduce.loading.job_sources import (
+    ENGINE_FOLDER,
+    is_built_in,
+    is_user_file,
+    shipped_checksum,
+    user_modules,
+)
+from engine.mapreduce.spark.messages import pack, unpack
+
+if TYPE_CHECKING:
+    from engine.mapreduce.messages import JobConfig
+
+_LIBRARIES = ("engine", "msgpack")
+_MODULE_SUFFIXES = (".py", ".so")
+
+
+# --- on the driver -------------------------------------------------------------------------------
+
+
+class JobArchive:
+    """The contents of a job's archive. Raises UsageError or NotFoundError for shipped files."""
+
+    def __init__(self, cls: type[Job], state: bytes) -> None:
+        modules, roots = _job_modules(cls)
+        self._files = {f"files{path}": path for path in (*modules, *_shipped_files(cls))}
+        for name in _LIBRARIES:
+            folder = _locations(name)[0]
+            for path in _modules_below(folder):
+                if not path.startswith(f"{ENGINE_FOLDER}testing{os.sep}"):
+                    self._files[f"lib/{name}{path.removeprefix(folder)}"] = path
+        self._data = {"paths": pack((os.getcwd(), roots)), "state": state}
+
+    def write(self, folder: str) -> str:
+        """Write the archive into `folder` unless an equal one is there; return its path."""
+        digest = hashlib.blake2b(pack(self._data), digest_size=8)
+        for name, source in sorted(self._files.items()):
+            status = os.stat(source)
+            digest.update(pack((name, status.st_size, status.st_ctime_ns)))
+        path = os.path.join(folder, f"job-{digest.hexdigest()}.tgz")
+        if os.path.exists(path):
+            return path
+        # Spark keeps the modes of files in a tar archive, but not of those in a zip archive.
+        with tarfile.open(f"{path}.new", "w:gz", compresslevel=1, dereference=True) as archive:
+            for name, source in self._files.items():
+                archive.add(source, name, recursive=False)
+            for name, data in self._data.items():
+                member = tarfile.TarInfo(name)
+                member.size = len(data)
+                archive.addfile(member, io.BytesIO(data))
+        os.rename(f"{path}.new", path)
+        return path
+
+
+def _shipped_files(cls: type[Job]) -> Iterator[str]:
+    for name, top in shipped_paths(cls).items():
+        if os.path.isabs(name):
+            raise UsageError(
+                f"{cls.__name__} has {name} in shipped_files, but on Spark it gets another path; "
+                "name it relative to the job's file."
+            )
+        if not os.path.exists(top):
+            shipped_checksum([top])  # raises the error of a local run
+        yield os.path.normpath(top)
+        for folder, folders, names in os.walk(top, followlinks=True):
+            folders[:] = sorted(set(folders) - {"__pycache__"})
+            yield from (os.path.normpath(os.path.join(folder, one)) for one in folders + names)
+
+
+def _job_modules(cls: type[Job]) -> tuple[list[str], list[str]]:
+    """Return the files of the job's modules, and the folders from which they are imported.
+
+    Imports inside functions count, although they have not run yet. Packages are shipped whole.
+    """
+    module = sys.modules[cls.__module__]
+    if is_built_in(module):
+        return [], []
+    own = os.path.abspath(module.__file__ or "")
+    tops = {own: None}
+    if module.__spec__ is not None and module.__package__:
+        tops = dict.fromkeys(_locations(module.__package__.partition(".")[0]))
+    names = {name.partition(".")[0] for name in user_modules(module) if name != module.__name__}
+    seen = {"__main__", "engine_cmd", "engine_datasets", *_LIBRARIES, *sys.stdlib_module_names}
+    files: dict[str, None] = {}
+    while True:
+        new = [path for top in tops for path in _modules_below(top) if path not in files]
+        files |= dict.fromkeys(new)
+        names = (names | set(_imported_packages(new))) - seen
+        if not names:
+            return list(files), list(dict.fromkeys(map(os.path.dirname, tops)))
+        seen |= names
+        tops |= {top: None for one in sorted(names) for top in _locations(one) if is_user_file(top)}
+
+
+def _locations(name: str) -> list[str]:
+    """Return the file of a top-level module or the folders of a package, without importing it."""
+    try:
+        spec = importlib.util.find_spec(name)
+    except (ImportError, ValueError):
+        return []
+    if spec is None:
+        return []
+    found = spec.submodule_search_locations or [spec.origin or ""]
+    return [os.path.abspath(path) for path in found if os.path.exists(path)]
+
+
+def _modules_below(top: str) -> Iterator[str]:
+    if os.path.isfile(top):
+        yield top
+    for folder, folders, names in os.walk(top):
+        folders[:] = sorted(name for name in folders if name.isidentifier())
+        yield from (os.path.join(folder, name) for name in names if name.endswith(_MODULE_SUFFIXES))
+
+
+def _imported_packages(paths: Iterable[str]) -> Iterator[str]:
+    """Yield the top-level names of the absolute imports in source files."""
+    for path in paths:
+        try:
+            with open(path, "rb") as file:
+                tree = ast.parse(file.read())
+        except (SyntaxError, ValueError):
+            continue  # a compiled module, or one that the job cannot import anywhere
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Import):
+                yield from (alias.name.partition(".")[0] for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+                yield node.module.partition(".")[0]
+
+
+# --- on an executor ------------------------------------------------------------------------------
+
+
+class UnpackedArchive:
+    """An archive that Spark has unpacked into the folder `root` of an executor."""
+
+    def __init__(self, root: str) -> None:
+        self._root = os.path.realpath(root)
+        self._files = os.path.join(self._root, "files")
+
+    def enter(self, config: JobConfig) -> JobConfig:
+        """Let this process import the job from the archive; return its configuration there."""
+        with open(os.path.join(self._root, "paths"), "rb") as file:
+            directory, roots = unpack(file.read())
+        os.makedirs(self._files + directory, exist_ok=True)
+        os.chdir(self._files + directory)
+        sys.path[1:1] = [self._files + root for root in roots]
+        app = self._files + config.app if os.path.isabs(config.app) else config.app
+        state = os.path.join(self._root, "state") if config.state_path else ""
+        return config._replace(app=app, state_path=state)
+
+    def restore_paths(self, text: str) -> str:
+        """Return a message with the driver's paths instead of those in the archive."""
+        return text.replace(self._files, "")

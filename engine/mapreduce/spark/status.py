@@ -1,0 +1,75 @@
+"""Progress line of a job on Spark, and the notice for a cluster that gives the job no executor."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from engine.mapreduce.monitoring.progress_bar import LOG_SECONDS
+from engine.mapreduce.request import Request
+from engine.mapreduce.spark.messages import MAP, PROBE, REDUCE, ClusterStatus
+from engine.mapreduce.units import plural
+
+NOTICE_SECONDS = 30.0
+"""Time without any executor after which the user gets a notice."""
+_ERASE = "\r\x1b[K"
+
+
+class StatusLine:
+    """Shows a submission on stderr: in place on a terminal, now and then in a log."""
+
+    def __init__(self, kind: str, request: Request, now: float) -> None:
+        self._kind, self._request = kind, request
+        self._in_place = request.progress and sys.stderr.isatty()
+        self._in_place &= os.environ.get("TERM") != "dumb"
+        self._starved_since: float | None = None
+        self._noticed = False
+        self._phase, self._next_log = "", now
+        if kind == PROBE:
+            self._show("starting Spark", "", now)
+
+    def update(self, status: ClusterStatus, now: float) -> None:
+        """Show the status."""
+        if not status.cores:
+            self._on_no_executor(now)
+            return
+        self._starved_since = None
+        if self._kind == PROBE:
+            return
+        phase = REDUCE if self._kind == MAP and status.in_last_stage else self._kind
+        step, steps = self._request.step
+        details = f"  {status.tasks_done}/{status.tasks} tasks  {plural(status.cores, 'core')}"
+        if status.executors_lost:
+            details += f"  {plural(status.executors_lost, 'executor')} lost"
+        self._show(f"step {step}/{steps} {phase}" if steps > 1 else phase, details, now)
+
+    def erase(self) -> None:
+        """Remove the line from a terminal."""
+        if self._in_place:
+            _write(_ERASE)
+
+    def _on_no_executor(self, now: float) -> None:
+        if self._starved_since is None:
+            self._starved_since = now
+        if now - self._starved_since >= NOTICE_SECONDS and not self._noticed:
+            self._noticed = True
+            self.erase()
+            _write(
+                f"engine: {self._request.on} has no executor for this job, which waits for a "
+                "worker with a free core and the memory of spark.executor.memory; ctrl-C cancels.\n"
+            )
+        self._show("waiting for an executor", "", now)
+
+    def _show(self, phase: str, details: str, now: float) -> None:
+        if self._in_place:
+            _write(_ERASE + phase + details)
+        elif self._request.progress and (phase != self._phase or now >= self._next_log):
+            self._phase, self._next_log = phase, now + LOG_SECONDS
+            _write(f"engine: {phase}{details}\n")
+
+
+def _write(text: str) -> None:
+    try:
+        print(text, end="", file=sys.stderr, flush=True)
+    except OSError:
+        pass  # a closed terminal or a full log must not end the job
