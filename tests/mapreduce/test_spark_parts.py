@@ -214,9 +214,27 @@ def test_progress_shows_phase_and_tasks(no_master, capsys, monkeypatch, terminal
     line.update(ClusterStatus(cores=1, executors_lost=1, in_last_stage=True, tasks=3), 2)
     line.erase()
     lines = [
-        "step 1/2 map  1/4 tasks  2 cores",
+        "step 1/2 map  1/4 tasks  3.0 s left  2 cores",
         "step 1/2 reduce  0/3 tasks  1 core  1 executor lost",
     ]
     drawn = "".join(f"\r\x1b[K{one}" for one in [*lines, ""])
     logged = "".join(f"engine: {one}\n" for one in lines)
     assert capsys.readouterr().err == (drawn if terminal else logged)
+
+
+def test_time_left_counts_down_and_starts_over_in_each_phase(no_master, capsys, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    monkeypatch.setenv("TERM", "xterm")
+    line = StatusLine(spark_messages.MAP, no_master._replace(progress=True), 100)
+    for now, reduces, done, expected in [
+        (105, False, 0, ""),
+        (110, False, 2, "10 s left"),
+        (114, False, 2, "6.0 s left"),
+        (130, False, 2, ""),  # the estimate was too low
+        (133, False, 3, "11 s left"),
+        (140, True, 0, ""),
+        (143, True, 3, "1.0 s left"),
+        (144, True, 4, ""),
+    ]:
+        line.update(ClusterStatus(cores=2, in_last_stage=reduces, tasks=4, tasks_done=done), now)
+        assert capsys.readouterr().err.split("  ")[2:-1] == ([expected] if expected else [])

@@ -8,7 +8,7 @@ import sys
 from engine.mapreduce.monitoring.progress_bar import LOG_SECONDS
 from engine.mapreduce.request import Request
 from engine.mapreduce.spark.messages import MAP, PROBE, REDUCE, ClusterStatus
-from engine.mapreduce.units import plural
+from engine.mapreduce.units import format_duration, plural
 
 NOTICE_SECONDS = 30.0
 """Time without any executor after which the user gets a notice."""
@@ -25,6 +25,8 @@ class StatusLine:
         self._starved_since: float | None = None
         self._noticed = False
         self._phase, self._next_log = "", now
+        self._timed_phase, self._phase_began = kind, now
+        self._seconds_per_task, self._tasks_timed = 0.0, 0
         if kind == PROBE:
             self._show("starting Spark", "", now)
 
@@ -38,7 +40,10 @@ class StatusLine:
             return
         phase = REDUCE if self._kind == MAP and status.in_last_stage else self._kind
         step, steps = self._request.step
-        details = f"  {status.tasks_done}/{status.tasks} tasks  {plural(status.cores, 'core')}"
+        details = f"  {status.tasks_done}/{status.tasks} tasks"
+        if (left := self._seconds_left(phase, status, now)) > 0:
+            details += f"  {format_duration(left)} left"
+        details += f"  {plural(status.cores, 'core')}"
         if status.executors_lost:
             details += f"  {plural(status.executors_lost, 'executor')} lost"
         self._show(f"step {step}/{steps} {phase}" if steps > 1 else phase, details, now)
@@ -47,6 +52,18 @@ class StatusLine:
         """Remove the line from a terminal."""
         if self._in_place:
             _write(_ERASE)
+
+    def _seconds_left(self, phase: str, status: ClusterStatus, now: float) -> float:
+        """Estimate the rest of the phase from its finished tasks; not positive if it is unknown."""
+        if phase != self._timed_phase:
+            self._timed_phase, self._phase_began, self._tasks_timed = phase, now, 0
+        if not 0 < status.tasks_done < status.tasks:
+            return 0.0
+        elapsed = now - self._phase_began
+        if status.tasks_done != self._tasks_timed:
+            self._seconds_per_task = elapsed / status.tasks_done
+            self._tasks_timed = status.tasks_done
+        return self._seconds_per_task * status.tasks - elapsed
 
     def _on_no_executor(self, now: float) -> None:
         if self._starved_since is None:
