@@ -258,10 +258,10 @@ def backup(make: Make) -> None:
     lab.run_for(ELECTION / 2)
     lab.disconnect(*range(5))
     lab.connect(*pair, away)
-    rejected, requests, since = lab.rejected(), lab.rpc_count(away), lab.now()
+    since, rejected, requests = lab.now(), lab.rejected(), lab.rpc_count(away)
     lab.one(3)
-    idle = 4 * HEARTBEATS * (lab.now() - since)
-    used = lab.rpc_count(away) - requests - int(idle)
+    used = lab.rpc_count(away) - requests
+    used -= int(4 * HEARTBEATS * (lab.now() - since))
     for _ in range(49):
         lab.one(3)
     lab.connect_all()
@@ -278,20 +278,21 @@ def backup(make: Make) -> None:
 def count(make: Make) -> None:
     """RPCs are few: in an election, for eleven commands, and when idle."""
     lab = make(3)
-    since = lab.now()
+    since = 0.0  # the first servers send while the last one starts
 
     def limit(calls: int) -> float:
-        """Return a limit for the calls since then, with those of an idle leader."""
+        """Return a limit for the calls since then, with those of an idle leader. The time must
+        begin before the first count is read, and end after the last."""
         return calls + 2 * HEARTBEATS * (lab.now() - since)
 
     leader = lab.check_one_leader()
-    most = limit(30 * lab.state(leader)[0])
-    assert 1 <= lab.rpcs() <= most, f"{lab.rpcs()} calls for an election"
+    used = lab.rpcs()
+    assert 1 <= used <= limit(30 * lab.state(leader)[0]), f"{used} calls for an election"
     for attempt in range(5):
         if attempt:
             lab.run_for(3.0)
         leader = lab.check_one_leader()
-        before, since = lab.rpcs(), lab.now()
+        since, before = lab.now(), lab.rpcs()
         first = lab.start_command(leader, lab.command())
         bodies = [lab.command() for _ in range(11)]
         starts = [lab.start_command(leader, body) for body in bodies]
@@ -309,8 +310,8 @@ def count(make: Make) -> None:
         raise AssertionError("the term changed five times on a reliable network")
     for _ in range(5):
         leader = lab.check_one_leader()
-        term, before = lab.state(leader)[0], [lab.rpc_count(at) for at in range(3)]
         since = lab.now()
+        term, before = lab.state(leader)[0], [lab.rpc_count(at) for at in range(3)]
         lab.run_for(ELECTION)
         sent = [lab.rpc_count(at) - before[at] for at in range(3)]
         if lab.state(leader) == (term, True):  # otherwise an election took place in that second
