@@ -762,7 +762,8 @@ def test_report_after_the_end_of_the_job_is_no_error(
 
 SERVE = """
 import gc, json, os, sys
-from engine.mapreduce import messages as m, progress, worker
+from engine.mapreduce import messages as m, progress
+from engine.mapreduce.execution import worker
 from engine.runtime.progress_pages import ProgressPages
 app, pages, folder = sys.argv[1:]
 ProgressPages.create(pages, 1)

@@ -221,7 +221,7 @@ def test_pairs_that_do_not_fit_are_refused_before_any_write(target, pair, text, 
 
 KILLED_LOAD = """
 import os, signal, sys
-from engine.mapreduce import store_sink
+from engine.mapreduce.sinks import store_sink
 from engine_cmd.main import run
 
 run_all = store_sink.PipelinedStore.run_all
