@@ -8,6 +8,7 @@ last line.
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
 import shutil
@@ -49,6 +50,7 @@ PURE = (
 )
 ALLOWED_PROCESSES = ("multiprocessing.resource_tracker",)
 """Processes that the standard library starts once and that end with the interpreter."""
+LARGE_FILE_BYTES = 4 << 20
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -107,10 +109,12 @@ def pytest_configure(config: pytest.Config) -> None:
     """Create a temporary folder for this run. Its path is short, because socket paths are limited
     to 107 bytes."""
     os.environ[RUN_VARIABLE] = uuid.uuid4().hex
-    # A shell that starts the tests in the background makes them ignore these signals, and their
-    # children would inherit that.
+    # `nohup`, or a shell that starts the tests in the background, makes them ignore these signals,
+    # and their children would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)  # a handler is not inherited
     if signal.getsignal(signal.SIGQUIT) is signal.SIG_IGN:
         signal.signal(signal.SIGQUIT, signal.SIG_DFL)
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", tempfile.gettempdir())  # tmp_path stays readable
@@ -145,6 +149,28 @@ def nothing_left_behind() -> Iterator[None]:
     gc.collect()  # a `Result` in a cycle deletes its files only then
     files = [name for name in os.listdir(tempfile.gettempdir()) if "engine" in name]
     assert not files, f"temporary files were left behind: {', '.join(files)}"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def large_files_deleted(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[None]:
+    """Delete the large files of a module's tests if all of them pass.
+
+    Every replica preallocates a segment of 64 MB, so a run would leave about 20 GB, and pytest
+    keeps three runs. The folders stay, so that no later test gets the same path.
+    """
+    base = tmp_path_factory.getbasetemp()
+    older, failures = set(base.iterdir()), request.session.testsfailed
+    yield
+    if request.session.testsfailed > failures:
+        return
+    for top in set(base.iterdir()) - older:
+        for folder, _, names in os.walk(top):
+            for path in (Path(folder, name) for name in names):
+                with contextlib.suppress(OSError):
+                    if path.lstat().st_size >= LARGE_FILE_BYTES:
+                        path.unlink()
 
 
 def find_leftover_processes() -> list[psutil.Process]:

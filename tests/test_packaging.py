@@ -35,7 +35,7 @@ class Built(NamedTuple):
     wheel: Path
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
     import_or_skip("build", "build")
     import_or_skip("Cython", "build")
@@ -58,7 +58,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
     return Built(next(dist.glob("*.tar.gz")), next(dist.glob("*.whl")))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def installed(built: Built, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the `bin` folder of an environment with the wheel and the current dependencies."""
     home = tmp_path_factory.mktemp("venv")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from code_rules import ROOT
-from support import is_running, run
+from support import CommandResult, is_running, run
 
 CLEAN = """
 def test_clean(tmp_path):
@@ -34,6 +34,25 @@ LITTERED = """
 def test_littered():
     tempfile.mkdtemp(prefix="engine-")
 """
+LARGE = """
+def test_{name}(tmp_path):
+    (tmp_path / "log").write_text("small")
+    (tmp_path / "segment").write_bytes(bytes(5 << 20))
+    assert {passes}
+"""
+
+
+def run_planted(folder: Path, *flags: str, **modules: str) -> CommandResult:
+    """Run test modules under our `conftest.py`. They get a temporary root of their own: in the
+    shared one, pytest would end by deleting earlier runs, which can take minutes."""
+    for name in ("conftest.py", "support.py"):
+        shutil.copy(ROOT / "tests" / name, folder)
+    for name, text in modules.items():
+        header = "import os, signal, subprocess, sys, tempfile\n"
+        (folder / f"test_{name}.py").write_text(header + text)
+    (folder / "pytest.ini").write_text("[pytest]\npythonpath = .\n")
+    command = [sys.executable, "-m", "pytest", "-q", "--import-mode=importlib", "--basetemp=temp"]
+    return run([*command, *flags], cwd=folder, env={**os.environ, "ENGINE_TIME_FACTOR": "0.2"})
 
 
 @pytest.mark.parametrize(
@@ -47,18 +66,20 @@ def test_littered():
     ids=["clean", "forked", "orphaned", "littered"],
 )
 def test_leftovers_fail_the_run(planted: str, message: str, tmp_path: Path) -> None:
-    for name in ("conftest.py", "support.py"):
-        shutil.copy(ROOT / "tests" / name, tmp_path)
-    header = "import os, signal, subprocess, sys, tempfile\n"
-    (tmp_path / "test_planted.py").write_text(header + planted)
-    (tmp_path / "pytest.ini").write_text("[pytest]\npythonpath = .\n")
-    command = [sys.executable, "-m", "pytest", "-q", "--import-mode=importlib", "."]
-    ran = run(command, cwd=tmp_path, env={**os.environ, "ENGINE_TIME_FACTOR": "0.2"})
+    ran = run_planted(tmp_path, planted=planted)
     assert ran.code == (1 if message else 0), ran.out
     assert message in ran.out
     pids = [int(pid) for pid in re.findall(r"^E +(\d+) \(", ran.out, re.MULTILINE)]
     assert bool(pids) == ("processes" in message)
     assert not any(map(is_running, pids)), "found, but left alive"
+
+
+@pytest.mark.parametrize("flags", [(), ("-n", "1")], ids=["alone", "xdist"])
+def test_large_files_stay_only_after_a_failure(flags: tuple[str, ...], tmp_path: Path) -> None:
+    modules = {name: LARGE.format(name=name, passes=name == "good") for name in ("bad", "good")}
+    assert "1 failed, 1 passed" in run_planted(tmp_path, *flags, **modules).out
+    left = {f"{path.parent.name}/{path.name}" for path in tmp_path.glob("temp/**/test_*0/*")}
+    assert left == {"test_bad0/log", "test_bad0/segment", "test_good0/log"}
 
 
 def test_environment_does_not_change_between_tests(request: pytest.FixtureRequest) -> None:
