@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -14,7 +15,7 @@ from support import scaled_timeout
 from engine.errors import ConnectionFailed, NotFoundError, RefusedError, UsageError
 from engine.kv import commands as c
 from engine.kv.aio import AsyncStore
-from engine.kv.client.operations import CompareFailed
+from engine.kv.client.operations import CompareFailed, VersionUnknown
 from engine.kv.client.watch import Event
 from engine.kv.state.event_history import Compacted
 
@@ -37,6 +38,13 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(bounded())
 
 
+async def put_without_doubt(store: AsyncStore, key: str, value: str, version: int) -> int:
+    """Repeat a put that must fail until a call needs no retry, which a slow response causes."""
+    while True:
+        with suppress(VersionUnknown):
+            return await store.put_version(key, value, version)
+
+
 def test_keys(three: Cluster) -> None:
     async def scenario() -> None:
         async with AsyncStore(three.dir) as store:
@@ -52,11 +60,13 @@ def test_keys(three: Cluster) -> None:
             assert await store.cas("k", "vw", "x")
             assert not await store.cas("k", None, "y")
             assert await store.cas_revision("k", first + 2, "y")
-            assert await store.put_version("versioned", "1", 0) == 1
+            with suppress(VersionUnknown):
+                assert await store.put_version("versioned", "1", 0) == 1
+            assert (await store.get("versioned")).version == 1
             with pytest.raises(CompareFailed):
-                await store.put_version("versioned", "1", 0)
+                await put_without_doubt(store, "versioned", "1", 0)
             with pytest.raises(NotFoundError):
-                await store.put_version("other", "1", 5)
+                await put_without_doubt(store, "other", "1", 5)
             done = await store.txn([c.compare(b"k", c.VALUE, c.EQUAL, b"y")], [c.get(b"k")])
             assert (done.succeeded, done.answers[0][2]) == (True, b"y")
             assert await store.delete("k")

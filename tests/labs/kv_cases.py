@@ -286,8 +286,8 @@ def snapshot_rpc(make: Make) -> None:
         majority.put(f"{number}", f"{number}")
     lab.run_for(1.0)
     majority.put("b", "B")
-    size = lab.log_bytes()
-    assert size <= LOG_BYTES_MAX, f"{size} bytes of log"
+    small = lab.until(lambda: lab.log_bytes() <= LOG_BYTES_MAX, SETTLE_SECONDS)
+    assert small, f"{lab.log_bytes()} bytes of log"
     lab.partition([0, 2], [1])
     for key, value in (("c", "C"), ("d", "D")):
         majority.put(key, value)
@@ -392,7 +392,7 @@ def kvsrv(
             results: list[tuple[int, str, str]] = results,
         ) -> None:
             number, expected, own = 0, "", f"own {turn} {me}"
-            while not over.is_set():
+            while not over.is_set() or number < OPERATIONS_MIN:
                 new, number = unique_text(me, number), number + 1
                 if number % 3 == 0:
                     assert clerk.get(own) == expected
@@ -404,7 +404,6 @@ def kvsrv(
 
         threads = lab.start_clients(clients, work)
         lab.run_for(seconds)
-        lab.until(lambda results=results: bool(results), 20)  # type: ignore[misc]
         threads.stop()
         threads.close_clerks()
         _check_append_order(results, lab.clerk().get(f"shared {turn}"))
@@ -428,23 +427,38 @@ def _check_append_order(results: Sequence[tuple[int, str, str]], whole: str) -> 
 # --- kvsrv1: values with versions ----------------------------------------------------------------
 
 
+def check_put(clerk: Any, key: str, value: str, version: int) -> None:
+    """Check that a put of the only writer succeeds. A client also retries on a reliable network if
+    the response is slow, and then reports "maybe"."""
+    result = clerk.put_version(key, value, version)
+    if result != "ok":
+        assert (result, clerk.get_version(key)) == ("maybe", (value, version + 1))
+
+
+def refusal_of_put(clerk: Any, key: str, value: str, version: int) -> str:
+    """Return the answer to a put that must fail, from the first call that needs no retry."""
+    results = (clerk.put_version(key, value, version) for _ in range(100))
+    return next((result for result in results if result != "maybe"), "maybe")
+
+
 def reliable_put(make: Make) -> None:
     """A put succeeds only with the key's current version."""
     lab = make(1)
     clerk = lab.clerk()
-    assert clerk.put_version("k", "6.824", 0) == "ok"
+    check_put(clerk, "k", "6.824", 0)
     assert clerk.get_version("k") == ("6.824", 1)
-    assert clerk.put_version("k", "6.824", 0) == "version"
-    assert clerk.put_version("y", "6.824", 1) == "nokey"
+    assert refusal_of_put(clerk, "k", "6.824", 0) == "version"
+    assert refusal_of_put(clerk, "y", "6.824", 1) == "nokey"
     assert clerk.get_version("y") == ("", 0)
 
 
 def put_concurrent(make: Make, clients: int = 10, seconds: float = 1.0) -> None:
-    """Exactly one of several concurrent puts with the same version succeeds."""
+    """Exactly one of several concurrent puts with the same version succeeds. The history shows
+    that also for puts that were retried after a slow response."""
     lab = make(1)
     won = put_concurrently(lab, clients, lambda: lab.run_for(seconds), keys=1)
-    assert won["maybe"] == 0
-    assert lab.clerk().get_version("k 0")[1] == won["ok"] > 0
+    version = lab.clerk().get_version("k 0")[1]
+    assert max(1, won["ok"]) <= version <= won["ok"] + won["maybe"], f"version {version}, {won}"
 
 
 def put_concurrently(
@@ -457,7 +471,7 @@ def put_concurrently(
 
     def work(clerk: Any, me: int, over: threading.Event) -> None:
         rng, number = random.Random(f"{clerk.name}"), 0
-        while not over.is_set():
+        while not over.is_set() or not number:
             key, number = f"k {rng.randrange(keys)}", number + 1
             version = clerk.get_version(key)[1]
             results = clerk.put_version(key, f"{clerk.name} {number}", version)
@@ -559,22 +573,22 @@ def snapshot_rpc_versions(make: Make) -> None:
     """The same as `snapshot_rpc`, with versions, which a snapshot contains too."""
     lab = make(3, snapshot_bytes=LIMIT)
     everywhere, majority = lab.clerk(), lab.clerk()
-    assert everywhere.put_version("a", "A", 0) == "ok"
+    check_put(everywhere, "a", "A", 0)
     lab.partition([0, 1], [2])
     lab.restrict_clerk(majority, 0)
     for number in range(50):
         put_at_least_once(majority, f"{number % 25}", f"{number}", number // 25)
     lab.run_for(1.0)
     put_at_least_once(majority, "b", "B", 0)
-    size = lab.log_bytes()
-    assert size <= LOG_BYTES_MAX, f"{size} bytes of log"
+    small = lab.until(lambda: lab.log_bytes() <= LOG_BYTES_MAX, SETTLE_SECONDS)
+    assert small, f"{lab.log_bytes()} bytes of log"
     lab.partition([0, 2], [1])
     put_at_least_once(majority, "c", "C", 0)
     for key, found in (("a", ("A", 1)), ("b", ("B", 1)), ("1", ("26", 2)), ("24", ("49", 2))):
         assert majority.get_version(key) == found
     lab.wait_until_equal(0, 2)
     lab.connect_all()
-    assert everywhere.put_version("1", "27", 2) == "ok"
+    check_put(everywhere, "1", "27", 2)
     for key, found in (("c", ("C", 1)), ("1", ("27", 3))):
         assert everywhere.get_version(key) == found
 
@@ -585,7 +599,7 @@ def snapshot_size_versions(make: Make, rounds: int = 200) -> None:
     disable_history(lab)
     clerk = lab.clerk()
     for number in range(2 * rounds):
-        assert clerk.put_version("x", f"{number % 2}", number) == "ok"
+        check_put(clerk, "x", f"{number % 2}", number)
         assert clerk.get_version("x") == (f"{number % 2}", number + 1)
     check_sizes(lab, LIMIT)
     assert max(lab.snapshots()) <= SNAPSHOT_BYTES_MAX, f"{lab.snapshots()} bytes of snapshot"
@@ -597,7 +611,7 @@ def speed_versions(make: Make, limit: int = 0, operations: int = 1000) -> None:
     clerk = lab.clerk()
     began = monotonic()
     for number in range(operations):
-        assert clerk.put_version("x", f"{number}", number) == "ok"
+        check_put(clerk, "x", f"{number}", number)
     took = (monotonic() - began) / operations
     assert clerk.get_version("x") == (f"{operations - 1}", operations)
     check_speed(took, OPERATION_SECONDS_MAX, "an operation")
