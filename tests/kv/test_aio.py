@@ -38,8 +38,8 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(bounded())
 
 
-async def put_without_doubt(store: AsyncStore, key: str, value: str, version: int) -> int:
-    """Repeat a put that must fail until a call needs no retry, which a slow response causes."""
+async def put_until_definite(store: AsyncStore, key: str, value: str, version: int) -> int:
+    """Repeat a put until its result is definite. A slow response makes the result unknown."""
     while True:
         with suppress(VersionUnknown):
             return await store.put_version(key, value, version)
@@ -64,9 +64,9 @@ def test_keys(three: Cluster) -> None:
                 assert await store.put_version("versioned", "1", 0) == 1
             assert (await store.get("versioned")).version == 1
             with pytest.raises(CompareFailed):
-                await put_without_doubt(store, "versioned", "1", 0)
+                await put_until_definite(store, "versioned", "1", 0)
             with pytest.raises(NotFoundError):
-                await put_without_doubt(store, "other", "1", 5)
+                await put_until_definite(store, "other", "1", 5)
             done = await store.txn([c.compare(b"k", c.VALUE, c.EQUAL, b"y")], [c.get(b"k")])
             assert (done.succeeded, done.answers[0][2]) == (True, b"y")
             assert await store.delete("k")

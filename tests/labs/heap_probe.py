@@ -1,9 +1,8 @@
 """Measures the live heap of a server process, as the labs' memory tests do.
 
 Resident memory also contains freed blocks that the allocators keep, and their amount varies by
-megabytes with the timing of the threads. So a thread of the server reports the bytes in use on a
-Unix socket: those of Python's small objects, and those of `malloc`, which serves large objects, the
-kernels and ZeroMQ.
+megabytes between runs. So a thread of the server reports the bytes in use on a Unix socket: those
+of Python's small objects, and those of `malloc`, which serves large objects, kernels and ZeroMQ.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ import threading
 
 _LIBC = ctypes.CDLL(None)
 SUPPORTED = hasattr(_LIBC, "mallinfo2") and not sysconfig.get_config_var("Py_GIL_DISABLED")
-"""Whether both allocators report their use. That takes glibc 2.33 and Python's own allocator."""
+"""True if the heap can be measured, which needs glibc 2.33 or later and a Python with the GIL."""
 _FIELDS = "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost"
 
 

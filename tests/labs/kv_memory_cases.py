@@ -18,7 +18,7 @@ from typing import Any
 import heap_probe
 import pytest
 from kv_cases import Make, disable_history
-from support import ci_or_full, scaled_timeout
+from support import IN_CI, ci_or_full, scaled_timeout
 
 from engine.errors import RefusedError
 from engine.kv import commands
@@ -175,7 +175,8 @@ class Heap:
 def measured_server(make: Make, **how: Any) -> Iterator[tuple[Any, RequestSender, Heap]]:
     """Start one server with a heap probe. Yields its lab, a connection and its heap."""
     if not heap_probe.SUPPORTED:
-        pytest.skip("measuring the heap needs glibc 2.33 and Python's own allocator")
+        stop = pytest.fail if IN_CI else pytest.skip
+        stop("measuring the heap needs glibc 2.33 or later and a Python with the GIL")
     with tempfile.TemporaryDirectory() as folder:
         path = f"{folder}/heap"
         lab = make(1, program=PROGRAM, flags=("--heap-socket", path), **how)
