@@ -275,9 +275,11 @@ def sync() -> Finding:
 def _sync_seconds(descriptor: int) -> float:
     import time
 
+    from engine.storage.files import sync_file
+
     started = time.perf_counter()
     os.write(descriptor, b"\0" * 512)
-    os.fsync(descriptor)
+    sync_file(descriptor)
     return time.perf_counter() - started
 
 

@@ -12,6 +12,8 @@ cdef extern from *:
     #include <stdlib.h>
     #include <unistd.h>
 
+    #include "file_sync.h"
+
     enum { FSYNC_THREAD_FILES_MAX = 64 };
 
     typedef struct {
@@ -24,15 +26,6 @@ cdef extern from *:
         int error;
         int bell[2];
     } fsync_thread;
-
-    static int fsync_thread_sync_file(int fd)
-    {
-    #ifdef __APPLE__
-        return fcntl(fd, F_FULLFSYNC); /* fsync there only reaches the drive's own cache */
-    #else
-        return fdatasync(fd);
-    #endif
-    }
 
     static void *fsync_thread_run(void *argument)
     {
@@ -48,8 +41,8 @@ cdef extern from *:
             s->count = 0, s->folder = -1;
             pthread_mutex_unlock(&s->lock);
             for (int i = 0; i < count && !error; i++)
-                if (fsync_thread_sync_file(files[i])) error = errno;
-            if (folder >= 0 && !error && fsync(folder)) error = errno;
+                if (sync_file(files[i])) error = errno;
+            if (folder >= 0 && !error && sync_directory(folder)) error = errno;
             pthread_mutex_lock(&s->lock);
             if (error) s->error = error; else s->done = ticket;
             /* A full pipe is readable anyway, so a failed write does not matter. */

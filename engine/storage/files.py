@@ -10,7 +10,6 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import sys
 from collections.abc import Callable
 
 from engine.closeable import Closeable
@@ -20,24 +19,45 @@ _PRIVATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 _READ_BYTES = 1 << 20
 _FREED_BYTES = 8 << 20
 """Bytes of a file that are freed at a time."""
+_F_FULLFSYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+"""The command of macOS that also flushes the drive's cache, which its fsync does not."""
+_NOT_SUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
+"""Errors of file systems without F_FULLFSYNC, such as SMB, WebDAV and ZFS."""
 
 
 def sync_file(fd: int) -> None:
     """Run fsync: return when the data and size of an open file survive power loss. Raises
     OSError."""
-    if sys.platform == "darwin":
-        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)  # fsync on macOS only reaches the drive's cache
-    else:
+    if _F_FULLFSYNC is None:
         os.fdatasync(fd)
+    else:
+        _full_sync(fd, _F_FULLFSYNC)
 
 
 def sync_directory(path: str) -> None:
     """Fsync a directory: return when the names in it survive power loss. Raises OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(fd)
+        if _F_FULLFSYNC is None:
+            os.fsync(fd)
+        else:
+            _full_sync(fd, _F_FULLFSYNC)
     finally:
         os.close(fd)
+
+
+def _full_sync(fd: int, command: int) -> None:
+    """Sync with F_FULLFSYNC, or with fsync on a file system that does not support it.
+
+    Every other error is raised: after an I/O error, fsync could succeed although the data is lost.
+    `ext/file_sync.h` has the same rule for the fsync thread.
+    """
+    try:
+        fcntl.fcntl(fd, command)
+    except OSError as error:
+        if error.errno not in _NOT_SUPPORTED:
+            raise
+        os.fsync(fd)
 
 
 def remove_tree(path: str) -> None:
