@@ -25,6 +25,7 @@ import argparse
 import json
 import os
 import shutil
+import signal
 import statistics
 import subprocess
 import sys
@@ -239,6 +240,8 @@ def work_folder(folder: Path, name: str) -> Iterator[Path]:
     kind = filesystem(folder)
     if kind in IN_MEMORY:
         raise SystemExit(f"{folder} is on {kind}, in memory: choose another --folder.")
+    # Unwind on SIGTERM too, so that detached servers are stopped and the folder is removed.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with tempfile.TemporaryDirectory(prefix=f"{name}-", dir=folder.resolve()) as work:
         yield Path(work)
 

@@ -1,39 +1,69 @@
 """Benchmark of a change: the stores of several checkouts under the same load.
 
-    python benchmarks/trees.py CHECKOUT CHECKOUT… [--clients 1,16,64] [--loads put] [--rounds 5]
-                               [--seconds 3] [--folder benchmarks/out]
+    python benchmarks/trees.py CHECKOUT CHECKOUT… [--clients 1] [--loads put,get] [--rounds 9]
+                               [--seconds 1] [--folder benchmarks/out]
 
-Each CHECKOUT has its own `.venv`, made by `make kernels` there; the load generator is that of this
-checkout. Results are relative to the first CHECKOUT.
+Each CHECKOUT has compiled kernels, made by `make kernels` there. All run with this interpreter and
+with the load generator of this checkout. Results are relative to the first CHECKOUT. With one
+client, the mean time of a request is that of a lone write or read.
 """
 
 from __future__ import annotations
 
 import argparse
-import subprocess
 import sys
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 import harness
+import psutil
 from stores import EngineStore
-from system_info import describe
+from stores.report import PROTOCOLS
+from system_info import describe, output
 
 FIGURES = ("ops", "p50_ms", "p99_ms", "cpu_us")
+PACKAGES = {"engine": "engine", "engine_cmd": "cmd", "engine_datasets": "datasets"}
+"""Package -> its folder in a checkout."""
 
 
 class CheckoutStore(EngineStore):
-    """The store of a checkout."""
+    """The store of a checkout, whose packages are found before the installed ones."""
 
     def __init__(self, checkout: Path, folder: Path, load: Path) -> None:
-        self.python, self.checkout = str(checkout / ".venv" / "bin" / "python"), checkout
+        self.checkout = checkout
+        self.packages = folder.with_name(f"{folder.name}-packages")
+        self.packages.mkdir()
+        for package, source in PACKAGES.items():
+            (self.packages / package).symlink_to(checkout / source)
         super().__init__(folder, load)
+
+    def find_leader(self) -> None:
+        """Find the leader, and check that all replicas have loaded the checkout's own kernels."""
+        super().find_leader()
+        for pid in self.pids:
+            mapped = (Path(area.path) for area in psutil.Process(pid).memory_maps())
+            roots = {path.parents[2] for path in mapped if path.match("engine/kernels/*.so")}
+            assert roots == {self.checkout}, f"a replica of {self.checkout} runs code of {roots}"
+
+
+def parse_checkout(text: str) -> Path:
+    checkout = Path(text).resolve()
+    if not any(checkout.glob("engine/kernels/*.so")):
+        raise argparse.ArgumentTypeError(f"{text} has no kernels: run `make kernels` there")
+    return checkout
+
+
+def parse_loads(text: str) -> list[str]:
+    loads = text.split(",")
+    if not set(loads) <= set(PROTOCOLS):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a list of {', '.join(PROTOCOLS)}")
+    return loads
 
 
 def describe_checkout(checkout: Path) -> str:
     command = ["git", "-C", str(checkout), "describe", "--always", "--dirty"]
-    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+    return output(command) or checkout.name
 
 
 def measure(options: argparse.Namespace, work: Path, load: Path) -> list[dict[str, Any]]:
@@ -42,9 +72,10 @@ def measure(options: argparse.Namespace, work: Path, load: Path) -> list[dict[st
     rows: list[dict[str, Any]] = []
     try:
         for number, checkout in enumerate(options.checkouts):
-            stores.append(CheckoutStore(checkout.resolve(), work / f"tree-{number}", load))
+            stores.append(CheckoutStore(checkout, work / f"tree-{number}", load))
             stores[-1].fill()
-            stores[-1].measure("put", 64, 1.0)
+            for what in options.loads:  # warm caches and segments of the log
+                stores[-1].measure(what, 64, options.seconds / 2)
         for what in options.loads:
             for clients in options.clients:
                 turns: list[tuple[EngineStore, list[Any]]] = [(store, []) for store in stores]
@@ -65,32 +96,32 @@ def measure(options: argparse.Namespace, work: Path, load: Path) -> list[dict[st
 
 
 def show(rows: list[dict[str, Any]], trees: int) -> None:
-    print("| load | clients | checkout | a second | p50 ms | p99 ms | CPU us | x first |")
-    print("|" + "---|" * 8)
+    head = "| load | clients | checkout | a second | p50 ms | p99 ms | CPU us | rate x first |"
+    print(f"{head} time x first (range of the rounds) |\n|" + "---|" * 9)
     for at, row in enumerate(rows):
-        ratio = row["ops"] / rows[at - at % trees]["ops"]
+        first = rows[at - at % trees]
+        ratio = row["ops"] / first["ops"]
+        pairs = [a["ops"] / b["ops"] for a, b in zip(first["turns"], row["turns"], strict=True)]
         where = f"{row['load']} | {row['clients']} | {row['checkout']}"
-        times = f"{row['p50_ms']:.2f} | {row['p99_ms']:.1f} | {row['cpu_us']:.1f}"
-        print(f"| {where} | {row['ops']:.0f} | {times} | {ratio:.2f} |")
+        times = f"{row['p50_ms']:.3f} | {row['p99_ms']:.2f} | {row['cpu_us']:.1f}"
+        ratios = f"{ratio:.2f} | {1 / ratio:.2f} ({min(pairs):.2f}..{max(pairs):.2f})"
+        print(f"| {where} | {row['ops']:.0f} | {times} | {ratios} |")
 
 
 def main() -> int:
-    parser = harness.make_parser(__doc__, rounds=5)
-    parser.add_argument("checkouts", metavar="CHECKOUT", nargs="+", type=Path)
-    parser.add_argument("--clients", type=harness.parse_counts, default=(1, 16, 64))
-    parser.add_argument("--loads", type=lambda text: text.split(","), default=["put"])
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each turn")
+    parser = harness.make_parser(__doc__, rounds=9)
+    parser.add_argument("checkouts", metavar="CHECKOUT", nargs="+", type=parse_checkout)
+    parser.add_argument("--clients", type=harness.parse_counts, default=(1,))
+    parser.add_argument("--loads", type=parse_loads, default=["put", "get"])
+    parser.add_argument("--seconds", type=float, default=1.0, help="of each turn")
     options = parser.parse_args()
-    for checkout in options.checkouts:
-        if not (checkout / ".venv" / "bin" / "python").exists():
-            parser.error(f"{checkout} has no .venv: run `make kernels` there")
     with harness.work_folder(options.folder, "trees") as work:
         rows = measure(options, work, EngineStore.build(work))
         machine = describe(work)
     harness.save_report(options.folder / "trees.json", machine, {"trees": rows})
     harness.progress("")
     show(rows, len(options.checkouts))
-    harness.print_machine(machine, machine)
+    harness.print_machine(machine)
     return 0
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -15,8 +16,8 @@ from stores.base import Store, build_c, wait_until
 
 class EngineStore(Store):
     name = "ours"
-    python = sys.executable
-    checkout: Path | None = None
+    packages: Path | None = None
+    """Folder with the packages that it runs instead of the installed ones."""
     up_options: ClassVar[tuple[str, ...]] = ()
     guarantee = (
         "an acknowledged write is on the disks of two of three replicas; a retried write is "
@@ -29,11 +30,13 @@ class EngineStore(Store):
 
     def start(self) -> None:
         options = ("--detach", "--json", "--no-restart", *self.up_options)
-        self._engine("up", "--dir", str(self.folder), *options)
+        started = self._engine("up", "--dir", str(self.folder), *options)
+        assert "replicas" in started, f"the store did not start: {started}"
 
     def _engine(self, *words: str) -> Any:
-        command = [self.python, "-m", "engine_cmd.main", "kv", *words]
-        done = subprocess.run(command, capture_output=True, text=True, cwd=self.checkout)
+        command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", *words]
+        env = {**os.environ, "PYTHONPATH": str(self.packages)} if self.packages else None
+        done = subprocess.run(command, capture_output=True, text=True, cwd=self.packages, env=env)
         assert done.stdout, f"{command}: {done.stderr}"
         return json.loads(done.stdout)
 
