@@ -3,9 +3,12 @@
 `ext/power_loss.c` is not a kernel and is never imported: `engine.testing.chaos.power_loss` preloads
 it into programs under test. It needs Linux and glibc. Where it does not compile, for example with
 musl, the installation goes on without it.
+
+`ENGINE_CFLAGS` adds compiler flags that override those of the kernels: `-O0` builds much faster.
 """
 
 import os
+import shlex
 import sys
 from pathlib import Path
 
@@ -19,6 +22,7 @@ sources = sorted(Path("ext").glob("*.pyx"))
 if not sources:
     sys.exit("No ext/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
 
+more_flags = shlex.split(os.environ.get("ENGINE_CFLAGS", ""))
 extensions = [
     Extension(
         f"engine.kernels.{path.stem}",
@@ -26,7 +30,7 @@ extensions = [
         depends=sorted(map(str, Path("ext").glob("*.h"))),
         include_dirs=["ext"],
         # Debug information would be seven eighths of the wheel.
-        extra_compile_args=["-O3", "-g0", "-fno-strict-aliasing"],
+        extra_compile_args=["-O3", "-g0", "-fno-strict-aliasing", *more_flags],
     )
     for path in sources
 ]
@@ -35,7 +39,8 @@ if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, an
         extensions,
         build_dir="build/cython",
         include_path=["ext"],
-        compiler_directives={"language_level": "3"},
+        # engine/kernels/__init__.py has the rules that make a kernel safe without the GIL.
+        compiler_directives={"language_level": "3", "freethreading_compatible": True},
     )
 
 if sys.platform == "linux":
