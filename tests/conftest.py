@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import _pytest.runner
+import hypothesis
 import psutil
 import pytest
 from support import REPORT_LINES, power_or_skip, scaled_timeout
@@ -51,6 +52,13 @@ PURE = (
 ALLOWED_PROCESSES = ("multiprocessing.resource_tracker",)
 """Processes that the standard library starts once and that end with the interpreter."""
 LARGE_FILE_BYTES = 4 << 20
+
+# The two checks of Hypothesis that measure time would make verdicts depend on the load of the
+# computer. All other settings come from the active profile, which is another one in CI.
+hypothesis.settings.register_profile(
+    "untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+)
+hypothesis.settings.load_profile("untimed")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

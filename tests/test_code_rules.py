@@ -182,6 +182,15 @@ RULES = [
         ),
         sample("tests/x.py", 'ADDRESS = "tcp://127.0.0.1:5555"\n'),
     ),
+    Rule(
+        "Hypothesis measures no time",
+        lambda path: python_files("tests")(path) and path != "tests/conftest.py",
+        pattern_rule(
+            r"\bsettings\(.*\bdeadline=|\bdeadline=None\b|\bsuppress_health_check=",
+            "tests/conftest.py sets this for all tests",
+        ),
+        sample("tests/x.py", "@settings(max_examples=5, deadline=200)\n"),
+    ),
 ]
 
 

@@ -148,9 +148,7 @@ class Delivery(RuleBasedStateMachine):
 
 
 TestDelivery = Delivery.TestCase
-TestDelivery.settings = settings(
-    max_examples=ci_or_full(75, 5000), stateful_step_count=50, deadline=None
-)
+TestDelivery.settings = settings(max_examples=ci_or_full(75, 5000), stateful_step_count=50)
 
 
 def test_only_new_operations_are_sent_before_retry_time() -> None:

@@ -278,7 +278,7 @@ def predicted(
     addresses=st.sampled_from([(A,), (B,), (A, B)]),
     gaps=STEPS,
 )
-@settings(max_examples=ci_or_full(500, 20_000), deadline=None)
+@settings(max_examples=ci_or_full(500, 20_000))
 def test_random_events_match_predicted_outcome(
     timeout: Nanos | None, connected_before: set[str], addresses: tuple[str, ...], gaps: list[Any]
 ) -> None:

@@ -86,9 +86,7 @@ class Tables(RuleBasedStateMachine):
 
 
 TestTables = Tables.TestCase
-TestTables.settings = settings(
-    max_examples=ci_or_full(75, 5000), stateful_step_count=40, deadline=None
-)
+TestTables.settings = settings(max_examples=ci_or_full(75, 5000), stateful_step_count=40)
 
 
 def test_empty_table_classifies_first_request_as_new() -> None:

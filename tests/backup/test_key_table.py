@@ -78,7 +78,7 @@ def import_all(chunks: list[CopyChunk]) -> KeyTable:
 
 
 @given(before=OPERATIONS, after=OPERATIONS, part_bytes=st.integers(1, 400))
-@settings(max_examples=ci_or_full(ci=150, full=3000), deadline=None)
+@settings(max_examples=ci_or_full(ci=150, full=3000))
 def test_exported_chunks_make_equal_table(
     before: list[Operation], after: list[Operation], part_bytes: int
 ) -> None:
@@ -95,7 +95,7 @@ def test_exported_chunks_make_equal_table(
 
 
 @given(operations=OPERATIONS, part_bytes=st.integers(1, 400))
-@settings(max_examples=ci_or_full(ci=100, full=3000), deadline=None)
+@settings(max_examples=ci_or_full(ci=100, full=3000))
 def test_exported_chunks_respect_size_limit(operations: list[Operation], part_bytes: int) -> None:
     with small_chunks(part_bytes):
         table = table_after(operations)
@@ -115,7 +115,7 @@ def test_exported_chunks_respect_size_limit(operations: list[Operation], part_by
 
 
 @given(operations=OPERATIONS)
-@settings(max_examples=ci_or_full(ci=100, full=3000), deadline=None)
+@settings(max_examples=ci_or_full(ci=100, full=3000))
 def test_table_behaves_like_dictionary(operations: list[Operation]) -> None:
     table, plain = KeyTable(), dict[str, str]()
     for client, sequence, verb, key, value in operations:

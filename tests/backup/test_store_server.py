@@ -175,7 +175,7 @@ BEGINNINGS = {
 
 
 @given(beginning=st.sampled_from(list(BEGINNINGS)), steps=STEPS)
-@settings(max_examples=ci_or_full(ci=300, full=3000), deadline=None)
+@settings(max_examples=ci_or_full(ci=300, full=3000))
 def test_server_survives_random_events(beginning: str, steps: list[Step]) -> None:
     player, other = BEGINNINGS[beginning](), BEGINNINGS[beginning]()
     steps = with_request_ids(steps, player.now)

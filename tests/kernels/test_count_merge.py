@@ -189,13 +189,13 @@ counts = st.one_of(st.integers(1, 20), st.integers(1, 2**56))
 tables = st.dictionaries(keys, counts, max_size=30).map(lambda table: sorted(table.items()))
 
 
-@settings(max_examples=EXAMPLES, deadline=None)
+@settings(max_examples=EXAMPLES)
 @given(runs=st.lists(tables, max_size=9), per_block=st.integers(1, 8))
 def test_merge_equals_counter(folder: Path, runs: list[Records], per_block: int) -> None:
     check(folder, runs, per_block)
 
 
-@settings(max_examples=EXAMPLES // 3, deadline=None)
+@settings(max_examples=EXAMPLES // 3)
 @given(
     runs=st.lists(tables, min_size=17, max_size=40),
     per_block=st.integers(1, 8),

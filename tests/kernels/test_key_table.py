@@ -152,7 +152,7 @@ steps = st.lists(
 )
 
 
-@settings(max_examples=ci_or_full(150, 20_000), deadline=None)
+@settings(max_examples=ci_or_full(150, 20_000))
 @given(steps)
 def test_any_operations_equal_the_reference(plan: list[tuple[str, bytes, int]]) -> None:
     table, slow = OrderedHashTable(), ReferenceTable()

@@ -81,7 +81,7 @@ PIECES = [b"\n", b"\0", b"a", b"\xff", b"\r\n", b"\xef\xbb\xbf", b"abcdefg", b"\
 texts = st.lists(st.sampled_from(PIECES), max_size=60).map(b"".join)
 
 
-@settings(max_examples=ci_or_full(150, 3000), deadline=None)
+@settings(max_examples=ci_or_full(150, 3000))
 @given(texts, st.lists(st.integers(0, 999), max_size=4), st.lists(texts, max_size=3))
 def test_lines_do_not_depend_on_splits_and_ranges(tmp_path_factory, data, cuts, ranges):
     cuts = [cut % (len(data) + 1) for cut in cuts]

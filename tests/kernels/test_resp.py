@@ -114,7 +114,7 @@ def damaged(draw: st.DrawFn) -> bytes:
     return bytes(data)
 
 
-@settings(max_examples=ci_or_full(150, 5000), deadline=None)
+@settings(max_examples=ci_or_full(150, 5000))
 @given(damaged())
 def test_commands_are_the_same_wherever_a_stream_is_split(data: bytes) -> None:
     expected = reference_parse(data)
@@ -357,7 +357,7 @@ def test_truncated_responses_are_requested_again_in_order() -> None:
 # --- restricted clients ---------------------------------------------------------------------------
 
 
-@settings(max_examples=ci_or_full(60, 1000), deadline=None)
+@settings(max_examples=ci_or_full(60, 1000))
 @given(st.integers(1, 14), st.sampled_from([0, 1, 16383, 16384, 16385, 20_000]), st.data())
 def test_unauthenticated_clients_have_small_limits_and_no_fast_path(
     count: int, size: int, data: st.DataObject
@@ -383,7 +383,7 @@ def test_unauthenticated_clients_have_small_limits_and_no_fast_path(
     assert into.pending(READ) == into.pending(WRITE) == 0
 
 
-@settings(max_examples=ci_or_full(60, 1000), deadline=None)
+@settings(max_examples=ci_or_full(60, 1000))
 @given(st.sampled_from(["guest", "reads_only", "slow", ""]), st.data())
 def test_read_only_clients_have_no_write_fast_path(how: str, data: st.DataObject) -> None:
     commands = {

@@ -98,7 +98,7 @@ def rank(key: Any) -> Any:
 
 
 @pytest.mark.parametrize("codec", KEYS)
-@settings(max_examples=150 * DOSE, deadline=None)
+@settings(max_examples=150 * DOSE)
 @given(st.data())
 def test_encoded_keys_come_back_and_sort_as_keys_do(codec: str, data: st.DataObject) -> None:
     key, other = data.draw(KEYS[codec]), data.draw(KEYS[codec])
@@ -164,7 +164,7 @@ def test_damaged_tuple_keys_do_not_crash() -> None:
 
 
 @pytest.mark.parametrize("codec", KEYS)
-@settings(max_examples=40 * DOSE, deadline=None)
+@settings(max_examples=40 * DOSE)
 @given(st.data())
 def test_merged_groups_are_those_of_a_dict(codec: str, data: st.DataObject) -> None:
     few = data.draw(st.lists(KEYS[codec], min_size=1, max_size=6))
@@ -392,7 +392,7 @@ steps = st.one_of(
 )
 
 
-@settings(max_examples=60 * DOSE, deadline=None)
+@settings(max_examples=60 * DOSE)
 @given(
     st.lists(st.integers(0, 3000), min_size=1, max_size=4),
     st.sampled_from([0, 60, 70_000]),
@@ -517,7 +517,7 @@ def numbers(document: str, record: str) -> Iterator[tuple[str, int]]:
         yield word, int(word)
 
 
-@settings(max_examples=40 * DOSE, deadline=None)
+@settings(max_examples=40 * DOSE)
 @given(
     st.lists(st.lists(st.integers(0, 9), max_size=8), max_size=30),
     st.integers(0, 3000),

@@ -26,7 +26,7 @@ from engine.kernels.shuffle import GroupReader, GroupTable, decode_key, encode_k
 from engine.kernels.shuffle_values import forget_dataclasses, pack_exactly, unpack_exactly
 from engine.mapreduce.outputs.pair_files import decode_pairs, pair_encoder
 
-EXAMPLES = settings(max_examples=ci_or_full(40, 2000), deadline=None, derandomize=True)
+EXAMPLES = settings(max_examples=ci_or_full(40, 2000), derandomize=True)
 
 
 @dataclass(frozen=True, order=True, slots=True)

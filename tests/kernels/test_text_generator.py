@@ -48,7 +48,7 @@ def oracle_lines(words):
     return b"".join(b"%b %d\n" % (word, counts[word]) for word in sorted(counts))
 
 
-@settings(max_examples=EXAMPLES, deadline=None)
+@settings(max_examples=EXAMPLES)
 @given(
     size=st.integers(200, 60_000),
     seed=st.integers(0, 2**64 - 1),
@@ -72,7 +72,7 @@ def test_reported_counts_equal_counted_text(size, seed, preset, script, share):
     assert generator.vocabulary == distinct == len(set(small))
 
 
-@settings(max_examples=8, deadline=None)
+@settings(max_examples=8)
 @given(
     seed=st.integers(0, 2**64 - 1),
     rooms=st.lists(st.integers(BUFFER_BYTES_MIN, 9000), min_size=2, max_size=3),

@@ -123,7 +123,7 @@ def check_columns(found: Any, rows: list[oracle.Row], data: bytes) -> None:
     assert configs == [i for i, row in enumerate(rows) if row.kind == 1 and row.entry == CONFIG]
 
 
-@settings(max_examples=ci_or_full(150, 5000), deadline=None)
+@settings(max_examples=ci_or_full(150, 5000))
 @given(WRITES, SALTS, SEGMENTS, st.integers(0, 2**32 - 1), NUMBERS)
 def test_batch_equals_the_reference_encoding(
     writes: list[Any], salt: int, number: int, previous: int, watermark: int
@@ -141,7 +141,7 @@ def test_batch_equals_the_reference_encoding(
         assert scan(data, START, seed_of(salt), base + 8, previous)[-2] == START
 
 
-@settings(max_examples=ci_or_full(150, 5000), deadline=None)
+@settings(max_examples=ci_or_full(150, 5000))
 @given(WRITES, SALTS, st.integers(0, 2**32))
 def test_damage_is_detected_as_by_the_reference(writes: list[Any], salt: int, chance: int) -> None:
     data, _, _ = encoded(writes, salt, 7, 0, 0)

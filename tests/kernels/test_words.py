@@ -170,7 +170,7 @@ def test_partition(key: bytes, partitions: int) -> None:
 # --- counting ------------------------------------------------------------------------------------
 
 
-@settings(max_examples=2000 if FULL else 150, deadline=None)
+@settings(max_examples=2000 if FULL else 150)
 @given(
     text=texts,
     isa=st.sampled_from(LEVELS),
@@ -464,7 +464,7 @@ def test_malformed_counts_ranges_until_the_table_is_cleared(folder: Path) -> Non
     assert table.malformed == 0
 
 
-@settings(max_examples=2000 if FULL else 300, deadline=None)
+@settings(max_examples=2000 if FULL else 300)
 @given(text=texts | st.binary(max_size=60), data=st.data())
 def test_bad_bytes_match_the_decoder(folder: Path, text: bytes, data: st.DataObject) -> None:
     path = str(saved(folder, text))

@@ -110,7 +110,7 @@ class RoleRecorder(LockServer):
 
 
 @given(role=ROLES, steps=STEPS)
-@settings(max_examples=ci_or_full(ci=200, full=3000), deadline=None)
+@settings(max_examples=ci_or_full(ci=200, full=3000))
 def test_server_survives_random_events(role: tuple[str, str], steps: list[Step]) -> None:
     core = RoleRecorder(*role)
     expected = run_steps(core, steps)
@@ -164,7 +164,7 @@ class ReferenceServer:
         max_size=40,
     ),
 )
-@settings(max_examples=ci_or_full(ci=100, full=3000), deadline=None)
+@settings(max_examples=ci_or_full(ci=100, full=3000))
 def test_single_server_matches_reference(
     role: str, requests: list[tuple[int, int, str, str]]
 ) -> None:

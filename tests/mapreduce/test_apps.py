@@ -123,7 +123,7 @@ characters = st.characters(codec="utf-8") | st.sampled_from(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 @given(st.text(characters, max_size=30))
 def test_words_match_simple_patterns(text: str) -> None:
     assert words(text, "letters") == re.findall(f"[{letters()}]+", text)

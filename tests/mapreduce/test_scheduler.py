@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from support import ci_or_full
@@ -78,8 +78,6 @@ TestSplitQueue = SplitQueueAgainstSet.TestCase
 TestSplitQueue.settings = settings(
     max_examples=ci_or_full(ci=20, full=2000),
     stateful_step_count=40,
-    deadline=None,
-    suppress_health_check=[HealthCheck.too_slow],  # it depends on the load of the computer
 )
 
 

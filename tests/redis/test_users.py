@@ -29,7 +29,7 @@ def test_docstring_example_is_valid() -> None:
     assert not verify_secret(user, b"incorrect horse battery staple")
 
 
-@settings(max_examples=ci_or_full(60, 1000), deadline=None)
+@settings(max_examples=ci_or_full(60, 1000))
 @given(st.binary(max_size=40), st.binary(max_size=40))
 def test_only_the_exact_secret_is_accepted(secret: bytes, other: bytes) -> None:
     user = parse_users(str(new_user("read", "x", secret)))["x"]
@@ -41,7 +41,7 @@ def test_only_the_exact_secret_is_accepted(secret: bytes, other: bytes) -> None:
     assert (again.salt, again.digest) != (user.salt, user.digest)
 
 
-@settings(max_examples=ci_or_full(100, 3000), deadline=None)
+@settings(max_examples=ci_or_full(100, 3000))
 @given(st.data())
 def test_damaged_user_file_is_rejected_or_unchanged(data: st.DataObject) -> None:
     entry = f"sha256:{'0a' * 16}:{'5e' * 32}"

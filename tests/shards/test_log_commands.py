@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from shards.memory_groups import endpoints, first_configurations
 
@@ -66,7 +66,6 @@ def test_other_entries_are_no_commands(entry: bytes) -> None:
     assert decode_command(entry) is None
 
 
-@settings(deadline=None)
 @given(st.integers(190, 195), st.binary(max_size=60))
 def test_arbitrary_bytes_are_decoded_or_ignored(kind: int, body: bytes) -> None:
     entry = bytes((COMMAND_VERSION, kind)) + body

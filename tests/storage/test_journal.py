@@ -226,7 +226,7 @@ def test_full_disk_leaves_no_partial_record(
 
 
 @given(st.lists(st.lists(st.sampled_from(SOME), max_size=4), max_size=5), st.data())
-@settings(max_examples=ci_or_full(60, 3000), deadline=None)
+@settings(max_examples=ci_or_full(60, 3000))
 def test_kill_at_any_time_loses_no_durable_record(
     tmp_path_factory: pytest.TempPathFactory, groups: list[list[Any]], data: st.DataObject
 ) -> None:

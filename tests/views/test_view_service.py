@@ -70,7 +70,7 @@ STEPS = st.lists(
 
 
 @given(steps=STEPS)
-@settings(max_examples=ci_or_full(ci=200, full=3000), deadline=None)
+@settings(max_examples=ci_or_full(ci=200, full=3000))
 def test_service_answers_random_events(steps: list[Step]) -> None:
     expected = run_steps(service(), steps)
     assert expected == run_steps(service(), steps)
@@ -94,7 +94,7 @@ ROUNDS = st.lists(
 
 
 @given(rounds=ROUNDS)
-@settings(max_examples=ci_or_full(ci=150, full=3000), deadline=None)
+@settings(max_examples=ci_or_full(ci=150, full=3000))
 def test_views_follow_acknowledgement_and_readiness(rounds: list[tuple[int, str, str]]) -> None:
     """The servers know the latest view, or an older one, or have restarted."""
     core = service()

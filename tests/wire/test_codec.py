@@ -326,13 +326,13 @@ def any_message() -> st.SearchStrategy[Any]:
 
 
 @given(any_message())
-@settings(max_examples=ci_or_full(150, 20_000), deadline=None)
+@settings(max_examples=ci_or_full(150, 20_000))
 def test_every_registered_message_round_trips(value: Any) -> None:
     assert same(decode(*encode(value)), value)
 
 
 @given(fields_and_values())
-@settings(max_examples=ci_or_full(75, 5_000), deadline=None)
+@settings(max_examples=ci_or_full(75, 5_000))
 def test_fields_of_every_type_round_trip(drawn: tuple[Any, Any]) -> None:
     cls, value = drawn
     with lent(cls):
@@ -344,7 +344,7 @@ def test_fields_of_every_type_round_trip(drawn: tuple[Any, Any]) -> None:
 
 
 @given(fields_and_values(), st.data())
-@settings(max_examples=ci_or_full(75, 5_000), deadline=None)
+@settings(max_examples=ci_or_full(75, 5_000))
 def test_encode_rejects_wrong_types(drawn: tuple[Any, Any], data: st.DataObject) -> None:
     cls, value = drawn
     wrong = [data.draw(st.just(each) | annotations().flatmap(values_of)) for each in value]
@@ -357,7 +357,7 @@ def test_encode_rejects_wrong_types(drawn: tuple[Any, Any], data: st.DataObject)
 
 
 @given(fields_and_values(), fields_and_values(), st.integers(0, 2**32))
-@settings(max_examples=ci_or_full(100, 5_000), deadline=None)
+@settings(max_examples=ci_or_full(100, 5_000))
 def test_decode_agrees_with_reference_decoder(
     drawn: tuple[Any, Any], other: tuple[Any, Any], seed: int
 ) -> None:

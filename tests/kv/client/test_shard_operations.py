@@ -7,7 +7,7 @@ import random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from support import ci_or_full
 
@@ -32,7 +32,6 @@ SHARDS = 16
 # --- revisions ------------------------------------------------------------------------------------
 
 
-@settings(deadline=None)
 @given(REVISIONS)
 def test_revisions_of_all_shards_are_one_integer(revisions: list[int]) -> None:
     packed = pack_revisions(revisions)

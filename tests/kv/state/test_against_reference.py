@@ -6,7 +6,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from kv.random_requests import run_random_requests, small_limits
 from support import ci_or_full
@@ -14,7 +14,7 @@ from support import ci_or_full
 from engine.kv.state.state_machine import KvStateMachine
 
 
-@settings(max_examples=ci_or_full(40, 1000), deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=ci_or_full(40, 1000))
 @given(st.randoms(use_true_random=False), st.integers(1, 8))
 def test_short_random_requests_match_reference(rng: random.Random, entries: int) -> None:
     with small_limits():

@@ -142,7 +142,7 @@ def durable_state(machine: KvStateMachine) -> dict[str, Any]:
     return {name: found[name] for name in ("keys", "order", "leases", "history", "limits")}
 
 
-@settings(max_examples=ci_or_full(200, 5000), deadline=None)
+@settings(max_examples=ci_or_full(200, 5000))
 @given(st.binary(max_size=80))
 def test_arbitrary_bytes_change_nothing(data: bytes) -> None:
     machine = KvStateMachine()

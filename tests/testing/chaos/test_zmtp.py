@@ -110,7 +110,7 @@ def damaged(draw: st.DrawFn) -> bytes:
     return bytes(stream)
 
 
-@settings(max_examples=ci_or_full(300, 20_000), deadline=None)
+@settings(max_examples=ci_or_full(300, 20_000))
 @given(stream=damaged(), data=st.data())
 def test_any_chunking_matches_reference_parser(stream: bytes, data: st.DataObject) -> None:
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
@@ -121,7 +121,7 @@ def test_any_chunking_matches_reference_parser(stream: bytes, data: st.DataObjec
     assert found == expected
 
 
-@settings(max_examples=ci_or_full(30, 1000), deadline=None)
+@settings(max_examples=ci_or_full(30, 1000))
 @given(stream=damaged())
 def test_stream_is_split_byte_by_byte(stream: bytes) -> None:
     assert split(stream, list(range(1, len(stream))))[:3] == oracle(stream)[:3]
