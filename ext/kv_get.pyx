@@ -17,42 +17,40 @@ cdef enum:
     LEASE = 8
     REQUESTS_MAX = 1024
     INTEGER = 9        # maximum bytes of a packed integer
-    BUFFER_KEPT_MAX = 1 << 18  # a larger response buffer is freed after use
 
 cdef uint64_t LEASED = <uint64_t> 1 << 63
-cdef Buffer _answers
 
 
-cdef int _put_head(uint64_t count, uint64_t number) except -1:
+cdef int _put_head(Buffer *answers, uint64_t count, uint64_t number) except -1:
     """Append the array header and the frame number of [number, response, …]."""
-    cdef uint8_t *out = space(&_answers, 5 + INTEGER)
-    _answers.end += put_integer(put_array(out, count), number) - out
+    cdef uint8_t *out = space(answers, 5 + INTEGER)
+    answers.end += put_integer(put_array(out, count), number) - out
     return 0
 
 
-cdef int _put_missing(uint64_t revision) except -1:
+cdef int _put_missing(Buffer *answers, uint64_t revision) except -1:
     """Append the response [NOT_FOUND, revision]."""
-    cdef uint8_t *out = space(&_answers, 2 + INTEGER)
+    cdef uint8_t *out = space(answers, 2 + INTEGER)
     out[0], out[1] = 0x92, 2
-    _answers.end += put_integer(out + 2, revision) - out
+    answers.end += put_integer(out + 2, revision) - out
     return 0
 
 
-cdef int _put_found(table_entry *entry, uint64_t revision) except -1:
+cdef int _put_found(Buffer *answers, table_entry *entry, uint64_t revision) except -1:
     """Append the response [OK, revision, value, create, mod, version, lease]."""
     cdef const uint8_t *at = table_record(entry)
     cdef uint64_t version = little(at + 16, 8), lease = 0
     cdef int head = HEAD
-    cdef uint8_t *out = space(&_answers, 2 + INTEGER)
+    cdef uint8_t *out = space(answers, 2 + INTEGER)
     cdef uint8_t *after
     if version & LEASED:
         version, lease, head = version ^ LEASED, little(at + HEAD, 8), HEAD + LEASE
     out[0], out[1] = 0x97, 0
-    _answers.end += put_integer(out + 2, revision) - out
-    put_binary(&_answers, at + head, entry.record_size - head)
-    out = space(&_answers, 4 * INTEGER)
+    answers.end += put_integer(out + 2, revision) - out
+    put_binary(answers, at + head, entry.record_size - head)
+    out = space(answers, 4 * INTEGER)
     after = put_integer(put_integer(out, little(at, 8)), little(at + 8, 8))
-    _answers.end += put_integer(put_integer(after, version), lease) - out
+    answers.end += put_integer(put_integer(after, version), lease) - out
     return 0
 
 
@@ -62,6 +60,17 @@ def execute_gets(
     uint64_t revision,
     int64_t bytes_max,
     int64_t rows_max,
+):
+    cdef Buffer answers = Buffer(NULL, 0, 0, 0)
+    try:
+        return _execute(&answers, frame, table, revision, bytes_max, rows_max)
+    finally:
+        PyMem_Free(answers.at)
+
+
+cdef bytes _execute(
+    Buffer *answers, bytes frame, OrderedHashTable table, uint64_t revision, int64_t bytes_max,
+    int64_t rows_max
 ):
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
@@ -74,8 +83,7 @@ def execute_gets(
     at = natural(array(at, end, &count), end, &number)
     if at == NULL or not 2 <= count <= 1 + REQUESTS_MAX:
         return None
-    _answers.begin = _answers.end = 0
-    _put_head(count, number)
+    _put_head(answers, count, number)
     left = count - 1
     while left:
         left -= 1
@@ -86,23 +94,15 @@ def execute_gets(
             return None
         found = table_get(&table.impl, key, key_size)
         if found == NULL:
-            _put_missing(revision)
+            _put_missing(answers, revision)
             continue
         size = <int64_t> key_size + found.record_size
         if not fresh and (size > bytes_max or rows_max <= 0):
-            put(&_answers, b"\x92\x05\xa6answer", 9)
+            put(answers, b"\x92\x05\xa6answer", 9)
             continue
         fresh = False
         bytes_max, rows_max = bytes_max - size, rows_max - 1
-        _put_found(found, revision)
+        _put_found(answers, found, revision)
     if at != end:
         return None
-    answer = PyBytes_FromStringAndSize(<const char *> _answers.at, <Py_ssize_t> _answers.end)
-    if _answers.capacity > BUFFER_KEPT_MAX:
-        _free_buffer()
-    return answer
-
-
-cdef void _free_buffer() noexcept:
-    PyMem_Free(_answers.at)
-    _answers.at, _answers.capacity, _answers.begin, _answers.end = NULL, 0, 0, 0
+    return PyBytes_FromStringAndSize(<const char *> answers.at, <Py_ssize_t> answers.end)

@@ -36,8 +36,6 @@ cdef struct Request:
 
 
 cdef uint64_t INTEGER_MAX = (<uint64_t> 1 << 63) - 1
-cdef Request _requests[REQUESTS_MAX]  # the requests of the frame being executed
-cdef uint8_t _answers[REQUESTS_MAX * ANSWER + ANSWER]
 
 
 cdef const uint8_t *_byte(const uint8_t *at, const uint8_t *end, uint8_t byte) noexcept:
@@ -76,7 +74,9 @@ cdef bytes _row(uint64_t sequence, uint64_t used, const uint8_t *answer, int siz
     return row
 
 
-cdef int _parse_frame(bytes frame, size_t key_max, size_t value_max, uint64_t *number) noexcept:
+cdef int _parse_frame(
+    bytes frame, size_t key_max, size_t value_max, uint64_t *number, Request *requests
+) noexcept:
     """Parse a frame. Returns its number of requests if all are plain puts, otherwise 0."""
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
@@ -86,14 +86,15 @@ cdef int _parse_frame(bytes frame, size_t key_max, size_t value_max, uint64_t *n
         return 0
     count -= 1
     for n in range(count):
-        at = _parse(at, end, &_requests[n])
-        if at == NULL or _requests[n].key_size > key_max or _requests[n].value_size > value_max:
+        at = _parse(at, end, &requests[n])
+        if at == NULL or requests[n].key_size > key_max or requests[n].value_size > value_max:
             return 0
     return <int> count if at == end else 0
 
 
 cdef bint _can_execute(
-    int count, key_table *table, dict rows, uint64_t horizon, int64_t capacity, list sessions
+    Request *requests, int count, key_table *table, dict rows, uint64_t horizon, int64_t capacity,
+    list sessions
 ) except -1:
     """Return whether all requests of the frame can be executed, and list their sessions.
 
@@ -109,7 +110,7 @@ cdef bint _can_execute(
     cdef int n
     del sessions[:]
     for n in range(count):
-        request = &_requests[n]
+        request = &requests[n]
         session = PyBytes_FromStringAndSize(<char *> request.session, SESSION)
         found = PyDict_GetItemWithError(rows, session)
         if found == NULL:
@@ -177,6 +178,8 @@ def execute_puts(
     uint64_t horizon,
     int64_t bytes_left,
 ):
+    cdef Request requests[REQUESTS_MAX]  # of the frame being executed
+    cdef uint8_t answers[REQUESTS_MAX * ANSWER + ANSWER]
     cdef Request *request
     cdef bytes frame, session, key, record, row, new_row
     cdef list sessions = []
@@ -189,15 +192,17 @@ def execute_puts(
     for position in range(first, len(frames)):
         frame = frames[position]
         count = 0 if PyBytes_GET_SIZE(frame) > frame_max \
-            else _parse_frame(frame, key_max, value_max, &number)
+            else _parse_frame(frame, key_max, value_max, &number, requests)
         if not count:
             break
         bytes_left = bytes_max - table.impl.bytes
-        if not _can_execute(count, &table.impl, session_rows, horizon, bytes_left, sessions):
+        if not _can_execute(
+            requests, count, &table.impl, session_rows, horizon, bytes_left, sessions
+        ):
             break
-        length = <int> (put_integer(put_array(_answers, count + 1), number) - _answers)
+        length = <int> (put_integer(put_array(answers, count + 1), number) - answers)
         for n in range(count):
-            request, session = &_requests[n], sessions[n]
+            request, session = &requests[n], sessions[n]
             row = session_rows[session]
             used = little(<const uint8_t *> PyBytes_AS_STRING(row) + 8, 8)
             revision += 1
@@ -209,9 +214,9 @@ def execute_puts(
             new_row = _row(request.sequence, used if used > time else time, packed, size)
             rows_grown += PyBytes_GET_SIZE(new_row) - PyBytes_GET_SIZE(row)
             session_rows[session] = new_row
-            memcpy(_answers + length, packed, size)
+            memcpy(answers + length, packed, size)
             length += size
-        responses.append(PyBytes_FromStringAndSize(<char *> _answers, length))
+        responses.append(PyBytes_FromStringAndSize(<char *> answers, length))
     else:
         position = len(frames)
     return position, revision, event_bytes, rows_grown

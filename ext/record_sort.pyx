@@ -4,6 +4,7 @@ The work is in C: `record_table.h` reads and sorts, `record_runs.h` writes and m
 arguments, the errors and the GIL.
 """
 
+from busy_flag cimport enter, leave
 from libc.errno cimport ENOMEM
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memset
@@ -159,28 +160,25 @@ cdef class RecordTable:
     def room(self):
         return self.table.usual - min(self.table.usual, records_size(&self.table))
 
-    cdef check_idle(self):
-        if self.busy:
-            raise RuntimeError("another thread is using the table")
-
     def clear(self):
         """Drop all records."""
-        self.check_idle()
+        enter(&self.busy)
         records_clear(&self.table)
+        leave(&self.busy)
 
     def release(self):
         """Drop all records, and free the memory."""
-        self.check_idle()
+        enter(&self.busy)
         records_release(&self.table)
+        leave(&self.busy)
 
     def read(self, int fd, uint64_t start, uint64_t end):
         """Add the records that begin in [start, end); return the offset at which to continue."""
         cdef records_result result
-        self.check_idle()
-        self.busy = True
+        enter(&self.busy)
         with nogil:
             result = records_read(&self.table, fd, &start, end, self.words)
-        self.busy = False
+        leave(&self.busy)
         if result == RECORDS_TOO_LONG:
             raise LineTooLong(start)
         if result == RECORDS_TRUNCATED:
@@ -198,10 +196,9 @@ cdef class RecordTable:
         cdef runs_header header
         if offset < 0 or len(keys) >= partitions or keys != sorted(keys):
             raise ValueError("the offset is negative, or the ranges do not fit the partitions")
-        self.check_idle()
         memset(&header, 0, sizeof(header))
         header.kind, header.job, header.task, header.attempt = RUNS_KIND_GROUPS, job, task, attempt
-        self.busy = True
+        enter(&self.busy)
         try:
             if groups_open_builder(&builder, fd, offset, header, &failure) < 0:
                 fail(&failure)
@@ -212,7 +209,7 @@ cdef class RecordTable:
         finally:
             groups_close_builder(&builder)
             records_clear(&self.table)
-            self.busy = False
+            leave(&self.busy)
 
     cdef list write_segments(self, groups_builder *to, int64_t offset, list keys, size_t count):
         cdef blocks_failure failure

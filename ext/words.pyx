@@ -5,6 +5,7 @@ machine's instruction set, over word_letters.h, word_table.h, word_reader.h, wor
 word_section.h. Here is only what Python sees: arguments, exceptions, and the GIL let go.
 """
 
+from busy_flag cimport enter, leave
 from cpython.buffer cimport (
     PyBUF_C_CONTIGUOUS,
     PyBUF_WRITABLE,
@@ -169,13 +170,6 @@ cdef class WordTable:
         if self.counter is not NULL:
             word_counter_close(self.counter)
 
-    cdef int enter(self) except -1:
-        """Only one call at a time: the GIL is let go in the middle."""
-        if self.busy:
-            raise RuntimeError("this table is being used by another thread")
-        self.busy = True
-        return 0
-
     @property
     def keys(self):
         return word_table_keys(&self.counter.table)
@@ -212,7 +206,7 @@ cdef class WordTable:
         cdef count_result result
         cdef uint64_t done = 0
         cdef int fd
-        self.enter()
+        enter(&self.busy)
         try:
             with nogil:
                 fd = open(c_name, O_RDONLY | O_CLOEXEC)
@@ -223,7 +217,7 @@ cdef class WordTable:
                     result = word_reader_count_file(self.counter, fd, start, end, page, &done)
                     close(fd)
         finally:
-            self.busy = False
+            leave(&self.busy)
         if result == COUNT_TOO_LONG:
             raise WordTooLong(path, done)
         self.check(result, path)
@@ -254,12 +248,12 @@ cdef class WordTable:
         if parts is NULL:
             raise MemoryError
         try:
-            self.enter()
+            enter(&self.busy)
             try:
                 with nogil:
                     result = section_write(self.counter, fd, offset, &header, parts)
             finally:
-                self.busy = False
+                leave(&self.busy)
             self.check(result, None)
             return [
                 (parts[i].offset, parts[i].length, parts[i].records)
@@ -269,9 +263,9 @@ cdef class WordTable:
             free(parts)
 
     def clear(self):
-        self.enter()
+        enter(&self.busy)
         word_counter_clear(self.counter)
-        self.busy = False
+        leave(&self.busy)
 
 
 def fold(bytes text):

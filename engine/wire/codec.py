@@ -83,8 +83,8 @@ T = TypeVar("T", bound=type)
 
 
 _packer = msgpack.Packer(unicode_errors="surrogateescape")
-"""One packer for all threads: packing holds the GIL, and creating a packer takes twice as long as
-using it."""
+"""One packer for all threads: packing holds the GIL, or the packer's lock in free-threaded Python,
+and creating a packer takes twice as long as using it."""
 
 
 class DecodeError(ValueError):

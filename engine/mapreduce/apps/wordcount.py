@@ -28,7 +28,8 @@ _finders: dict[str, Find] = {}
 
 def words(text: str, rule: str = "marks") -> list[str]:
     """Return all words of a text, in order."""
-    if not _finders:  # compiled on first use, since kernels need no patterns
+    # Compiled on first use, since kernels need no patterns. Another thread may be halfway through.
+    if "ascii" not in _finders:
         _make_finders()
     return _finders["ascii" if text.isascii() else rule](text)
 
