@@ -10,8 +10,8 @@ import os
 import sys
 from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
 from contextlib import nullcontext
-from typing import TYPE_CHECKING
 
+from engine.static_typing import TYPE_CHECKING
 from engine_cmd.flags import CommandGroup, Parser, int_between, keys_flag, print_result, to_float
 
 if TYPE_CHECKING:

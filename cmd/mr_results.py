@@ -7,9 +7,9 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
-from typing import TYPE_CHECKING, Any
 
 from engine.mapreduce.units import format_bytes, plural
+from engine.static_typing import TYPE_CHECKING, Any
 from engine_cmd.flags import print_json
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Self
+from engine.static_typing import Self
 
 __all__ = ["Closeable"]
 

@@ -5,7 +5,7 @@ sixty of them by 7 ms, a large part of the time of a small job. For type checker
 `NamedTuple`; at run time it behaves the same, built from a tuple and C getters.
 """
 
-from typing import TYPE_CHECKING, Any, ClassVar
+from engine.static_typing import TYPE_CHECKING, Any, ClassVar
 
 __all__ = ["Record"]
 
@@ -20,7 +20,7 @@ else:
 
         __slots__ = ()
         _fields: ClassVar[tuple[str, ...]] = ()
-        _field_defaults: ClassVar[dict[str, Any]] = {}
+        _field_defaults: ClassVar[dict[str, Any]] = {}  # noqa: RUF012
 
         def __init_subclass__(cls) -> None:
             names = tuple(cls.__annotations__)

@@ -11,6 +11,7 @@ import pytest
 from code_rules import Found, Source, called, imports, python_files, sources
 
 LAYERS = (
+    ("engine.static_typing",),
     (
         "engine",
         "engine.closeable",

@@ -28,9 +28,9 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
 
 from engine.mapreduce.job import Job, Pipeline
+from engine.static_typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from engine.mapreduce.apps.stream import Stream

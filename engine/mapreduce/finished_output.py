@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from engine.errors import RefusedError
 from engine.mapreduce.inputs import splits
 from engine.mapreduce.job import Job, Pipeline
@@ -11,6 +9,7 @@ from engine.mapreduce.loading.job_loader import absolute_job_name, find_job_clas
 from engine.mapreduce.outputs.output_formats import format_of_manifest
 from engine.mapreduce.planner import inputs_for_manifest, output_format_of
 from engine.mapreduce.request import Request, Summary
+from engine.static_typing import Any
 
 
 def last_step(request: Request) -> type[Job]:

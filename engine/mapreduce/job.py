@@ -11,7 +11,8 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, ClassVar
+
+from engine.static_typing import Any, ClassVar
 
 Pair = tuple[Any, Any]
 MapFunction = Callable[[str, Any], Iterable[Pair]]
@@ -51,7 +52,7 @@ class Job:
     sign) or "tuple"."""
     split_bytes: ClassVar[int] = 2 << 20
     """Input bytes per task; files are never split when `records` is "files"."""
-    options: ClassVar[dict[str, Any]] = {}
+    options: ClassVar[dict[str, Any]] = {}  # noqa: RUF012
     """Options and their defaults. `--set name=value` sets one, converted to the type of its default
     (str, int, float or bool); `self.settings[name]` reads it."""
     total_order: ClassVar[bool] = False
@@ -133,7 +134,7 @@ class Pipeline(Job):
     `map(self, key, value)`; a step without `map` groups them as they are."""
 
     steps: ClassVar[Sequence[type[Job]]] = ()
-    own_options: ClassVar[dict[str, Any]] = {}
+    own_options: ClassVar[dict[str, Any]] = {}  # noqa: RUF012
     """The `options` that the pipeline itself declares, whose defaults hold for all steps."""
 
     def __init_subclass__(cls) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import sys
 from time import monotonic
-from typing import TYPE_CHECKING
 
 from engine.mapreduce.environments.job_environment import JobEnvironment
 from engine.mapreduce.scheduling.scheduler import JobResult, Scheduler
 from engine.sansio import Event, Ready, Server
+from engine.static_typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from engine.mapreduce.monitoring.monitor import Monitor

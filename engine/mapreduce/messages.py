@@ -14,9 +14,8 @@ index, or of an output's bytes.
 """
 
 # The codec reads these annotations, so they are evaluated here (no `from __future__` import).
-from typing import Any
-
 from engine.record import Record
+from engine.static_typing import Any
 from engine.wire.codec import register_message
 
 # --- from a worker (kinds 16-31) -----------------------------------------------------------------

@@ -12,7 +12,6 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
 from engine.mapreduce.apps import BUILT_IN
@@ -32,6 +31,7 @@ from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import Request
 from engine.mapreduce.scheduling.scheduler_types import RecoveredJob
 from engine.record import Record
+from engine.static_typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from engine.mapreduce.job import Job

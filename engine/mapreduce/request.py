@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
 
 from engine.record import Record
+from engine.static_typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from engine.mapreduce.job import Job

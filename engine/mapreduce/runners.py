@@ -9,7 +9,6 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from time import monotonic
-from typing import TYPE_CHECKING, Any
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
@@ -19,6 +18,7 @@ from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import HASH_SEED, MEMORY_BYTES, Plan, make_job_config, make_plan
 from engine.mapreduce.request import Request, Summary, limit_warnings
 from engine.sansio import SECOND
+from engine.static_typing import TYPE_CHECKING, Any
 from engine.storage.files import remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
 

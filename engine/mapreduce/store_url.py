@@ -8,10 +8,10 @@ STORE is the folder of a store (`kv://store`, `kv:///srv/store`) or its client e
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine.record import Record
+from engine.static_typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from engine.kv.client.store import Store

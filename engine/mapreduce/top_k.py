@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from typing import Any
 
 from engine.errors import JobFailed, NotFoundError
 from engine.mapreduce.inputs.input_files import is_url
 from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX, read_manifest
+from engine.static_typing import Any
 
 
 def top_k(out: str, k: int) -> list[tuple[str, int]]:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Set
-from typing import Any, Protocol, TypedDict
+from typing import Any, TypedDict
 
 from engine.closeable import Closeable
 from engine.errors import EngineError, OutcomeUnknown
 from engine.runtime.environment import SocketEnvironment
 from engine.sansio import SECOND, Core, Nanos, Server, earliest
+from engine.static_typing import Protocol
 
 
 class Runnable(Core, Protocol):

@@ -13,10 +13,10 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from typing import Any
 
 from engine.errors import EngineError
 from engine.kernels.process import parent_death_signal, set_title
+from engine.static_typing import Any
 
 Target = Callable[[int, str, tuple[Any, ...]], None]
 """Entry function of a worker: (node, address, arguments), all plain values."""

@@ -15,9 +15,9 @@ import sys
 from collections.abc import Callable
 from functools import cache
 from operator import attrgetter
-from typing import Any
 
 from engine.errors import RefusedError, UsageError
+from engine.static_typing import Any
 
 SEED = "PYTHONHASHSEED"
 SEEDED = "_ENGINE_HASH_SEED"

@@ -7,7 +7,8 @@ import signal
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+
+from engine.static_typing import Any
 
 
 class Terminated(KeyboardInterrupt):

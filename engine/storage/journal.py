@@ -28,10 +28,10 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 from engine.errors import DamagedData, RefusedError
 from engine.kernels.checksum import crc32c
+from engine.static_typing import Any
 from engine.storage.files import OpenFile, read_at, sync_directory, sync_file, write_at
 from engine.wire import codec
 

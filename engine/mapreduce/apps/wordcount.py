@@ -13,10 +13,10 @@ they separate words.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, ClassVar
 
 from engine.errors import UsageError
 from engine.mapreduce.job import Job, Pair
+from engine.static_typing import Any, ClassVar
 
 Find = Callable[[str], list[str]]
 
@@ -73,7 +73,7 @@ class WordCount(Job):
 
     native = "words"
     split_bytes = 8 << 20
-    options: ClassVar[dict[str, str]] = {"fold_case": "no", "words": "marks"}
+    options: ClassVar[dict[str, str]] = {"fold_case": "no", "words": "marks"}  # noqa: RUF012
 
     def __init__(self, **settings: str) -> None:
         super().__init__(**settings)

@@ -19,7 +19,6 @@ import sys
 import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any, NoReturn
 
 from engine.mapreduce import messages, progress
 from engine.mapreduce.environments.job_environment import (
@@ -38,6 +37,7 @@ from engine.runtime import child_setup
 from engine.runtime.interpreter import has_pidfd
 from engine.runtime.limits import peak_memory_of
 from engine.sansio import Event, Link, Nanos, ProcessExited, ProgressChanged, Received, Send
+from engine.static_typing import Any, NoReturn
 from engine.storage.files import write_all
 from engine.wire.codec import decode, encode
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import Any
 
 from engine.mapreduce import messages, progress
 from engine.mapreduce.environments.job_environment import JobEnvironment
 from engine.mapreduce.execution.executor import AttemptFailed
 from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
 from engine.sansio import Event, Link, Nanos, ProgressChanged, Received, Send
+from engine.static_typing import Any
 
 
 class InlineEnvironment(JobEnvironment):

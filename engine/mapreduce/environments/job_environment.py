@@ -10,7 +10,6 @@ import errno
 from collections import deque
 from collections.abc import Sequence
 from time import monotonic_ns
-from typing import Any
 
 from engine.errors import JobFailed
 from engine.mapreduce import messages
@@ -18,6 +17,7 @@ from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
 from engine.runtime.process_activity import read_activity
 from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Synced, Write
+from engine.static_typing import Any
 from engine.storage.files import is_disk_full, remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
 

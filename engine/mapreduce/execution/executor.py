@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from time import monotonic_ns
-from typing import Any, NoReturn
 
 from engine.errors import JobFailed
 from engine.mapreduce import progress
@@ -26,6 +25,7 @@ from engine.mapreduce.inputs.splits import check_unchanged
 from engine.mapreduce.job import Job, job_counters
 from engine.mapreduce.messages import Committed, JobConfig, Map, Reduce, Reduced
 from engine.mapreduce.outputs.output_formats import OutputFormat
+from engine.static_typing import Any, NoReturn
 from engine.storage.files import is_disk_full, unlink_if_exists
 from engine.storage.sorted_runs import RunWriter, SegmentRange
 

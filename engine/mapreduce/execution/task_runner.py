@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable
-from typing import Any
 
 from engine.errors import ConnectionFailed, EngineError
 from engine.mapreduce import messages, progress
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
 from engine.mapreduce.job import Job
+from engine.static_typing import Any
 
 HEARTBEAT_MS = 200
 HEARTBEAT_PHASES = sum(

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from engine.mapreduce.inputs.input_files import InputFile, is_url
 from engine.mapreduce.inputs.record_types import needs_line_ends, record_type
 from engine.mapreduce.inputs.splits import Copies, looks_plain
 from engine.mapreduce.job import Job
 from engine.mapreduce.store_url import is_store_url
+from engine.static_typing import TYPE_CHECKING
 from engine.storage.files import remove_tree
 
 if TYPE_CHECKING:

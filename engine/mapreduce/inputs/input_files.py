@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any
 
 from engine.mapreduce.store_url import is_store_url
 from engine.record import Record
+from engine.static_typing import Any
 
 HEAD_BYTES = 4096
 """Number of bytes that are read to detect a format."""

@@ -16,7 +16,6 @@ from codecs import utf_8_decode
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Any
 
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.mapreduce.inputs.input_files import (
@@ -35,6 +34,7 @@ from engine.mapreduce.inputs.record_types import COMPRESSED_SUFFIXES, record_typ
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs.output_committer import MANIFEST, read_manifest
 from engine.mapreduce.store_url import is_store_url, parse_store_url
+from engine.static_typing import Any
 
 NATIVE_SPLIT_BYTES = 8 << 20
 """The kernel reads 8 MB in about 8 ms: long compared with a message, short compared with a job."""

@@ -11,10 +11,10 @@ import os
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
 from engine.mapreduce.job import Job, Pipeline
+from engine.static_typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from types import ModuleType

@@ -22,11 +22,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Container
-from typing import Any, BinaryIO
 
 from engine.errors import EngineError, RefusedError
 from engine.mapreduce.messages import OutputAccepted, Publish
 from engine.mapreduce.outputs.output_formats import OutputFormat, format_of_manifest, measure_file
+from engine.static_typing import Any, BinaryIO
 from engine.storage.files import (
     DirectoryLock,
     remove_tree,

@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from importlib import import_module
 from sys import version_info
-from typing import Any, BinaryIO
 
 from engine.errors import JobFailed, UsageError
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.job import Job
 from engine.record import Record
+from engine.static_typing import Any, BinaryIO
 from engine.storage.files import unlink_if_exists
 
 FORMATS = ("text", "csv", "jsonl", "parquet", "pairs")
