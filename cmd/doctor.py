@@ -176,10 +176,12 @@ def fork() -> Finding:
 def pidfd() -> Finding:
     """Check for pidfds (Linux), which report the exit of a process at once; without them, workers
     are polled."""
-    if not hasattr(os, "pidfd_open"):
+    from engine.runtime.interpreter import pidfd_open
+
+    if sys.platform != "linux":
         return Finding(WARN, "no pidfd on this system", "exits of workers are detected by polling")
     try:
-        descriptor = os.pidfd_open(os.getpid())
+        descriptor = pidfd_open(os.getpid())
     except OSError as error:
         hint = "exits of workers are detected by polling; Linux 5.3 or later has pidfds"
         return Finding(WARN, f"pidfd_open: {error.strerror}", hint)

@@ -1,5 +1,6 @@
-"""Process settings: title, parent-death signal, heartbeat."""
+"""Process settings: title, parent-death signal, heartbeat; pidfds."""
 
+from cpython.exc cimport PyErr_SetFromErrno
 from cpython.ref cimport Py_INCREF
 from libc.stdint cimport uint64_t
 
@@ -10,6 +11,18 @@ cdef extern from *:
     #include <string.h>
     #ifdef __linux__
     #include <sys/prctl.h>
+    #include <sys/syscall.h>
+    #include <unistd.h>
+
+    #ifndef SYS_pidfd_open /* headers older than Linux 5.3 */
+    #define SYS_pidfd_send_signal 424
+    #define SYS_pidfd_open 434
+    #endif
+    static int open_pidfd(int pid) { return (int)syscall(SYS_pidfd_open, pid, 0); }
+    static int signal_pidfd(int fd, int number)
+    {
+        return (int)syscall(SYS_pidfd_send_signal, fd, number, NULL, 0);
+    }
 
     /* The area is the process's own argv on its stack, which stays writable. The last byte must be
        NUL: otherwise the kernel assumes that the title continues in the environment. */
@@ -27,6 +40,8 @@ cdef extern from *:
         return prctl(PR_SET_PDEATHSIG, number, 0, 0, 0) ? errno : 0;
     }
     #else
+    static int open_pidfd(int pid) { return errno = ENOSYS, -1; }
+    static int signal_pidfd(int fd, int number) { return errno = ENOSYS, -1; }
     static void rewrite(uintptr_t start, uintptr_t end, const char *title, size_t length) {}
     static void name_thread(const char *name) {}
     static int die_with_parent(int number) { return 0; }
@@ -83,6 +98,8 @@ cdef extern from *:
     void rewrite(uintptr_t start, uintptr_t end, const char *title, size_t length) nogil
     void name_thread(const char *name) nogil
     int die_with_parent(int number) nogil
+    int open_pidfd(int pid) nogil
+    int signal_pidfd(int fd, int number) nogil
     int start_heart(uint64_t *page, int alive, int phase, uint64_t phases, int ms) nogil
 
 
@@ -114,6 +131,18 @@ def parent_death_signal(int number):
     cdef int error = die_with_parent(number)
     if error:
         raise OSError(error, f"PR_SET_PDEATHSIG {number}")
+
+
+def pidfd_open(int pid):
+    cdef int fd = open_pidfd(pid)
+    if fd < 0:
+        PyErr_SetFromErrno(OSError)
+    return fd
+
+
+def pidfd_send_signal(int fd, int number):
+    if signal_pidfd(fd, number) < 0:
+        PyErr_SetFromErrno(OSError)
 
 
 def start_heartbeat(

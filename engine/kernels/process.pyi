@@ -1,4 +1,4 @@
-"""Process settings: title, parent-death signal, heartbeat (`ext/process.pyx`)."""
+"""Process settings: title, parent-death signal, heartbeat; pidfds (`ext/process.pyx`)."""
 
 def set_title(title: str) -> None:
     """Set what `ps` shows of this process: its arguments and its short name (15 bytes).
@@ -13,6 +13,12 @@ def parent_death_signal(number: int) -> None:
     getppid() with the expected pid afterwards. OSError for an invalid signal. Does nothing on
     systems other than Linux.
     """
+
+def pidfd_open(pid: int) -> int:
+    """`os.pidfd_open` for a Python that was built without it. OSError."""
+
+def pidfd_send_signal(fd: int, number: int) -> None:
+    """`signal.pidfd_send_signal` for a Python that was built without it. OSError."""
 
 def start_heartbeat(
     page: memoryview, counter: int, phase_index: int, active_phases: int, interval_ms: int

@@ -121,7 +121,7 @@ class Interpreter:
         finally:
             for descriptor in theirs if held < 0 else (*theirs, held):
                 os.close(descriptor)
-        self.sentinel = os.pidfd_open(self.pid) if held < 0 else sentinel
+        self.sentinel = pidfd_open(self.pid) if held < 0 else sentinel
 
     def kill(self) -> None:
         """Send SIGKILL, unless the process has ended."""
@@ -168,16 +168,38 @@ def has_pidfd() -> bool:
     if sys.platform != "linux":
         return False
     try:
-        fd = os.pidfd_open(os.getpid())
+        fd = pidfd_open(os.getpid())
     except OSError:
         return False
     try:
-        signal.pidfd_send_signal(fd, 0)  # signal 0 only checks that the call is permitted
+        pidfd_send_signal(fd, 0)  # signal 0 only checks that the call is permitted
     except OSError:
         return False
     finally:
         os.close(fd)
     return True
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that stands for a process. Raises OSError.
+
+    Python lacks the calls for pidfds if it was built for old versions of Linux, as conda's is.
+    """
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(pid)
+    from engine.kernels import process
+
+    return process.pidfd_open(pid)
+
+
+def pidfd_send_signal(fd: int, number: int) -> None:
+    """Send a signal to the process that a pidfd stands for. Raises OSError."""
+    if hasattr(signal, "pidfd_send_signal"):
+        signal.pidfd_send_signal(fd, number)
+    else:
+        from engine.kernels import process
+
+        process.pidfd_send_signal(fd, number)
 
 
 def has_exited(fd: int, timeout_ms: int = 0) -> bool:

@@ -19,7 +19,7 @@ from engine.closeable import Closeable
 from engine.errors import UsageError
 from engine.record import Record
 from engine.runtime.child_setup import Target, parent_pipe
-from engine.runtime.interpreter import has_exited, has_hash_seed, has_pidfd
+from engine.runtime.interpreter import has_exited, has_hash_seed, has_pidfd, pidfd_send_signal
 from engine.runtime.limits import peak_memory_of
 from engine.runtime.process_starters import ChildExited, ChildStarted, SpawnStarter, Starter
 from engine.runtime.zygote import ZygoteStarter, can_fork
@@ -214,7 +214,7 @@ def _braced(text: str) -> str:
 def _kill(child: _Child) -> None:
     try:
         if sys.platform == "linux" and has_pidfd():
-            signal.pidfd_send_signal(child.fd, signal.SIGKILL)
+            pidfd_send_signal(child.fd, signal.SIGKILL)
         elif not has_exited(child.fd):  # so it was not reaped, and its pid was not reused
             os.kill(child.pid, signal.SIGKILL)
     except ProcessLookupError:

@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 from engine.runtime import child_setup
 from engine.runtime.child_setup import Target
-from engine.runtime.interpreter import import_function
+from engine.runtime.interpreter import import_function, pidfd_open
 from engine.runtime.process_starters import PACKET_MAX, pack, report_failure, unpack
 
 
@@ -95,7 +95,7 @@ class _Zygote:
             return
         self._workers[node] = worker
         assert worker.pid is not None
-        pidfd = os.pidfd_open(worker.pid)
+        pidfd = pidfd_open(worker.pid)
         try:
             self._send("started", node, worker.pid, fd=pidfd)
         finally:

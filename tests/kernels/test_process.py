@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ import pytest
 from support import eventually, is_running, run, scaled_timeout
 
 from engine.kernels import process
+from engine.runtime.interpreter import has_exited
 
 ROOT = Path(__file__).resolve().parents[2]
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere both do nothing")
@@ -124,3 +126,37 @@ def still(page, word):
     while time.monotonic() < until:
         pass
     return page[word] == before
+
+
+def test_pidfd_reports_the_exit_of_a_process_and_signals_it() -> None:
+    with subprocess.Popen(python("input()"), stdin=subprocess.PIPE) as child:
+        fd = process.pidfd_open(child.pid)
+        assert not os.get_inheritable(fd)
+        assert not has_exited(fd)
+        process.pidfd_send_signal(fd, signal.SIGKILL)
+        eventually(lambda: has_exited(fd))
+    assert child.returncode == -signal.SIGKILL
+    with pytest.raises(ProcessLookupError):
+        process.pidfd_send_signal(fd, 0)
+    os.close(fd)
+    with pytest.raises(OSError, match="Invalid argument"):
+        process.pidfd_open(-1)
+
+
+def test_job_runs_in_workers_where_python_was_built_without_pidfds(tmp_path: Path) -> None:
+    (tmp_path / "text").write_text("line\n")
+    code = """
+vars(os).pop("pidfd_open", None), vars(signal).pop("pidfd_send_signal", None)
+from engine.mapreduce import Job, run
+
+class InWorker(Job):
+    def map(self, document, record):
+        yield record, os.getpid() != parent
+
+    def reduce(self, key, values):
+        yield key, all(values)
+
+parent = os.getpid()
+print(dict(run(InWorker, sys.argv[1], workers=2)))
+"""
+    assert run(python(code, str(tmp_path / "text"))) == (0, "{'line': True}\n", "")

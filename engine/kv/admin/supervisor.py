@@ -24,6 +24,7 @@ from engine.kv.cluster_config import (
     lock_directory,
     open_or_create,
 )
+from engine.runtime.interpreter import pidfd_open
 from engine.runtime.stderr_log import log_line
 from engine.storage.files import is_disk_full
 
@@ -240,8 +241,8 @@ class ReplicaSupervisor:
             if child.process is None:
                 continue
             try:
-                fds.append(os.pidfd_open(child.process.pid))
-            except (AttributeError, OSError):
+                fds.append(pidfd_open(child.process.pid))
+            except OSError:
                 seconds = min(seconds, 0.2)
         for fd in fds:
             poll.register(fd, select.POLLIN)

@@ -34,7 +34,7 @@ from engine.mapreduce.execution.task_runner import (
     tune_gc,
 )
 from engine.runtime import child_setup
-from engine.runtime.interpreter import has_pidfd
+from engine.runtime.interpreter import has_pidfd, pidfd_open
 from engine.runtime.limits import peak_memory_of
 from engine.sansio import Event, Link, Nanos, ProcessExited, ProgressChanged, Received, Send
 from engine.static_typing import Any, NoReturn
@@ -70,7 +70,7 @@ class _Child:
         os.set_blocking(reports, False)
         os.set_blocking(tasks, False)  # or a suspended child would stop the parent
         self.unsent = bytearray()
-        self.pidfd = os.pidfd_open(pid)
+        self.pidfd = pidfd_open(pid)
         self.buffer = bytearray()
         self.position: tuple[int, ...] = ()
 

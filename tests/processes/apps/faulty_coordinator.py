@@ -18,6 +18,7 @@ from pathlib import Path
 from engine.mapreduce import job_loop, messages, runners
 from engine.mapreduce.environments import coordinator
 from engine.mapreduce.scheduling import dispatcher
+from engine.runtime.interpreter import pidfd_open, pidfd_send_signal
 from engine.sansio import Received
 from engine.storage import journal
 from engine_cmd.main import main
@@ -138,7 +139,7 @@ class Random(Observed):
         events = super().poll(frames, size)
         for event in events:
             if type(event) is Received and type(event.message) is messages.Join:
-                self.pids[event.link.node] = os.pidfd_open(event.message.pid)
+                self.pids[event.link.node] = pidfd_open(event.message.pid)
             elif type(event) is Received and self.faults_left and self.rng.random() < 0.25:
                 self.faults_left -= 1
                 self.inject(event.message)
@@ -162,7 +163,7 @@ class Random(Observed):
 
     def send_signal(self, node, number):
         with suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self.pids[node], number)
+            pidfd_send_signal(self.pids[node], number)
 
 
 def run_and_keep_result(scheduler, environment, run_to_end=job_loop.run_to_end):
