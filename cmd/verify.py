@@ -5,6 +5,7 @@ With `--trace`: check event traces of a Raft group against the safety rules.
 
 from __future__ import annotations
 
+import gc
 import sys
 from argparse import Namespace
 from collections.abc import Sequence
@@ -14,7 +15,7 @@ from engine.errors import NotFoundError, OutcomeUnknown, RefusedError, UsageErro
 from engine_cmd.flags import Parser, print_json, seconds
 
 if TYPE_CHECKING:
-    from engine.verify.history import Operation
+    from engine.verify.history import Operation, OperationCheck
     from engine.verify.linearizable import KeyResult
     from engine.verify.models import TableModel
     from engine.verify.store_model import StoreModel
@@ -40,6 +41,7 @@ VIOLATION_CODE = 1
 UNDECIDED_CODE = OutcomeUnknown.exit_code
 VIOLATIONS_SHOWN_MAX = 10
 """Number of violations to print; later ones are often consequences of the first."""
+READ_BYTES = 1 << 18
 CONFIGURATIONS_MAX = 50_000_000
 """Limit for one key: 5 to 10 GB of memory, and minutes of searching."""
 
@@ -65,17 +67,37 @@ def main(argv: list[str]) -> int:
         return _check_traces(flags.trace, flags.json)
     if flags.history is None or flags.model is None:
         parser.error("give HISTORY and --model, or --trace")
-    from engine.verify.linearizable import NOT_LINEARIZABLE, Limits, check, overall_verdict
-    from engine.verify.models import MODELS as MODEL_OF
-    from engine.verify.store_model import StoreModel
+    was_enabled = gc.isenabled()
+    gc.disable()  # operations have no cycles, and collections would traverse them again and again
+    try:
+        return _check_history(flags)
+    finally:
+        if was_enabled:
+            gc.enable()
 
-    model = StoreModel() if flags.model == STORE else MODEL_OF[flags.model]
-    operations = _read_operations(flags.history, model)
+
+def _check_history(flags: Namespace) -> int:
+    from engine.verify.linearizable import NOT_LINEARIZABLE, Limits, check, overall_verdict
+
+    model, validate = _load_model(flags.model)
+    operations = _read_operations(flags.history, validate)
     limits = Limits(None, CONFIGURATIONS_MAX, flags.timeout)
     results = check(operations, model, limits, explain=True)
     if flags.html and overall_verdict(results) == NOT_LINEARIZABLE:
         _draw(flags.html, flags.history, results, model)
     return _print_result(flags, len(operations), results)
+
+
+def _load_model(name: str) -> tuple[TableModel | StoreModel, OperationCheck]:
+    """Return a model and the function that validates its operations."""
+    if name == STORE:
+        from engine.verify.store_model import StoreModel
+
+        store = StoreModel()
+        return store, store.problem
+    from engine.verify.models import MODELS as MODEL_OF
+
+    return MODEL_OF[name], MODEL_OF[name].validator()
 
 
 def _check_traces(files: Sequence[str], as_json: bool) -> int:
@@ -100,14 +122,14 @@ def _check_traces(files: Sequence[str], as_json: bool) -> int:
     return code
 
 
-def _read_operations(path: str, model: TableModel | StoreModel) -> list[Operation]:
+def _read_operations(path: str, validate: OperationCheck) -> list[Operation]:
     from engine.verify.history import read_history
 
     if path == "-":
-        return read_history(sys.stdin.buffer, "stdin", model.problem)
+        return read_history(sys.stdin.buffer, "stdin", validate)
     try:
-        with open(path, "rb") as lines:
-            return read_history(lines, path, model.problem)
+        with open(path, "rb", buffering=READ_BYTES) as lines:
+            return read_history(lines, path, validate)
     except FileNotFoundError:
         raise NotFoundError(f"There is no history {path}.") from None
     except OSError as error:

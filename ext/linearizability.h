@@ -4,10 +4,14 @@
  * Calls and returns form a linked list in the order of their times. An operation may be linearized
  * next if its call comes before the first return in the list; it is then unlinked. Operations of
  * unknown outcome have no return and are in a list of their own: they need not take effect, so they
- * are tried after all others, and only where they change the state. */
+ * are tried after all others, and only where they change the state.
+ *
+ * If an operation that never changes the state may come next and is legal, no other is tried in its
+ * place: any legal order from here stays legal if that operation is moved or added to its front. */
 #ifndef ENGINE_LINEARIZABILITY_H
 #define ENGINE_LINEARIZABILITY_H
 #include "linearizability_visited.h"
+#include "linearizability_positions.h"
 #include "linearizability_prefix_tree.h"
 #include <time.h>
 
@@ -30,7 +34,7 @@ enum {
 enum { LINEAR_OK, LINEAR_ILLEGAL, LINEAR_TRIES, LINEAR_CONFIGURATIONS, LINEAR_SECONDS,
        LINEAR_FAILED = -1, LINEAR_NO_MEMORY = -2 };
 
-enum { LINEAR_CLOCK_EVERY = 1 << 10, LINEAR_POLL_EVERY = 1 << 16 };
+enum { LINEAR_CLOCK_EVERY = 1 << 10, LINEAR_POLL_EVERY = 1 << 16, LINEAR_EXPECTED_MAX = 1 << 12 };
 
 typedef struct {
     uint64_t a, b;
@@ -42,16 +46,16 @@ typedef struct {
     size_t length;
 } linear_text;
 
-/* Copy of the order at a dead end, shared by all operations for which it is the longest one. */
+/* A legal order: a shorter one and one more operation. Order 0 is the empty one. */
 typedef struct {
-    size_t references, length;
-    uint32_t operations[];
+    uint32_t prefix, operation, length;
 } linear_order;
 
 typedef struct {
     uint64_t before;
     uint32_t operation; /* index, with the bit LINEAR_UNKNOWN if its outcome is unknown */
     uint32_t limit;     /* for unknown outcomes: position of the first return */
+    uint32_t order, longest; /* with `explain`: the order up to here, and its longest extension */
 } linear_frame;
 
 #define LINEAR_UNKNOWN (UINT32_C(1) << 31)
@@ -81,7 +85,9 @@ typedef struct {
     uint64_t *done, *unknown_done, *key;
     size_t low, window, unknown_words, depth;
     linear_frame *frames;
-    linear_order **longest; /* longest order that contains each operation, or NULL */
+    linear_order *orders; /* with `explain`: one for each visited configuration */
+    size_t order_count, order_capacity;
+    uint32_t *longest; /* longest order that contains each operation, or 0 */
     linear_visited memory;
 } linear_search;
 
@@ -124,36 +130,35 @@ static inline int linear_chain(linear_search *s) {
 
 static inline int linear_begin(linear_search *s) {
     size_t count = s->known + s->unknown;
+    size_t expected = count < LINEAR_EXPECTED_MAX ? count : LINEAR_EXPECTED_MAX;
     s->unknown_words = (s->unknown + 63) / 64;
     s->links = malloc((2 * s->known + 1) * sizeof *s->links);
     s->unlinked = malloc((s->unknown + 1) * sizeof *s->unlinked);
     s->unknown_done = calloc(s->unknown_words + 1, sizeof *s->unknown_done);
     s->frames = malloc((count + 1) * sizeof *s->frames);
     s->longest = calloc(count + 1, sizeof *s->longest);
-    if (!s->links || !s->unlinked || !s->unknown_done || !s->frames || !s->longest ||
+    s->orders = calloc(1, sizeof *s->orders);
+    s->order_count = s->order_capacity = 1;
+    if (!s->links || !s->unlinked || !s->unknown_done || !s->frames || !s->longest || !s->orders ||
         linear_chain(s) < 0)
         return LINEAR_NO_MEMORY;
     linear_ring(s->unlinked, s->unknown);
     s->done = calloc(s->known / 64 + s->window + 2, sizeof *s->done);
     s->key = calloc(2 + s->window + s->unknown_words, sizeof *s->key);
-    if (!s->done || !s->key || linear_visited_begin(&s->memory, 2 + s->window + s->unknown_words) < 0)
+    if (!s->done || !s->key ||
+        linear_visited_begin(&s->memory, 2 + s->window + s->unknown_words, expected) < 0)
         return LINEAR_NO_MEMORY;
     return 0;
 }
 
-static inline void linear_release_order(linear_order *order) {
-    if (order && --order->references == 0) free(order);
-}
-
 static inline void linear_end(linear_search *s) {
-    if (s->longest)
-        for (size_t i = 0; i < s->known + s->unknown; i++) linear_release_order(s->longest[i]);
     free(s->links);
     free(s->unlinked);
     free(s->done);
     free(s->unknown_done);
     free(s->key);
     free(s->frames);
+    free(s->orders);
     free(s->longest);
     linear_visited_end(&s->memory);
 }
@@ -232,6 +237,27 @@ static inline int linear_twin_first(const linear_search *s, uint32_t index) {
     return twin != index && !s->explain && !(s->unknown_done[twin >> 6] >> (twin & 63) & 1);
 }
 
+/* Record the order that ends with the top frame. Returns 1, or LINEAR_NO_MEMORY. */
+static inline int linear_add_order(linear_search *s, uint32_t operation) {
+    linear_frame *top = s->frames + s->depth - 1;
+    uint32_t prefix = s->depth > 1 ? top[-1].order : 0;
+    if (s->order_count == s->order_capacity) {
+        size_t capacity = 2 * s->order_capacity;
+        linear_order *orders =
+            capacity > UINT32_MAX ? NULL : realloc(s->orders, capacity * sizeof *orders);
+        if (!orders) return LINEAR_NO_MEMORY;
+        s->orders = orders;
+        s->order_capacity = capacity;
+    }
+    top->order = top->longest = (uint32_t)s->order_count++;
+    s->orders[top->order] = (linear_order){prefix, operation, (uint32_t)s->depth};
+    return 1;
+}
+
+static inline void linear_keep_longer(const linear_search *s, uint32_t *longest, uint32_t order) {
+    if (s->orders[order].length > s->orders[*longest].length) *longest = order;
+}
+
 /* Linearize an operation next. Returns 1 on success, 0 if it is illegal here or the configuration was
  * visited before, and < 0 to abort the search. */
 static inline int linear_next(linear_search *s, uint32_t number, uint32_t limit) {
@@ -257,9 +283,9 @@ static inline int linear_next(linear_search *s, uint32_t number, uint32_t limit)
         linear_unlink(s->links, 2 * index);
         linear_unlink(s->links, 2 * index + 1);
     }
-    s->frames[s->depth++] = (linear_frame){s->state, number, limit};
+    s->frames[s->depth++] = (linear_frame){s->state, number, limit, 0, 0};
     s->state = after;
-    return 1;
+    return s->explain ? linear_add_order(s, (uint32_t)operation) : 1;
 }
 
 static inline linear_frame linear_backtrack(linear_search *s) {
@@ -273,6 +299,10 @@ static inline linear_frame linear_backtrack(linear_search *s) {
     }
     linear_unmark(s, frame.operation);
     s->state = frame.before;
+    if (s->explain) {
+        linear_keep_longer(s, s->longest + s->orders[frame.order].operation, frame.longest);
+        if (s->depth) linear_keep_longer(s, &s->frames[s->depth - 1].longest, frame.longest);
+    }
     return frame;
 }
 
@@ -281,25 +311,18 @@ static inline size_t linear_operation(const linear_search *s, size_t depth) {
     return number & LINEAR_UNKNOWN ? s->known + (number & ~LINEAR_UNKNOWN) : number;
 }
 
-/* Record the current order, a dead end, for all its operations that have no longer one. */
-static inline int linear_dead_end(linear_search *s) {
-    linear_order *order = NULL;
-    for (size_t i = 0; i < s->depth; i++) {
-        linear_order **longest = s->longest + linear_operation(s, i);
-        if (*longest && (*longest)->length >= s->depth) continue;
-        if (!order) {
-            order = malloc(sizeof *order + s->depth * sizeof *order->operations);
-            if (!order) return LINEAR_NO_MEMORY;
-            order->references = 0;
-            order->length = s->depth;
-            for (size_t j = 0; j < s->depth; j++)
-                order->operations[j] = (uint32_t)linear_operation(s, j);
-        }
-        linear_release_order(*longest);
-        *longest = order;
-        order->references++;
-    }
-    return 0;
+static inline int linear_is_read_only(const linear_search *s, size_t operation) {
+    int kind = s->steps[operation].kind;
+    return kind == LINEAR_READ || kind == LINEAR_COMPARE_FAILED || kind == LINEAR_PUT_VERSION_MISMATCH;
+}
+
+/* Return the call to try first: that of a legal read-only operation, or else the earliest one. */
+static inline uint32_t linear_first_call(linear_search *s) {
+    const uint32_t head = (uint32_t)(2 * s->known), first = s->links[head].next;
+    uint64_t after;
+    for (uint32_t node = first; node != head && !(node & 1); node = s->links[node].next)
+        if (linear_is_read_only(s, node >> 1) && linear_try(s, node >> 1, &after)) return node;
+    return first;
 }
 
 /* Return 0, or the limit that was reached. */
@@ -315,8 +338,9 @@ static inline int linear_check_limits(linear_search *s) {
 /* Search depth-first until all operations of known outcome are linearized or all orders were tried. */
 static inline int linear_run(linear_search *s) {
     const uint32_t end = (uint32_t)(2 * s->known), none = (uint32_t)s->unknown;
-    uint32_t node = s->links[end].next, unknown_done = none, limit = 0;
+    uint32_t node = linear_first_call(s), unknown_done = none, limit = 0;
     int certain = 1, found;
+    uint64_t after;
     while (s->low < s->known) {
         if (certain && node & 1) { /* the first return: operations called after it cannot come next */
             certain = 0;
@@ -324,13 +348,17 @@ static inline int linear_run(linear_search *s) {
             unknown_done = s->unlinked[none].next;
         }
         if (!certain && (unknown_done == none || s->at[end + unknown_done] > limit)) {
-            if (s->explain && linear_dead_end(s) < 0) return LINEAR_NO_MEMORY;
             if (!s->depth) return LINEAR_ILLEGAL;
             linear_frame frame = linear_backtrack(s);
-            certain = !(frame.operation & LINEAR_UNKNOWN);
             limit = frame.limit;
-            if (certain) node = s->links[2 * frame.operation].next;
-            else unknown_done = s->unlinked[frame.operation & ~LINEAR_UNKNOWN].next;
+            if (frame.operation & LINEAR_UNKNOWN) {
+                unknown_done = s->unlinked[frame.operation & ~LINEAR_UNKNOWN].next;
+            } else if (linear_is_read_only(s, frame.operation)) {
+                unknown_done = none; /* it had no alternative */
+            } else {
+                certain = 1;
+                node = s->links[2 * frame.operation].next;
+            }
             continue;
         }
         if ((found = linear_check_limits(s))) return found;
@@ -338,11 +366,14 @@ static inline int linear_run(linear_search *s) {
         if (found < 0) return found;
         if (found) {
             certain = 1;
-            node = s->links[end].next;
-        } else if (certain) {
-            node = s->links[node].next;
-        } else {
+            node = linear_first_call(s);
+        } else if (!certain) {
             unknown_done = s->unlinked[unknown_done].next;
+        } else if (linear_is_read_only(s, node >> 1) && linear_try(s, node >> 1, &after)) {
+            certain = 0; /* it leads to a visited configuration, and has no alternative */
+            unknown_done = none;
+        } else {
+            node = s->links[node].next;
         }
     }
     return LINEAR_OK;

@@ -1,11 +1,13 @@
 """Linearizability search for the history of one key.
 
-`linearizability.h` has the search, `linearizability_visited.h` the set of visited configurations,
-and `linearizability_prefix_tree.h` the states of append-only texts. This module converts arguments
-and errors, releases the GIL, and calls models that are written in Python.
+`linearizability.h` has the search, `linearizability_positions.h` the order of calls and returns,
+`linearizability_visited.h` the set of visited configurations, and `linearizability_prefix_tree.h`
+the states of append-only texts. This module converts arguments and errors, releases the GIL, and
+calls models that are written in Python.
 """
 
 from cpython.exc cimport PyErr_CheckSignals
+from cpython.long cimport PyLong_AsLongLongAndOverflow
 from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memset
@@ -46,8 +48,14 @@ cdef extern from "linearizability.h" nogil:
         size_t length
 
     ctypedef struct linear_order:
-        size_t length
-        uint32_t *operations
+        uint32_t prefix
+        uint32_t operation
+        uint32_t length
+
+    ctypedef struct linear_times:
+        int64_t called
+        int64_t returned
+        int is_known
 
     ctypedef struct linear_visited:
         size_t count
@@ -70,14 +78,16 @@ cdef extern from "linearizability.h" nogil:
         uint64_t state
         uint64_t tries
         size_t depth
-        linear_order **longest
+        linear_order *orders
+        uint32_t *longest
         linear_visited memory
 
     int64_t linear_now()
     int linear_tree_begin(linear_tree *)
     void linear_tree_end(linear_tree *)
-    int linear_tree_insert(linear_tree *, const uint8_t *, size_t)
+    int64_t linear_tree_insert(linear_tree *, const uint8_t *, size_t)
     uint64_t linear_tree_walk(const linear_tree *, uint64_t, const uint8_t *, size_t)
+    int linear_assign_positions(const linear_times *, size_t, size_t, uint32_t *, uint32_t *)
     int linear_begin(linear_search *)
     int linear_run(linear_search *)
     void linear_end(linear_search *)
@@ -102,23 +112,35 @@ cdef class PrefixTree:
 
     cdef linear_tree tree
 
-    def __cinit__(self, texts):
-        cdef bytes text
-        cdef list unique_texts = sorted(set(texts))
+    def __cinit__(self, texts=()):
         if linear_tree_begin(&self.tree) < 0:
             raise MemoryError
-        for text in unique_texts:
-            if linear_tree_insert(&self.tree, text, len(text)) < 0:
-                raise MemoryError
+        for text in texts:
+            self.add(text)
 
     def __dealloc__(self):
         linear_tree_end(&self.tree)
+
+    def add(self, bytes text not None):
+        """Add a text and return its state."""
+        cdef int64_t state = linear_tree_insert(&self.tree, text, len(text))
+        if state < 0:
+            raise MemoryError
+        return state
 
     def state_after(self, uint64_t state, bytes text):
         """Return the state after `text` is appended."""
         if state != LINEAR_OUTSIDE and state >= self.tree.count:
             raise ValueError(f"{state} is not a state of this tree")
         return linear_tree_walk(&self.tree, state, text, len(text))
+
+
+cdef inline bint to_int64(object number, int64_t *converted) except -1:
+    cdef int overflow = 0
+    if type(number) is not int:
+        return False
+    converted[0] = PyLong_AsLongLongAndOverflow(number, &overflow)
+    return not overflow
 
 
 cdef class Problem:
@@ -129,7 +151,8 @@ cdef class Problem:
     cdef linear_text *texts
     cdef uint32_t *at
     cdef uint32_t *twins
-    cdef list order
+    cdef uint32_t *order
+    cdef linear_times *times
     cdef object tree, texts_kept, step, error
     cdef list states
     cdef dict numbers
@@ -144,9 +167,17 @@ cdef class Problem:
         self.at = <uint32_t *>malloc((2 * count + 1) * sizeof(uint32_t))
         self.steps = <linear_step *>calloc(count + 1, sizeof(linear_step))
         self.twins = <uint32_t *>malloc((count + 1) * sizeof(uint32_t))
-        if self.at is NULL or self.steps is NULL or self.twins is NULL:
+        self.order = <uint32_t *>malloc((count + 1) * sizeof(uint32_t))
+        self.times = <linear_times *>malloc((count + 1) * sizeof(linear_times))
+        if not (self.at and self.steps and self.twins and self.order and self.times):
             raise MemoryError
-        self.assign_positions(called, returned)
+        if not self.copy_times(called, returned):
+            ranks = {None: None}
+            for time in sorted({*called, *returned} - {None}):
+                ranks[time] = len(ranks)
+            self.copy_times([ranks[time] for time in called], [ranks[time] for time in returned])
+        if linear_assign_positions(self.times, count, self.search.known, self.order, self.at) < 0:
+            raise MemoryError
         self.search.at = self.at
         self.search.steps = self.steps
         self.search.twins = self.twins
@@ -160,47 +191,35 @@ cdef class Problem:
         free(self.steps)
         free(self.texts)
         free(self.twins)
+        free(self.order)
+        free(self.times)
 
-    cdef assign_positions(self, list called, list returned):
-        """Number the operations and assign positions to their calls and returns.
-
-        Operations of known outcome come first; both groups are sorted by call time. At equal times,
-        calls come before returns.
-        """
-        cdef list by_call = sorted(range(len(called)), key=called.__getitem__)
-        cdef list known = [i for i in by_call if returned[i] is not None]
-        cdef list unknown = [i for i in by_call if returned[i] is None]
-        cdef list returns = sorted(known, key=returned.__getitem__)
-        cdef dict number = {}
-        cdef size_t assign_positions = 0, next_return = 0
-        self.order = known + unknown
-        self.search.known = len(known)
-        self.search.unknown = len(unknown)
-        for i, operation in enumerate(self.order):
-            number[operation] = i
-            if i < self.search.known and returned[operation] < called[operation]:
-                raise ValueError(f"operation {operation} returned before it was called")
-        for operation in by_call:
-            while (next_return < self.search.known
-                    and returned[returns[next_return]] < called[operation]):
-                self.at[2 * <size_t>number[returns[next_return]] + 1] = assign_positions
-                assign_positions += 1
-                next_return += 1
-            i = number[operation]
-            if i < self.search.known:
-                self.at[2 * <size_t>i] = assign_positions
-            else:
-                self.at[self.search.known + <size_t>i] = assign_positions
-            assign_positions += 1
-        while next_return < self.search.known:
-            self.at[2 * <size_t>number[returns[next_return]] + 1] = assign_positions
-            assign_positions += 1
-            next_return += 1
+    cdef bint copy_times(self, list called, list returned) except -1:
+        """Copy the times and count the operations. Returns False unless all times are whole numbers
+        of 64 bits."""
+        cdef size_t count = len(called), known = 0, i
+        cdef linear_times *times
+        for i in range(count):
+            times = self.times + i
+            times.is_known = returned[i] is not None
+            if not to_int64(called[i], &times.called):
+                if called[i] is None:
+                    raise TypeError(f"operation {i} has no call")
+                return False
+            if times.is_known and not to_int64(returned[i], &times.returned):
+                return False
+            if times.is_known and times.returned < times.called:
+                raise ValueError(f"operation {i} returned before it was called")
+            known += times.is_known
+        self.search.known, self.search.unknown = known, count - known
+        return True
 
     cdef use_table(self, list steps, uint64_t initial, PrefixTree tree, list texts):
         """Use a table as the model: `steps` has one (kind, a, b) for each operation."""
         cdef bytes text
         cdef size_t i
+        cdef int kind
+        cdef uint64_t a, b
         cdef dict last = {}
         self.search.state = initial
         if tree is not None:
@@ -213,11 +232,11 @@ cdef class Problem:
                 self.texts[i].bytes = text
                 self.texts[i].length = len(text)
             self.search.texts = self.texts
-        for i, operation in enumerate(self.order):
-            kind, a, b = steps[operation]
+        for i in range(self.search.known + self.search.unknown):
+            kind, a, b = steps[self.order[i]]
             if not 0 <= kind < LINEAR_CALLBACK:
                 raise ValueError(f"{kind} is not a kind of step")
-            if kind == LINEAR_APPEND and (tree is None or not 0 <= a < len(texts)):
+            if kind == LINEAR_APPEND and (tree is None or a >= <size_t>len(texts)):
                 raise ValueError(f"there is no text {a}")
             self.steps[i] = linear_step(a, b, kind)
             if i >= self.search.known:
@@ -279,19 +298,28 @@ cdef class Problem:
 
     cdef longest(self):
         """Return the longest orders, and for each operation the index of its longest one."""
-        cdef size_t i, j
-        cdef linear_order *order
+        cdef size_t i
+        cdef uint32_t number
         cdef dict seen = {}, longest = {}
         cdef list orders = []
         for i in range(self.search.known + self.search.unknown):
-            order = self.search.longest[i]
-            if order is NULL:
+            number = self.search.longest[i]
+            if not number:
                 continue
-            if <size_t>order not in seen:
-                seen[<size_t>order] = len(orders)
-                orders.append([self.order[order.operations[j]] for j in range(order.length)])
-            longest[self.order[i]] = seen[<size_t>order]
+            if number not in seen:
+                seen[number] = len(orders)
+                orders.append(self.operations_of(number))
+            longest[self.order[i]] = seen[number]
         return orders, longest
+
+    cdef list operations_of(self, uint32_t number):
+        """Return the operations of a recorded order."""
+        cdef list operations = []
+        while number:
+            operations.append(self.order[self.search.orders[number].operation])
+            number = self.search.orders[number].prefix
+        operations.reverse()
+        return operations
 
 
 cdef int call(void *self, size_t operation, uint64_t state, uint64_t *after) noexcept with gil:
@@ -312,8 +340,8 @@ cdef int poll(void *self) noexcept with gil:
         return LINEAR_FAILED
 
 
-def search(list called, list returned, list steps, *, uint64_t initial=0, PrefixTree tree=None,
-           list texts=None, tries=None, configurations=None, seconds=None, explain=False):
+def search(list called, list returned, list steps, tries=None, configurations=None, seconds=None,
+           explain=False, uint64_t initial=0, PrefixTree tree=None, list texts=None):
     """Search with a table as the model: see the `.pyi`."""
     if len(steps) != len(called):
         raise ValueError("an operation has a step")
@@ -322,7 +350,7 @@ def search(list called, list returned, list steps, *, uint64_t initial=0, Prefix
     return problem.run(tries, configurations, seconds, explain)
 
 
-def search_with_callback(list called, list returned, step, initial, *, tries=None,
+def search_with_callback(list called, list returned, step, initial, tries=None,
                          configurations=None, seconds=None, explain=False):
     """Search with a function as the model: see the `.pyi`."""
     cdef Problem problem = Problem(called, returned)

@@ -18,9 +18,9 @@ typedef struct {
 typedef struct {
     linear_tree_node *nodes;
     size_t count, capacity;
-    uint32_t *path; /* the twig of each beginning of the text that was planted last */
+    uint32_t *path; /* the node of each prefix of `last` */
     size_t path_length, path_room;
-    const uint8_t *last;
+    uint8_t *last; /* the last added text that was not a prefix of the one before it */
 } linear_tree;
 
 static inline int linear_tree_begin(linear_tree *tree) {
@@ -34,6 +34,7 @@ static inline int linear_tree_begin(linear_tree *tree) {
 static inline void linear_tree_end(linear_tree *tree) {
     free(tree->nodes);
     free(tree->path);
+    free(tree->last);
     memset(tree, 0, sizeof *tree);
 }
 
@@ -50,31 +51,43 @@ static inline int linear_tree_reserve(linear_tree *tree, size_t length) {
         uint32_t *path = realloc(tree->path, 2 * length * sizeof *path);
         if (!path) return -1;
         tree->path = path;
+        uint8_t *last = realloc(tree->last, 2 * length);
+        if (!last) return -1;
+        tree->last = last;
         tree->path_room = 2 * length;
     }
     return 0;
 }
 
-/* Texts come sorted and once each, and the last one must still be there: only what a text does not
- * share with the one before it is new. < 0: no memory. */
-static inline int linear_tree_insert(linear_tree *tree, const uint8_t *text, size_t length) {
-    size_t shared = 0;
+/* Return the child with this byte, or 0. */
+static inline uint32_t linear_tree_child(const linear_tree *tree, uint32_t parent, uint8_t byte) {
+    uint32_t child = tree->nodes[parent].child;
+    while (child && tree->nodes[child].byte != byte) child = tree->nodes[child].sibling;
+    return child;
+}
+
+/* Add a text and return its state, or < 0 without memory. Successive reads of a growing text share
+ * most of their bytes, so only the rest after the prefix shared with `last` is looked up. */
+static inline int64_t linear_tree_insert(linear_tree *tree, const uint8_t *text, size_t length) {
+    size_t shared = 0, both = length < tree->path_length ? length : tree->path_length;
     uint32_t at;
-    if (linear_tree_reserve(tree, length) < 0) return -1;
-    while (shared < length && shared < tree->path_length && text[shared] == tree->last[shared])
-        shared++;
+    while (shared + 16 <= both && !memcmp(text + shared, tree->last + shared, 16)) shared += 16;
+    while (shared < both && text[shared] == tree->last[shared]) shared++;
     at = shared ? tree->path[shared - 1] : 0;
+    if (shared == length) return at;
+    if (linear_tree_reserve(tree, length) < 0) return -1;
     for (size_t i = shared; i < length; i++) {
-        uint32_t made = (uint32_t)tree->count++;
-        tree->nodes[made].child = 0;
-        tree->nodes[made].byte = text[i];
-        tree->nodes[made].sibling = tree->nodes[at].child;
-        tree->nodes[at].child = made;
-        tree->path[i] = at = made;
+        uint32_t child = linear_tree_child(tree, at, text[i]);
+        if (!child) {
+            child = (uint32_t)tree->count++;
+            tree->nodes[child] = (linear_tree_node){0, tree->nodes[at].child, text[i]};
+            tree->nodes[at].child = child;
+        }
+        tree->path[i] = at = child;
     }
+    memcpy(tree->last + shared, text + shared, length - shared);
     tree->path_length = length;
-    tree->last = text;
-    return 0;
+    return at;
 }
 
 /* The state after `text` is appended to the one at `state`. */
@@ -84,10 +97,8 @@ static inline uint64_t linear_tree_walk(const linear_tree *tree, uint64_t state,
     if (state == LINEAR_OUTSIDE) return LINEAR_OUTSIDE;
     at = (uint32_t)state;
     for (size_t i = 0; i < length; i++) {
-        uint32_t next = tree->nodes[at].child;
-        while (next && tree->nodes[next].byte != text[i]) next = tree->nodes[next].sibling;
-        if (!next) return LINEAR_OUTSIDE;
-        at = next;
+        at = linear_tree_child(tree, at, text[i]);
+        if (!at) return LINEAR_OUTSIDE;
     }
     return at;
 }

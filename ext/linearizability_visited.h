@@ -16,9 +16,11 @@ typedef struct {
     size_t words, mask, count;
 } linear_visited;
 
-static inline int linear_visited_begin(linear_visited *memory, size_t words) {
+/* Create a set that holds `expected` configurations without growing. */
+static inline int linear_visited_begin(linear_visited *memory, size_t words, size_t expected) {
     memory->words = words;
-    memory->mask = 1023;
+    memory->mask = 15;
+    while (memory->mask < 2 * expected) memory->mask = 2 * memory->mask + 1;
     memory->count = 0;
     memory->slots = calloc((memory->mask + 1) * words, sizeof(uint64_t));
     return memory->slots ? 0 : -1;

@@ -11,7 +11,8 @@ is in this folder, and a slow reference implementation in `tests/kernels/`.
   batches of requests, `resp` parses the Redis protocol
 * sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `accept` limits connections,
   `process` sets titles and the parent-death signal
-* checkers: `linearizability` searches for a legal order of a history
+* checkers: `linearizability` searches for a legal order of a history, `histories` parses it and
+  converts it for the search
 """
 
 import importlib.machinery

@@ -49,7 +49,10 @@ class PrefixTree:
     State 0 is the empty text. All texts that are not a prefix of any given text are one state.
     """
 
-    def __init__(self, texts: Iterable[bytes]) -> None: ...
+    def __init__(self, texts: Iterable[bytes] = ()) -> None: ...
+    def add(self, text: bytes) -> int:
+        """Add a text and return its state. The states of the texts added before stay the same."""
+
     def state_after(self, state: int, text: bytes) -> int:
         """Return the state after `text` is appended. ValueError for an unknown state."""
 
@@ -57,14 +60,13 @@ def search(
     called: list[int],
     returned: Sequence[int | None],
     steps: list[tuple[int, int, int]],
-    *,
-    initial: int = 0,
-    tree: PrefixTree | None = None,
-    texts: list[bytes] | None = None,
     tries: int | None = None,
     configurations: int | None = None,
     seconds: float | None = None,
     explain: bool = False,
+    initial: int = 0,
+    tree: PrefixTree | None = None,
+    texts: list[bytes] | None = None,
 ) -> SearchResult:
     """Search with a table as the model: operation i does `steps[i]`.
 
@@ -81,7 +83,6 @@ def search_with_callback(
     returned: Sequence[int | None],
     step: Callable[[int, Any], tuple[bool, Hashable]],
     initial: Hashable,
-    *,
     tries: int | None = None,
     configurations: int | None = None,
     seconds: float | None = None,

@@ -26,11 +26,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NoReturn, TypeGuard
+from typing import TYPE_CHECKING, Any, NoReturn, TypeGuard
 
 from engine.errors import UsageError
+from engine.kernels.histories import LineParser
 from engine.record import Record
-from engine.sansio import Nanos
+
+if TYPE_CHECKING:
+    from engine.sansio import Nanos
 
 REQUIRED = ("client", "op", "key", "args", "call", "outcome")
 FIELDS = (*REQUIRED, "return", "result")
@@ -44,7 +47,7 @@ class Operation(Record):
 
     `argument` is a value, or a tuple unless there is exactly one. If `returned` is None the outcome
     is unknown: the operation may have happened at any time after the call, or never, and `result`
-    means nothing.
+    means nothing. `engine.kernels.histories` relies on the order of the fields.
     """
 
     client: int | str
@@ -108,8 +111,11 @@ def read_history(
     Raises UsageError with the line number if a line is invalid, or if `validate` returns a problem.
     """
     operations = []
+    parse = LineParser(Operation).parse
     for number, line in enumerate(source, 1):
-        operation = _parse_line(line, f"{name}, line {number}")
+        operation = parse(line)
+        if operation is NotImplemented:
+            operation = _parse_line(line, f"{name}, line {number}")
         if operation is None:
             continue
         if validate is not None and (problem := validate(operation)):
@@ -143,6 +149,7 @@ def operation_args(operation: Operation) -> list[Any]:
 
 
 def _parse_line(line: str | bytes, position: str) -> Operation | None:
+    """Parse a line that the kernel does not accept, or raise UsageError with the reason."""
     try:
         text = line.decode() if isinstance(line, bytes) else line
         if not text.strip():

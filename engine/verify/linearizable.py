@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from engine.deprecation import old_names
 from engine.kernels import linearizability
+from engine.kernels.histories import group_by_key, times
 from engine.kernels.linearizability import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED
 from engine.record import Record
 from engine.verify.history import Operation
@@ -32,6 +33,7 @@ __all__ = [
     "blocked_operations",
     "check",
     "find_nonlinearizable_key",
+    "group_by_key",
     "overall_verdict",
 ]
 
@@ -141,7 +143,9 @@ def check(
     deadline = None if limits.seconds is None else monotonic() + limits.seconds
 
     def remaining_limits() -> Limits:
-        return limits if deadline is None else limits._replace(seconds=deadline - monotonic())
+        if deadline is None:
+            return limits
+        return Limits(limits.tries, limits.configurations, deadline - monotonic())
 
     results = []
     for key, key_operations in group_by_key(operations).items():
@@ -160,14 +164,6 @@ def overall_verdict(judged: Iterable[KeyResult]) -> str:
     """Return the worst verdict: NOT_LINEARIZABLE, else UNDECIDED, else LINEARIZABLE."""
     verdicts = (LINEARIZABLE, UNDECIDED, NOT_LINEARIZABLE)
     return max((result.verdict for result in judged), key=verdicts.index, default=LINEARIZABLE)
-
-
-def group_by_key(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
-    """Return the operations of each key, sorted by key."""
-    by_key: dict[str, list[Operation]] = {}
-    for operation in operations:
-        by_key.setdefault(operation.key, []).append(operation)
-    return dict(sorted(by_key.items()))
 
 
 def blocked_operations(operations: Sequence[Operation], order: Iterable[int]) -> list[int]:
@@ -196,30 +192,27 @@ def _check_key(
         verdict, order = decided
         explained = (tuple(order),) if verdict == LINEARIZABLE else ()
         return KeyResult(key, verdict, tuple(operations), len(operations), 0, "", explained)
-    called = [operation.called for operation in operations]
-    returned = [operation.returned for operation in operations]
-    options = {**limits._asdict(), "explain": explain}
+    called, returned = times(operations)
     table = getattr(model, "table", None)
+    tries, configurations, seconds = limits
     if table is not None:
-        result = linearizability.search(called, returned, **table(operations)._asdict(), **options)
+        steps, initial, tree, texts = table(operations)
+        result = linearizability.search(
+            called, returned, steps, tries, configurations, seconds, explain, initial, tree, texts
+        )
     else:
 
         def step(position: int, state: Any) -> tuple[bool, Hashable]:
             return model.step(state, operations[position])
 
         result = linearizability.search_with_callback(
-            called, returned, step, model.initial, **options
+            called, returned, step, model.initial, tries, configurations, seconds, explain
         )
     verdict, tries, configurations, bound, orders, longest = result
-    by_length = sorted(range(len(orders)), key=lambda index: -len(orders[index]))
-    ranks = {index: rank for rank, index in enumerate(by_length)}
-    return KeyResult(
-        key,
-        verdict,
-        tuple(operations),
-        tries,
-        configurations,
-        bound,
-        tuple(tuple(orders[index]) for index in by_length),
-        {operation: ranks[index] for operation, index in longest.items()},
-    )
+    if len(orders) > 1:
+        by_length = sorted(range(len(orders)), key=lambda index: -len(orders[index]))
+        ranks = {index: rank for rank, index in enumerate(by_length)}
+        orders = [orders[index] for index in by_length]
+        longest = {operation: ranks[index] for operation, index in longest.items()}
+    frozen = tuple(map(tuple, orders))
+    return KeyResult(key, verdict, tuple(operations), tries, configurations, bound, frozen, longest)

@@ -12,7 +12,7 @@ lock       `acquire` [HOLDER] → true or false; `release` [HOLDER] → true or 
 
 The results of `write`, `put` and `append` are ignored, except for `put` with a version. Each model
 is implemented twice: as `step` in Python, for one operation at a time, and as `table` for the
-kernel. The tests compare the two.
+kernel (`ext/histories.pyx`). The tests compare the two.
 
 "maybe" is the labs' ErrMaybe: the client repeated its request and the version did not match. Either
 the first request was applied, or the version had never matched.
@@ -23,27 +23,11 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, ClassVar, Protocol
 
-from engine.kernels.linearizability import (
-    APPEND,
-    COMPARE_AND_SET,
-    COMPARE_AND_SET_UNKNOWN,
-    COMPARE_FAILED,
-    PUT,
-    PUT_UNKNOWN,
-    PUT_VERSION_MISMATCH,
-    READ,
-    WRITE,
-    PrefixTree,
-)
+from engine.kernels import histories
+from engine.kernels.histories import NO_ARGUMENT, VERSION_MAX
+from engine.kernels.linearizability import PrefixTree
 from engine.record import Record
-from engine.verify.history import Operation, is_int, operation_args
-
-VERSION_MAX = (1 << 31) - 1
-NO_STATE = (1 << 64) - 1
-ALWAYS_LEGAL = (COMPARE_AND_SET_UNKNOWN, NO_STATE, NO_STATE)
-"""A step that is always legal and changes nothing."""
-NEVER_LEGAL = (READ, NO_STATE, 0)
-NO_ARGUMENT: tuple[Any, ...] = ((), "", None)
+from engine.verify.history import Operation, OperationCheck, is_int, operation_args
 
 Step = tuple[int, int, int]
 
@@ -111,6 +95,10 @@ class TableModel(Protocol):
     def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]: ...
     def table(self, operations: Sequence[Operation]) -> TransitionTable: ...
 
+    def validator(self) -> OperationCheck:
+        """Return a function like `problem` that is faster for many operations."""
+        return histories.TypeCache(self.problem).problem
+
     def problem(self, operation: Operation) -> str:
         """Return why an operation is invalid, or ""."""
         kind, result = operation.kind, operation.result
@@ -158,19 +146,7 @@ class Register(TableModel):
         return not operation.completed or result == state, state
 
     def table(self, operations: Sequence[Operation]) -> TransitionTable:
-        numbers: dict[Any, int] = {None: 0}
-
-        def number(value: Any) -> int:
-            return numbers.setdefault(value, len(numbers))
-
-        def row(operation: Operation) -> Step:
-            if operation.kind in ("write", "put"):
-                return WRITE, 0, number(operation.argument)
-            if operation.kind == "cas":
-                return _compare_and_set(operation, *map(number, operation.argument))
-            return (READ, number(operation.result), 0) if operation.completed else ALWAYS_LEGAL
-
-        return TransitionTable([row(operation) for operation in operations])
+        return TransitionTable(histories.register_steps(operations), 0, None, None)
 
 
 class Append(TableModel):
@@ -192,21 +168,9 @@ class Append(TableModel):
         return not operation.completed or (operation.result or "") == state, state
 
     def table(self, operations: Sequence[Operation]) -> TransitionTable:
-        reads = [one for one in operations if one.kind not in ("put", "append") and one.completed]
-        tree = PrefixTree({_encode(read.result) for read in reads})
-        texts: dict[bytes, int] = {}
-
-        def row(operation: Operation) -> Step:
-            if operation.kind == "append":
-                text = _encode(operation.argument)
-                return APPEND, texts.setdefault(text, len(texts)), 0
-            if operation.kind == "put":
-                return WRITE, 0, tree.state_after(0, _encode(operation.argument))
-            if not operation.completed:
-                return ALWAYS_LEGAL
-            return READ, tree.state_after(0, _encode(operation.result)), 0
-
-        return TransitionTable([row(operation) for operation in operations], 0, tree, list(texts))
+        tree = PrefixTree()
+        steps, texts = histories.append_steps(operations, tree)
+        return TransitionTable(steps, 0, tree, texts)
 
 
 class Versioned(TableModel):
@@ -226,29 +190,10 @@ class Versioned(TableModel):
         return not completed or result in ("maybe", "nokey" if state is None else "version"), state
 
     def table(self, operations: Sequence[Operation]) -> TransitionTable:
-        numbers: dict[Any, int] = {}
+        return TransitionTable(histories.versioned_steps(operations), 0, None, None)
 
-        def number(value: Any, version: int) -> int:
-            assert 0 < version <= VERSION_MAX + 1, f"version {version}"
-            return version << 32 | numbers.setdefault(value, len(numbers))
-
-        def row(operation: Operation) -> Step:
-            result, completed = operation.result, operation.completed
-            if operation.kind != "put":
-                if not completed:
-                    return ALWAYS_LEGAL
-                return READ, 0 if result is None else number(*result), 0
-            value, version = operation.argument
-            after = number(value, version + 1)
-            if not completed or result == "maybe":
-                return PUT_UNKNOWN, version, after
-            if result == "ok":
-                return PUT, version, after
-            if result == "version":
-                return PUT_VERSION_MISMATCH, version, 0
-            return (READ, 0, 0) if result == "nokey" and version else NEVER_LEGAL
-
-        return TransitionTable([row(operation) for operation in operations])
+    def validator(self) -> OperationCheck:
+        return self.problem  # it depends on values, not only on their types
 
     def problem(self, operation: Operation) -> str:
         match operation.kind, operation.argument:
@@ -270,14 +215,7 @@ class Lock(TableModel):
         return not operation.completed or result == changes, after if changes else state
 
     def table(self, operations: Sequence[Operation]) -> TransitionTable:
-        numbers: dict[Any, int] = {None: 0}
-
-        def row(operation: Operation) -> Step:
-            holder = numbers.setdefault(_holder(operation), len(numbers))
-            states = (0, holder) if operation.kind == "acquire" else (holder, 0)
-            return _compare_and_set(operation, *states)
-
-        return TransitionTable([row(operation) for operation in operations])
+        return TransitionTable(histories.lock_steps(operations), 0, None, None)
 
 
 MODELS: dict[str, TableModel] = {
@@ -288,18 +226,6 @@ MODELS: dict[str, TableModel] = {
 }
 
 
-def _compare_and_set(operation: Operation, expected: int, new: int) -> Step:
-    """Return the step of an operation whose result is whether the state was the expected one."""
-    if not operation.completed:
-        return COMPARE_AND_SET_UNKNOWN, expected, new
-    return COMPARE_AND_SET if operation.result else COMPARE_FAILED, expected, new
-
-
 def _holder(operation: Operation) -> Any:
     named = operation.argument not in NO_ARGUMENT
     return operation.argument if named else ("client", operation.client)
-
-
-def _encode(text: str | None) -> bytes:
-    """Encode a text so that equality and prefixes are preserved."""
-    return (text or "").encode("utf-8", "surrogatepass")

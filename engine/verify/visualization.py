@@ -7,15 +7,13 @@ script (`visualization_html.py`) draws it from the data that are made here.
 
 from __future__ import annotations
 
-import html
 import json
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from engine.kernels.histories import NO_ARGUMENT
 from engine.verify.history import Operation, operation_args
 from engine.verify.linearizable import NOT_LINEARIZABLE, KeyResult, Model, blocked_operations
-from engine.verify.models import NO_ARGUMENT
-from engine.verify.visualization_html import PAGE
 
 VALUE_CHARS_MAX = 60
 """Maximum length of a displayed value; longer ones are cut in the middle."""
@@ -23,6 +21,10 @@ VALUE_CHARS_MAX = 60
 
 def render_page(results: Iterable[KeyResult], model: Model, name: str) -> str:
     """Return the HTML page for all keys that are not linearizable; `name` is the history's."""
+    import html
+
+    from engine.verify.visualization_html import PAGE
+
     violations = [result for result in results if result.verdict == NOT_LINEARIZABLE]
     data = json.dumps([key_data(result, model) for result in violations], ensure_ascii=True)
     for character in "<>&":  # no text may end the script element

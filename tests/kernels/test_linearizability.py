@@ -174,6 +174,7 @@ def test_prefix_tree_of_random_texts() -> None:
                 state = tree.state_after(0, text[:end])
                 assert known.setdefault(text[:end], state) == state
         assert len(set(known.values())) == len(known)
+        assert all(tree.add(text) == known.get(text, 0) for text in texts)
 
 
 def test_appends_follow_the_prefix_tree() -> None:
@@ -236,6 +237,20 @@ def test_one_slow_operation_among_many() -> None:
     found = search([*called, count + 1], [*returned, count + 2], [*rows, read])
     assert found[0] == LINEARIZABLE
     assert found[4][0][-2:] == [0, count]
+
+
+@pytest.mark.parametrize("scale", [1, 0.5, 1 << 70])
+def test_times_of_any_size_keep_their_order(scale: Any) -> None:
+    rows = [(linearizability.READ, 1, 0), (linearizability.WRITE, 0, 1)]
+    assert search([-scale, 0], [0, None], rows)[0] == LINEARIZABLE
+    assert search([-scale, scale], [0, None], rows)[0] == NOT_LINEARIZABLE
+
+
+def test_concurrent_reads_do_not_multiply_configurations() -> None:
+    rows = [(linearizability.READ, 0, 0)] * 40 + [(linearizability.READ, 1, 0)]
+    for explain in (False, True):
+        found = search([0] * 41, [1] * 41, rows, configurations=1000, explain=explain)
+        assert (found[0], found[2]) == (NOT_LINEARIZABLE, 40)
 
 
 # --- limits and errors ----------------------------------------------------------------------------

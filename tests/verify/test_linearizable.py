@@ -430,6 +430,22 @@ def test_explanation_has_the_longest_legal_orders(name: str, called: bool) -> No
     assert wrong > 40, wrong
 
 
+@pytest.mark.parametrize("name", ["register", "versioned", "lock"])
+def test_explanation_of_a_long_history_matches_that_of_a_callback(name: str) -> None:
+    """The search cannot skip orders of a callback's reads, because it does not recognize them."""
+    violations = 0
+    for seed in range(FAULTY):
+        rng = random.Random(seed)
+        operations = random_history(rng, name, 60, 5, 0.03, mistake="an old write is applied again")
+        lengths = []
+        for model in (MODELS[name], PythonModel(MODELS[name])):
+            (result,) = check(operations, model, explain=True)
+            lengths.append({i: len(result.orders[at]) for i, at in result.longest.items()})
+        assert lengths[0] == lengths[1], f"seed {seed}"
+        violations += result.verdict == NOT_LINEARIZABLE
+    assert violations
+
+
 def test_blocked_operations_follow_from_times() -> None:
     operations = [
         operation("put", "a", 0, 9),
