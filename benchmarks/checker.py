@@ -1,55 +1,83 @@
-"""Benchmark of the linearizability checker, against a plain search in Python and Porcupine.
+"""Benchmark of the linearizability checker, against Porcupine and a plain search in Python.
 
-The histories of one key are those of a correct register or text, with unique values and 5 or 10
-concurrent clients. A second set ends with an invalid read, so that the search has to be exhaustive.
-In each round every competitor checks the same histories, in an order that rotates; ratios are of
-medians. Times include the search and the conversion of operations, without reading files::
+    python benchmarks/checker.py [--rounds 3] [--operations 100000] [--porcupine PROGRAM] [--quick]
 
-    python benchmarks/checker.py [--rounds 5] [--operations 500] [--porcupine PROGRAM]
+`checker_histories.py` generates the histories, each valid and invalid. In each round every
+competitor checks the same history, in an order that rotates; ratios are of medians. The exit code
+is 1 if a verdict is wrong. There are three tables:
 
-The plain search is the reference of the tests (`tests/verify/oracles.py`). Porcupine is a library
-for Go: if PROGRAM is given, it is called with a history file of `engine verify`, checks it as a
-register, and prints `ok` or `wrong` and the nanoseconds that this took.
+* the check alone: from operations in memory to the verdict, which includes grouping them by key;
+* the whole command: it also starts a process and reads the file, and `engine verify` explains a
+  violation;
+* short histories with a model in Python, as for a service of your own, and with the plain search
+  of the tests (`tests/verify/oracles.py`).
+
+Porcupine is optional. It is a library for Go (github.com/anishathalye/porcupine), so it needs a
+program of yours around it. `PROGRAM MODEL FILE RUNS` reads a history file of `engine verify`,
+checks it RUNS times with the model `register` or `append`, and prints `ok`, `wrong` or `unknown`
+and the nanoseconds of the fastest check. For a fair comparison, its models have `Partition` by key
+and `Hash`, and it leaves out reads that never returned. Porcupine checks keys on all cores and
+stops at the first violation; engine uses one core and checks every key.
 """
 
 from __future__ import annotations
 
 import argparse
-import random
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
-from harness import ROOT, print_computer, rotated
+from checker_histories import invalid_history, shapes, valid_history
+from harness import ROOT, engine_command, print_computer, rotated, warm_bytecode
 
-from engine.verify.history import Operation, history_lines
-from engine.verify.linearizable import LINEARIZABLE, UNDECIDED, Limits, Model, check
+from engine.verify.history import Operation, history_lines, read_history
+from engine.verify.linearizable import (
+    LINEARIZABLE,
+    NOT_LINEARIZABLE,
+    Limits,
+    Model,
+    check,
+    group_by_key,
+    overall_verdict,
+)
 from engine.verify.models import MODELS
 
 sys.path.append(str(ROOT / "tests/verify"))
-from oracles import random_history, search_orders
+from oracles import search_orders
 
-CLIENTS = (5, 10)
-HISTORIES = 5
-CONFIGURATIONS_MAX = 100_000
-"""Limit for one history; a competitor that needs more gives up."""
+SHORT = 2000
+"""Most operations of a short history."""
+SHORT_RUNS = 3
+"""A measurement of a short check is the fastest of this many, so that no competitor is cold."""
+SECONDS_MAX = 10.0
+PYTHON_CONFIGURATIONS_MAX = 50_000
+"""Limit for one key in Python; a competitor that needs more gives up."""
+VERDICTS = {LINEARIZABLE: True, NOT_LINEARIZABLE: False, "ok": True, "wrong": False}
 
 
 class Case(NamedTuple):
-    """Histories that all competitors check, and the correct verdict."""
+    """A history that all competitors check, its file, and the correct verdict."""
 
     name: str
     model: str
-    histories: list[list[Operation]]
+    operations: list[Operation]
+    path: Path
     linearizable: bool
 
+    @property
+    def runs(self) -> int:
+        return SHORT_RUNS if len(self.operations) <= SHORT else 1
 
-Checker = Callable[[list[Operation], str], tuple[bool | None, float]]
-"""(verdict, seconds). The verdict is None if the checker gave up."""
+
+Outcome = tuple[bool | None, float]
+"""(verdict, seconds). The verdict is None if the competitor gave up."""
+Competitors = dict[str, Callable[[Case], Outcome]]
 
 
 class CallbackModel:
@@ -61,109 +89,143 @@ class CallbackModel:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Measure the checker.")
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--operations", type=int, default=500, help="of a history")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--operations", type=int, default=100_000, help="of a long history")
     parser.add_argument("--porcupine", metavar="PROGRAM", help="check with Porcupine as well")
+    parser.add_argument("--quick", action="store_true", help="one round of a few short histories")
     flags = parser.parse_args()
-    competitors = make_checkers(flags.porcupine)
+    tables = make_tables(flags.porcupine)
+    rows: dict[str, list[str]] = {title: [] for title in tables}
     print_computer()
-    print(f"Porcupine: {flags.porcupine or 'not installed'}\n")
-    print("| history | competitor | operations/s | engine is faster |\n|---|---|---|---|")
-    wrong = 0
-    for case in cases(flags.operations):
-        wrong += measure(case, competitors, flags.rounds)
-    return int(wrong > 0)
+    print(f"Porcupine: {flags.porcupine or 'not installed; benchmarks/checker.py says how'}")
+    if not flags.quick:
+        warm_bytecode()
+    with tempfile.TemporaryDirectory(prefix="checker-") as folder:
+        for case in cases(Path(folder) / "history.jsonl", flags.operations, flags.quick):
+            for title, competitors in tables.items():
+                if "plain search" not in competitors or len(case.operations) <= SHORT:
+                    medians = measure(case, competitors, 1 if flags.quick else flags.rounds)
+                    rows[title].append(format_row(case, medians))
+    for title, competitors in tables.items():
+        print_table(title, competitors, rows[title])
+    return 0
 
 
-def cases(count: int) -> list[Case]:
-    found = []
-    for clients in CLIENTS:
-        for model in ("register", "append"):
-            histories = [
-                random_history(random.Random(seed), model, count, clients, 0.0, unique=True)
-                for seed in range(HISTORIES)
-            ]
-            found.append(Case(f"{model}, {clients} clients", model, histories, True))
-        spoilt = [append_invalid_read(history) for history in found[-2].histories]
-        found.append(Case(f"register, {clients} clients, wrong", "register", spoilt, False))
-    return found
-
-
-def append_invalid_read(history: list[Operation]) -> list[Operation]:
-    end = max(operation.returned or 0 for operation in history)
-    return [*history, Operation(0, "read", "k", (), end + 1, end + 2, "never written")]
+def cases(path: Path, long: int, quick: bool) -> Iterator[Case]:
+    """Write each history to `path` and yield it as it is read from there."""
+    selected = shapes(200)[1::3] if quick else shapes(long)
+    for shape in selected:
+        valid = valid_history(shape)
+        sizes = f"{shape.operations:,} | {shape.clients} | {shape.keys:,}"
+        for is_valid, history in ((True, valid), (False, invalid_history(shape, valid))):
+            path.write_text("".join(history_lines(history)), "utf-8")
+            with path.open("rb") as file:
+                operations = read_history(file, str(path))
+            name = f"{shape.name}, {'valid' if is_valid else 'invalid'} | {sizes}"
+            yield Case(name, shape.model, operations, path, is_valid)
 
 
 # --- competitors ----------------------------------------------------------------------------------
 
 
-def make_checkers(porcupine: str | None) -> dict[str, Checker]:
-    found: dict[str, Checker] = {
-        "engine": run_engine,
-        "engine, model called": run_engine_callback,
-        "plain": run_reference,
-    }
+def make_tables(porcupine: str | None) -> dict[str, Competitors]:
+    """Return the competitors of each table; ratios are relative to the first."""
+    alone: Competitors = {"engine": run_check}
+    whole: Competitors = {"engine": run_command}
     if porcupine:
-        found["Porcupine"] = lambda history, model: run_porcupine(porcupine, history, model)
-    return found
+        alone["Porcupine"] = partial(run_porcupine_check, porcupine)
+        whole["Porcupine"] = partial(run_porcupine_command, porcupine)
+    python = {"engine": run_check, "model in Python": run_callback, "plain search": run_plain}
+    return {"The check alone": alone, "The whole command": whole, "Python": python}
 
 
-def run_engine(history: list[Operation], model: str) -> tuple[bool | None, float]:
-    return timed_check(history, MODELS[model])
+def run_check(case: Case) -> Outcome:
+    limits = Limits(None, None, SECONDS_MAX)
+    outcomes = [timed_check(case, MODELS[case.model], limits) for _ in range(case.runs)]
+    return min(outcomes, key=lambda outcome: outcome[1])
 
 
-def timed_check(history: list[Operation], model: Model) -> tuple[bool | None, float]:
+def run_callback(case: Case) -> Outcome:
+    limits = Limits(None, PYTHON_CONFIGURATIONS_MAX)
+    return timed_check(case, CallbackModel(MODELS[case.model]), limits)
+
+
+def timed_check(case: Case, model: Model, limits: Limits) -> Outcome:
     begun = time.perf_counter()
-    (results,) = check(history, model, Limits(None, CONFIGURATIONS_MAX))
-    took = time.perf_counter() - begun
-    return None if results.verdict == UNDECIDED else results.verdict == LINEARIZABLE, took
+    verdict = overall_verdict(check(case.operations, model, limits))
+    return VERDICTS.get(verdict), time.perf_counter() - begun
 
 
-def run_engine_callback(history: list[Operation], model: str) -> tuple[bool | None, float]:
-    return timed_check(history, CallbackModel(MODELS[model]))
-
-
-def run_reference(history: list[Operation], model: str) -> tuple[bool | None, float]:
+def run_plain(case: Case) -> Outcome:
     begun = time.perf_counter()
-    verdict = search_orders(history, MODELS[model], CONFIGURATIONS_MAX)
-    return verdict, time.perf_counter() - begun
+    verdicts = [
+        search_orders(operations, MODELS[case.model], PYTHON_CONFIGURATIONS_MAX)
+        for operations in group_by_key(case.operations).values()
+    ]
+    return None if None in verdicts else all(verdicts), time.perf_counter() - begun
 
 
-def run_porcupine(program: str, history: list[Operation], model: str) -> tuple[bool, float]:
-    with tempfile.NamedTemporaryFile("w", suffix=".jsonl") as file:
-        file.writelines(history_lines(history))
-        file.flush()
-        command = [program, model, file.name]
-        completed = subprocess.run(command, capture_output=True, text=True, check=True, cwd=ROOT)
-    verdict, nanoseconds = completed.stdout.split()
-    return verdict == "ok", int(nanoseconds) / 1e9
+def run_command(case: Case) -> Outcome:
+    command = [*engine_command(), "verify", str(case.path), "--model", case.model]
+    output, seconds = timed_process([*command, "--timeout", str(SECONDS_MAX)])
+    verdicts = {"linearizable": True, "not linearizable": False, "undecided": None}
+    return verdicts[output.partition(":")[0]], seconds
 
 
-# --- rounds --------------------------------------------------------------------------------------
+def run_porcupine_check(program: str, case: Case) -> Outcome:
+    output, _ = timed_process([program, case.model, str(case.path), str(case.runs)])
+    verdict, nanoseconds = output.split()
+    return VERDICTS.get(verdict), int(nanoseconds) / 1e9
 
 
-def measure(case: Case, competitors: dict[str, Checker], rounds: int) -> int:
-    """Print a row for each competitor. Returns the number of wrong verdicts."""
-    names, wrong = list(competitors), 0
-    seconds: dict[str, list[float]] = {name: [] for name in names}
-    for turn in range(rounds + 1):
-        for name in rotated(names, turn):
-            results = [competitors[name](history, case.model) for history in case.histories]
-            verdicts = {verdict for verdict, _ in results}
-            if None in verdicts:
-                names.remove(name)
-                print(f"| {case.name} | {name} | gave up | |")
-            elif verdicts != {case.linearizable}:
-                wrong += 1
-                print(f"WRONG VERDICT: {name} on {case.name}", file=sys.stderr)
-            if turn:  # the first round warms up
-                seconds[name].append(sum(took for _, took in results))
-    operations = sum(map(len, case.histories))
-    medians = {name: statistics.median(seconds[name]) for name in names}
-    for name in names:
-        ratio = medians[name] / medians["engine"]
-        print(f"| {case.name} | {name} | {operations / medians[name]:,.0f} | {ratio:.1f} × |")
-    return wrong
+def run_porcupine_command(program: str, case: Case) -> Outcome:
+    output, seconds = timed_process([program, case.model, str(case.path), "1"])
+    return VERDICTS.get(output.split()[0]), seconds
+
+
+def timed_process(command: list[str]) -> tuple[str, float]:
+    """Return the output of a command and its wall time. Exit if it prints nothing."""
+    begun = time.perf_counter()
+    completed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+    seconds = time.perf_counter() - begun
+    if not completed.stdout:
+        raise SystemExit(f"{command[0]} ended with code {completed.returncode} and no verdict.")
+    return completed.stdout, seconds
+
+
+# --- rounds and tables ---------------------------------------------------------------------------
+
+
+def measure(case: Case, competitors: Competitors, rounds: int) -> list[float | None]:
+    """Return the median seconds of each competitor, or None if it gave up.
+
+    Exits at a wrong verdict.
+    """
+    seconds: dict[str, list[float]] = {name: [] for name in competitors}
+    for turn in range(rounds):
+        for name in rotated(list(seconds), turn) if seconds else ():
+            verdict, took = competitors[name](case)
+            if verdict is None:
+                del seconds[name]
+            elif verdict == case.linearizable:
+                seconds[name].append(took)
+            else:
+                raise SystemExit(f"Wrong verdict of {name} on: {case.name}")
+    return [statistics.median(seconds[name]) if name in seconds else None for name in competitors]
+
+
+def format_row(case: Case, medians: list[float | None]) -> str:
+    times = ["gave up" if median is None else f"{median * 1000:,.2f}" for median in medians]
+    ours, *others = medians
+    ratios = [f"{other / ours:,.2f} ×" if other and ours else "" for other in others]
+    return f"| {' | '.join([case.name, *times, *ratios])} |"
+
+
+def print_table(title: str, competitors: Iterable[str], rows: list[str]) -> None:
+    ours, *others = competitors
+    columns = ["history", "operations", "clients", "keys"]
+    columns += [f"{name}, ms" for name in (ours, *others)] + [f"{name} / {ours}" for name in others]
+    print(f"\n### {title}\n\n| {' | '.join(columns)} |\n{'|---' * len(columns)}|", *rows, sep="\n")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,27 @@
+"""`benchmarks/checker.py` runs, and fails if a competitor's verdict is wrong."""
+
+import subprocess
+import sys
+
+from code_rules import ROOT
+
+
+def run_quick(*arguments):
+    command = [sys.executable, str(ROOT / "benchmarks/checker.py"), "--quick", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def test_quick_mode_prints_all_tables():
+    completed = run_quick()
+    assert completed.returncode == 0, completed.stderr
+    for row in ("| register with cas, invalid |", "| key/value, valid |"):
+        assert completed.stdout.count(row) >= 3
+
+
+def test_wrong_verdict_of_a_peer_fails(tmp_path):
+    peer = tmp_path / "always-wrong"
+    peer.write_text("#!/bin/sh\necho wrong 1000\n")
+    peer.chmod(0o755)
+    completed = run_quick("--porcupine", str(peer))
+    assert completed.returncode == 1
+    assert "Wrong verdict of Porcupine on: register with cas, valid" in completed.stderr
