@@ -30,9 +30,9 @@ small job.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Protocol
 
 from engine.record import Record
+from engine.static_typing import Any, Protocol
 
 Nanos = int
 """Monotonic nanoseconds; never wall time, never float."""

@@ -6,12 +6,12 @@ import json
 import os
 import signal
 from time import monotonic_ns
-from typing import Protocol
 
 from engine.runtime.gc_control import GcControl
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.stderr_log import log_line
 from engine.sansio import Environment, Nanos, Server
+from engine.static_typing import Protocol
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 

@@ -54,10 +54,10 @@ Kinds: 1-15 `engine.wire.endpoint`; 16-79 `engine.mapreduce`; 80-95 `engine.lock
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NoReturn, TypeVar
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.static_typing import TYPE_CHECKING, Any, NoReturn
 from engine.wire.schema import (
     LENGTH_MAX,
     AnyMessage,
@@ -79,7 +79,10 @@ __all__ = [
     "registered_messages",
 ]
 
-T = TypeVar("T", bound=type)
+if TYPE_CHECKING:
+    from typing import TypeVar
+
+    T = TypeVar("T", bound=type)
 
 
 _packer = msgpack.Packer(unicode_errors="surrogateescape")

@@ -15,12 +15,11 @@ types of the values are compared, which keeps small messages cheap.
 from __future__ import annotations
 
 import types
-import typing
 from collections.abc import Callable, Collection
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
 
 from engine.record import Record
+from engine.static_typing import TYPE_CHECKING, Any
 
 LENGTH_MAX = 1 << 20
 """Maximum elements of one array and entries of one map; a plan of this many splits is 8 TB of
@@ -36,7 +35,9 @@ class_by_kind: dict[int, type] = {}
 kind_by_class: dict[type, int] = {}
 
 if TYPE_CHECKING:
-    AnyMessage: typing.TypeAlias = Any
+    from typing import TypeAlias
+
+    AnyMessage: TypeAlias = Any
 else:
 
     class AnyMessage:
@@ -211,13 +212,28 @@ def _compile_field(cls: type, name: str, unfinished: dict[type, MessageSchema]) 
 
 
 def _has_forward_reference(hint: Any) -> bool:
-    return isinstance(hint, str | typing.ForwardRef) or any(
-        map(_has_forward_reference, typing.get_args(hint))
-    )
+    is_text = isinstance(hint, str) or hasattr(hint, "__forward_arg__")
+    return is_text or any(map(_has_forward_reference, _origin_and_arguments(hint)[1]))
+
+
+def _origin_and_arguments(hint: Any) -> tuple[Any, tuple[Any, ...]]:
+    """Return `typing.get_origin` and `get_args`; the usual annotations need no slow import."""
+    if isinstance(hint, types.GenericAlias):
+        return hint.__origin__, hint.__args__
+    if isinstance(hint, types.UnionType):
+        return types.UnionType, hint.__args__
+    if isinstance(hint, type) or hint is Ellipsis:
+        return None, ()
+    import typing
+
+    origin: Any = typing.get_origin(hint)
+    return types.UnionType if origin is typing.Union else origin, typing.get_args(hint)
 
 
 def _resolve(cls: type, name: str, hint: Any) -> Any:
     """Evaluate an annotation that contains text in the module of its class."""
+    import typing
+
     namespace = {"__annotations__": {name: hint}, "__module__": cls.__module__}
     try:
         return typing.get_type_hints(type(cls.__name__, (), namespace))[name]
@@ -235,18 +251,18 @@ def _compile_annotation(hint: Any, unfinished: dict[type, MessageSchema]) -> Fie
     """Return the field type of an annotation; TypeError if the grammar does not allow it."""
     if hint in _SCALARS:
         return _flat_type(hint, lambda value: type(value) is hint)
-    if hint is Any:
+    if hint is Any or repr(hint) == "typing.Any":
         return FieldType(_load_any, _dump_any)
     if hint is AnyMessage:
         return FieldType(_load_tagged, _dump_tagged)
-    origin, inner = typing.get_origin(hint), typing.get_args(hint)
+    origin, inner = _origin_and_arguments(hint)
     if origin is tuple:
         if inner[1:] == (Ellipsis,):
             return _array_type(_compile_annotation(inner[0], unfinished))
         return _fixed_array_type(tuple(_compile_annotation(each, unfinished) for each in inner))
     if origin is dict and inner[0] in _KEYS:
         return _map_type(inner[0], _compile_annotation(inner[1], unfinished))
-    if origin in (types.UnionType, typing.Union) and len(inner) == 2 and types.NoneType in inner:
+    if origin is types.UnionType and len(inner) == 2 and types.NoneType in inner:
         return _optional_type(_compile_annotation(inner[inner[0] is types.NoneType], unfinished))
     if isinstance(hint, type) and hint is not Record and hasattr(hint, "_fields"):
         record = _compile(hint, unfinished)
