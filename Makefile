@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test lint newest bench soak lab kernels clean help
+.PHONY: wordcount test lint newest compat bench soak lab kernels clean help
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
@@ -67,6 +67,19 @@ newest:  ## test and lint the last commit with the newest release of every tool
 	$(MAKE) -C $(NEWEST) CONSTRAINTS= kernels $(VENV)/.extras
 	$(NEWEST)/.venv/bin/python $(NEWEST)/.ci/constraints.py
 	$(MAKE) -C $(NEWEST) CONSTRAINTS= test lint
+
+# In a clone of its own as well, and without optimization, which shortens the build. Not all
+# versions of constraints.txt have wheels for every Python, so pip chooses the newest that do.
+COMPAT := build/compat
+COMPAT_TESTS ?= $(addprefix tests/,kernels wire storage runtime mapreduce test_record.py test_cli.py test_kv_cli.py test_kv_up.py)
+compat:  ## make compat PYTHON=python3.14t: build and test the last commit with another interpreter
+	@$(PYTHON) .ci/prerequisites.py
+	rm -rf $(COMPAT)
+	git clone --quiet . $(COMPAT)
+	$(PYTHON) -m venv $(COMPAT)/$(VENV)
+	cd $(COMPAT) && ENGINE_CFLAGS=-O0 $(PY) -m pip install --quiet --prefer-binary \
+		--editable '.[zstd]' pytest pytest-xdist pytest-timeout hypothesis cython setuptools
+	cd $(COMPAT) && CI= $(PY) -m pytest -n $(WORKERS) --dist loadscope --timeout 600 $(COMPAT_TESTS) $(PYTEST_ARGS)
 
 # Measured as users have it: installed from a wheel, not from the clone.
 BENCH := benchmarks/out

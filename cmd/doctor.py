@@ -85,6 +85,8 @@ def python_version() -> Finding:
     import platform
 
     found = f"{platform.python_implementation()} {platform.python_version()} on {sys.platform}"
+    if "t" in getattr(sys, "abiflags", ""):
+        found += ", free-threaded"
     if platform.python_implementation() != "CPython":
         return Finding(FAIL, found, "use CPython: the kernels are built for it")
     if sys.version_info[:2] < OLDEST_PYTHON:

@@ -13,6 +13,10 @@ is in this folder, and a slow reference implementation in `tests/kernels/`.
   `process` sets titles and the parent-death signal
 * checkers: `linearizability` searches for a legal order of a history, `histories` parses it and
   converts it for the search
+
+`setup.py` declares every kernel safe for free-threaded Python. So a kernel keeps its mutable state
+in its objects or on the stack; globals are constant after their setup, or have a lock. An object is
+used by one thread at a time, and may then be passed to another one.
 """
 
 import importlib.machinery
