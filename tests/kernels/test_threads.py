@@ -165,3 +165,23 @@ def test_jobs_run_in_several_threads(tmp_path):
             return dict(result)
 
     assert in_threads(count) == [{"one": 1 + n, "two": 2 + 2 * n} for n in range(THREADS)]
+
+
+def test_job_runs_while_another_thread_imports_a_job_file(tmp_path):
+    (tmp_path / "text").write_text("word\n")
+    (tmp_path / "job.py").write_text(f"""
+from concurrent.futures import ThreadPoolExecutor
+from engine.mapreduce import Job, run
+
+with ThreadPoolExecutor(1) as pool:
+    COUNTS = dict(pool.submit(run, "wordcount", {str(tmp_path / "text")!r}).result())
+
+class Lookup(Job):
+    def map(self, document, record):
+        yield record, COUNTS[record]
+
+    def reduce(self, key, values):
+        yield key, sum(values)
+""")
+    with mapreduce.run(str(tmp_path / "job.py"), str(tmp_path / "text"), on="inline") as result:
+        assert dict(result) == {"word": 1}

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
+from _thread import get_ident
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
@@ -26,8 +27,8 @@ STEP_MARK = "#"
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
 
-_importing: list[str] = []
-"""Names of the modules that are being imported to find a job in them."""
+_importing: list[tuple[int, str]] = []
+"""Thread and name of each module that is being imported to find a job in it."""
 
 
 def load_job(app: str, options: tuple[tuple[str, str], ...] = (), state_path: str = "") -> Job:
@@ -203,7 +204,7 @@ def _split_name(app: str) -> tuple[str, str]:
 
 def check_not_importing(job: type[Job]) -> None:
     """Raise UsageError if a job file starts its job while the engine imports that file."""
-    if job.__module__ in _importing:
+    if (get_ident(), job.__module__) in _importing:
         file = getattr(sys.modules[job.__module__], "__file__", job.__module__)
         raise UsageError(
             f"{file} starts its job whenever it is imported, and workers import it; put the call "
@@ -217,7 +218,8 @@ class _ImportEnded(BaseException):
 
 def end_import_of(job: type[Job] | str) -> None:
     """End the import of a job's file at its call of `run`, where the job's class is defined."""
-    if _importing and _importing[-1].startswith(JOB_PREFIX):
+    modules = [module for thread, module in _importing.copy() if thread == get_ident()]
+    if modules and modules[-1].startswith(JOB_PREFIX):
         raise _ImportEnded
     if not isinstance(job, str):
         check_not_importing(job)
@@ -272,7 +274,7 @@ def _import_file(path: str) -> ModuleType:
 @contextmanager
 def _wrap_import_errors(module: str, app: str) -> Iterator[None]:
     """Convert exceptions during the import of a job's module to errors with their location."""
-    _importing.append(module)
+    _importing.append((get_ident(), module))
     try:
         yield
     except EngineError:
@@ -284,7 +286,7 @@ def _wrap_import_errors(module: str, app: str) -> Iterator[None]:
     except (Exception, SystemExit) as error:
         raise _import_failed(error, app) from error
     finally:
-        _importing.remove(module)
+        _importing.remove((get_ident(), module))
 
 
 def _import_failed(error: BaseException, app: str) -> JobFailed:
