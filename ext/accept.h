@@ -157,8 +157,9 @@ static int accept_install(const char *path)
 {
     void *library = dlopen(path, RTLD_LAZY | RTLD_NOLOAD);
     accept_search search = {library ? (uintptr_t)dlsym(library, "zmq_bind") : 0, 0};
-    if (search.inside) dl_iterate_phdr(accept_search_object, &search);
+    /* Under the lock: a second thread could make a page read-only while this one writes to it. */
     pthread_mutex_lock(&accept_lock);
+    if (search.inside) dl_iterate_phdr(accept_search_object, &search);
     accept_keep_spare();
     pthread_mutex_unlock(&accept_lock);
     return search.found;

@@ -94,6 +94,18 @@ def sleeps(source: Source) -> Found:
             yield node.lineno, "sleeping is not synchronisation: wait for what you wait for"
 
 
+SET_ONCE = {"_installed", "_found"}
+"""Variables of kernels that a setup function sets, to the same value in every thread."""
+
+
+def kernel_globals(source: Source) -> Found:
+    """Reject C variables of a module, except constants, whose names are in capitals."""
+    for number, line in enumerate(source.text.splitlines(), 1):
+        found = re.fullmatch(r"cdef (?!object )[\w ]+ \**([a-z_]+)(\[.*\])?( *[=#].*)?", line)
+        if found and found[1] not in SET_ONCE:
+            yield number, f"{found[1]}: threads would share it; use an object or the stack"
+
+
 def missing_docstring(source: Source) -> Found:
     if source.text.strip() and ast.get_docstring(source.tree()) is None:
         yield 1, "a module opens with what it is for"
@@ -153,6 +165,12 @@ RULES = [
         sample("engine/mapreduce/x.py", "import os\nos.fdatasync(3)\n"),
     ),
     Rule("no sleep", is_production, sleeps, sample("engine/x.py", "import time\ntime.sleep(1)\n")),
+    Rule(
+        "kernels have no mutable globals",
+        lambda path: path.endswith((".pyx", ".pxd", ".pxi")),
+        kernel_globals,
+        sample("ext/x.pyx", "cdef uint8_t _answers[SIZE]\n"),
+    ),
     Rule(
         "modules say what they are",
         python_files(*FOLDERS),
