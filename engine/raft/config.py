@@ -6,6 +6,7 @@ from engine.record import Record
 from engine.sansio import SECOND, Nanos
 
 MILLISECOND: Nanos = SECOND // 1000
+NEVER: Nanos = 1 << 62
 
 
 class Timeouts(Record):
@@ -40,7 +41,8 @@ class RaftConfig(Record):
     inflight_max: int = 8
     """Maximal number of messages with entries in flight to one follower; see `progress`."""
     replication_delay: Nanos = 0
-    """Delay of entries for members that are not needed for a quorum; see `deferred_replication`."""
+    """Delay of entries and of rounds of reads for members that are not needed for a quorum; see
+    `deferred_replication` and `read_index`."""
     uncommitted_max: int = 64 << 20
     """Maximal size of the uncommitted entries of a leader."""
     chunk_bytes: int = 1 << 20

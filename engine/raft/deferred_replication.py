@@ -14,13 +14,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from engine.raft.config import NEVER
 from engine.raft.progress import STREAM, Progress
 from engine.sansio import Nanos
 
 if TYPE_CHECKING:
     from engine.raft.leader import Leader
 
-NEVER: Nanos = 1 << 62
 LARGE_BYTES = 8 << 10
 """Entries with this many bytes in total are sent to all members at once."""
 

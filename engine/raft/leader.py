@@ -11,6 +11,7 @@ round of messages that *begins* after them, and only one round is in progress at
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from engine.kernels.checksum import crc32c
@@ -47,7 +48,8 @@ COMMIT_NOTICE_DIVISOR = 8
 class Leader(Role):
     """Leader role: replicates entries and sends heartbeats.
 
-    `progress` tracks the replication state of each other member.
+    `progress` tracks the replication state of each other member. Followers that come first in it
+    are the first to receive entries and rounds of reads.
     """
 
     def __init__(self, raft: Raft) -> None:
@@ -85,6 +87,13 @@ class Leader(Role):
         previous, self.progress = self.progress, {}
         for member in raft.membership.peers:
             self.progress[member] = previous.get(member) or Progress(raft.log.last, raft.now)
+        self.reads.choose_quorum()
+
+    def prefer_followers(self, is_preferred: Callable[[int], bool]) -> None:
+        """Move these followers to the front of the progress table."""
+        order = sorted(self.progress, key=is_preferred, reverse=True)
+        self.progress = {member: self.progress[member] for member in order}
+        self.reads.choose_quorum()
 
     # --- requests --------------------------------------------------------------------------------
 
@@ -330,7 +339,7 @@ class Leader(Role):
             self._send_snapshot_chunk(member, progress)
         silent = progress.last_sent_at != raft.now
         due = silent and (heartbeat_due or self._must_send_commit(progress))
-        if due or self.reads.needs_round(progress):
+        if due or progress.read_round_sent < progress.read_round_due:
             self._send_heartbeat(member)
 
     def can_stream(self, progress: Progress) -> bool:
@@ -415,6 +424,7 @@ class Leader(Role):
                 deadline = progress.last_sent_at + heartbeat // COMMIT_NOTICE_DIVISOR
             wake_at = min(wake_at, deadline)
         wake_at = min(wake_at, self.deferred.next_wakeup, self.membership_change.deadline)
+        wake_at = min(wake_at, self.reads.ask_all_at)
         if self.transfer_target or raft.disk_full:
             wake_at = min(wake_at, max(self._transfer_deadline, raft.now + heartbeat))
         return wake_at

@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from engine.raft import membership
+from engine.raft.config import NEVER
 from engine.raft.membership import Configuration
 from engine.raft.messages import NO_QUORUM, Appended, ChangeMembers
 from engine.sansio import Nanos
@@ -18,7 +19,6 @@ from engine.sansio import Nanos
 if TYPE_CHECKING:
     from engine.raft.leader import Leader
 
-NEVER: Nanos = 1 << 62
 CHANGE_IN_PROGRESS = "another membership change is in progress"
 
 

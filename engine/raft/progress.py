@@ -36,6 +36,8 @@ class Progress:
         """Last round of reads that the follower has acknowledged."""
         self.read_round_sent = 0
         """Last round of reads sent to the follower."""
+        self.read_round_due = 0
+        """Round of reads to send to the follower at once; heartbeats repeat it later."""
         self.last_response_at = now
         """Time of the last response from the follower."""
         self.connected_at = now

@@ -1,12 +1,21 @@
-"""ReadIndex: linearizable reads, confirmed by a round of heartbeats (thesis, 6.4)."""
+"""ReadIndex: linearizable reads, confirmed by a round of heartbeats (thesis, 6.4).
+
+With a `replication_delay`, a round first goes only to as many followers as a quorum needs: those
+that also receive entries first. The others receive it after that delay, if it is still unconfirmed.
+The followers that then confirm it are asked first from there on, so a follower that has failed
+delays only one round.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING
+
+from engine.raft.config import NEVER
+from engine.sansio import Nanos
 
 if TYPE_CHECKING:
     from engine.raft.leader import Leader
-    from engine.raft.progress import Progress
 
 
 class ReadIndexQueue:
@@ -20,54 +29,82 @@ class ReadIndexQueue:
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
         self.round = 0
+        self.has_pending = False
+        """True if any reads are waiting for confirmation."""
+        self.ask_all_at: Nanos = NEVER
+        """Time at which the current round goes to the followers that were not asked first."""
         self._waiting: list[int] = []
         self._unconfirmed: list[int] = []
-        self._index = self._forced_round = 0
+        self._index = 0
+        self._asked_first: Collection[int] = ()
 
     def add(self, context: int) -> None:
         self._waiting.append(context)
+        self.has_pending = True
 
-    @property
-    def has_pending(self) -> bool:
-        """Return whether any reads are waiting for confirmation."""
-        return bool(self._unconfirmed or self._waiting)
+    def choose_quorum(self) -> None:
+        """Choose the followers to ask first, in the order of the leader's progress table. It leaves
+        out each one that a quorum does not need, in both halves of a joint configuration."""
+        raft = self._leader.raft
+        chosen = {raft.node_id, *self._leader.progress}
+        for member in reversed(self._leader.progress):
+            if raft.membership.has_quorum((chosen - {member}).__contains__):
+                chosen.remove(member)
+        self._asked_first = tuple([one for one in self._leader.progress if one in chosen])
 
     def start_round(self) -> None:
         """Confirm the reads of the current round if a quorum has replied, then start the next
         round."""
-        self._confirm()
-        leader, commit_index = self._leader, self._leader.raft.commit_index
+        leader = self._leader
+        raft = leader.raft
+        if self._unconfirmed and not self._confirm():
+            if raft.now >= self.ask_all_at:
+                self._ask_all()
         # The commit index is unknown until an entry of the leader's own term is committed.
-        if self._waiting and not self._unconfirmed and commit_index >= leader.term_start_index:
+        elif self._waiting and raft.commit_index >= leader.term_start_index:
             self.round += 1
             self._unconfirmed, self._waiting = self._waiting, []
-            self._index = commit_index
-            self._confirm()  # a single voter needs no replies
+            self._index = raft.commit_index
+            if not self._asked_first and self._confirm():
+                return  # a single voter needs no replies
+            if delay := raft.config.replication_delay:
+                self.ask_all_at = raft.now + delay
+                for member in self._asked_first:
+                    leader.progress[member].read_round_due = self.round
+            else:
+                self._ask_all()
 
     def force_round(self) -> int:
-        """Start a round even if no reads are waiting, and return its number."""
+        """Start a round with all followers even if no reads are waiting, and return its number."""
         self.round += 1
-        self._forced_round = self.round
+        self._ask_all()
         return self.round
 
-    def needs_round(self, progress: Progress) -> bool:
-        """Return whether to send the round to this follower now; heartbeats repeat it later."""
-        return progress.read_round_sent < (self.round if self._unconfirmed else self._forced_round)
+    def _ask_all(self) -> None:
+        self.ask_all_at = NEVER
+        for progress in self._leader.progress.values():
+            progress.read_round_due = self.round
 
-    def _confirm(self) -> None:
-        if self._unconfirmed and self._leader.raft.membership.has_quorum(self._has_acked):
-            for context in self._unconfirmed:
-                self._leader.raft.confirm_read(context, self._index)
-            self._unconfirmed = []
+    def _confirm(self) -> bool:
+        """Confirm the reads of the current round if a quorum has replied; return whether it has."""
+        raft = self._leader.raft
+        if not raft.membership.has_quorum(self._has_acked):
+            return False
+        for context in self._unconfirmed:
+            raft.confirm_read(context, self._index)
+        if self.ask_all_at == NEVER and self._asked_first and raft.config.replication_delay:
+            self._leader.prefer_followers(self._has_acked)
+        self._unconfirmed, self.has_pending, self.ask_all_at = [], bool(self._waiting), NEVER
+        return True
 
     def _has_acked(self, member: int) -> bool:
-        if member == self._leader.raft.node_id:
-            return True
         progress = self._leader.progress.get(member)
-        return progress is not None and progress.read_round_acked >= self.round
+        if progress is None:
+            return member == self._leader.raft.node_id
+        return progress.read_round_acked >= self.round
 
     def refuse_all(self) -> None:
         """Refuse all waiting reads after this member has lost leadership."""
         for context in self._unconfirmed + self._waiting:
             self._leader.raft.refuse(context, "this member is no longer the leader")
-        self._unconfirmed, self._waiting = [], []
+        self._unconfirmed, self._waiting, self.has_pending = [], [], False

@@ -75,8 +75,9 @@ IGNORED_FIELDS = {
     Leader: "raft reads deferred membership_change transfer_target _transfer_deadline"
     " _timeout_now_sent _quorum_check_at _elected_at _commit_may_advance",
     Progress: "read_round_acked read_round_sent last_response_at connected_at last_sent_at"
-    " chunk_sent_at chunk_retries round_trip snapshot offset disk_full",
-    ReadIndexQueue: "round _leader _waiting _unconfirmed _index _forced_round",
+    " chunk_sent_at chunk_retries round_trip snapshot offset disk_full read_round_due",
+    ReadIndexQueue: "round _leader _waiting _unconfirmed _index has_pending ask_all_at"
+    " _asked_first",
 }
 """Fields that are constant, only measure time, or are empty between steps."""
 

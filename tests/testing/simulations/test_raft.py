@@ -113,7 +113,8 @@ def test_seeds_violate_no_invariant() -> None:
 
 @pytest.fixture
 def deferred_replication(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Defer entries to followers that are not needed for a quorum, as real clusters do."""
+    """Defer entries and rounds of reads for followers that are not needed for a quorum, as real
+    clusters do."""
     monkeypatch.setattr(
         simulated_node, "RaftConfig", partial(RaftConfig, replication_delay=REPLICATION_DELAY)
     )

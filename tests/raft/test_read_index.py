@@ -1,0 +1,81 @@
+"""Rounds of reads: which followers are asked at once, and which after the replication delay."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from raft.cluster import Cluster
+
+DELAY_MS = 3
+
+
+def start(size: int, delay_ms: int = DELAY_MS) -> Cluster:
+    """Return a group in which member 1 leads and all logs are equal."""
+    cluster = Cluster()
+    for line in (f"set replication_delay={delay_ms * 10**6}", f"cluster {size}", "elect 1"):
+        cluster.run(line)
+    cluster.run("settle")
+    return cluster
+
+
+def receivers(lines: list[str]) -> list[int]:
+    """Return the members that the leader sends messages to."""
+    return [int(who) for line in lines for who in re.findall(r"1→(\d):", line)]
+
+
+def confirmed(lines: list[str]) -> list[str]:
+    return [name for line in lines for name in re.findall(r"1 reads (\w+)", line)]
+
+
+@pytest.mark.parametrize(("size", "asked"), [(2, [2]), (3, [2]), (4, [2, 3]), (5, [2, 3])])
+def test_round_is_sent_only_to_a_quorum(size: int, asked: list[int]) -> None:
+    cluster = start(size)
+    for name in "ab":
+        assert receivers(cluster.run(f"read 1 {name}")) == asked
+        assert confirmed(cluster.run("flow")) == [name]
+        assert receivers(cluster.run(f"tick {DELAY_MS} 1")) == []
+
+
+def test_single_voter_confirms_at_once() -> None:
+    assert confirmed(start(1).run("read 1 a")) == ["a"]
+
+
+def test_round_is_sent_to_all_without_a_delay() -> None:
+    assert receivers(start(3, delay_ms=0).run("read 1 a")) == [2, 3]
+
+
+def test_silent_follower_delays_only_one_round() -> None:
+    cluster = start(3)
+    assert receivers(cluster.run("read 1 a")) == [2]
+    cluster.run("lose all")
+    assert cluster.members[1].wake_at == cluster.members[1].now + DELAY_MS * 10**6
+    assert receivers(cluster.run(f"tick {DELAY_MS} 1")) == [3]
+    assert confirmed(cluster.run("flow")) == ["a"]
+    assert receivers(cluster.run("read 1 b")) == [3]
+    assert confirmed(cluster.run("flow")) == ["b"]
+    assert receivers(cluster.run("propose 1 x")) == [3]
+
+
+def test_learner_is_not_asked() -> None:
+    cluster = start(4)
+    for line in ("change 1 1 2~ 3 4", "settle"):
+        cluster.run(line)
+    assert receivers(cluster.run("read 1 a")) == [3]
+    assert confirmed(cluster.run("flow")) == ["a"]
+
+
+def test_joint_configuration_asks_a_quorum_of_each_half() -> None:
+    cluster = start(5)
+    for line in ("change 1 1 4 5", "lose all"):
+        cluster.run(line)
+    assert cluster.raft(1).membership.current.joint
+    assert receivers(cluster.run("read 1 a")) == [2, 4]
+    cluster.run("deliver 1>2")
+    assert confirmed(cluster.run("deliver 2>1")) == []
+    cluster.run("deliver 1>4")
+    assert confirmed(cluster.run("deliver 4>1")) == ["a"]
+
+
+def test_check_of_remaining_voters_asks_all() -> None:
+    assert receivers(start(3).run("check-and-change 1 1 3")) == [2, 3]
