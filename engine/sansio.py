@@ -38,6 +38,8 @@ Nanos = int
 """Monotonic nanoseconds; never wall time, never float."""
 
 SECOND: Nanos = 1_000_000_000
+NEVER: Nanos = 1 << 62
+"""A time after all others."""
 
 POLL_FRAMES_MAX = 4096
 """Maximum number of frames per loop iteration: enough to batch, few enough to take less than 10
@@ -50,7 +52,11 @@ CPU."""
 
 def earliest(*times: Nanos | None) -> Nanos | None:
     """Return the earliest of these times; None stands for never."""
-    return min([time for time in times if time is not None], default=None)
+    first = None
+    for time in times:  # a third of the time of `min` with a comprehension
+        if time is not None and (first is None or time < first):
+            first = time
+    return first
 
 
 class Link(Record):
@@ -238,7 +244,7 @@ class Environment(Protocol):
     def crash_point(self, name: str) -> None:
         """Mark a named crash point for tests; does nothing in production.
 
-        `Server.run_once` names `drained`, `stepped`, `written`, `sent` and `turned`, in this order.
+        `Server.iterate` names `drained`, `stepped`, `written`, `sent` and `turned`, in this order.
         """
 
 
@@ -254,10 +260,13 @@ class Server:
         self._held_sends: list[tuple[int, tuple[Send, ...]]] = []
 
     def run_once(self) -> Nanos | None:
-        """Poll events, step the core and carry out its actions. Return when to run again if no
-        event arrives before."""
+        """Poll events and handle them. Return when to run again if no event arrives before."""
+        return self.iterate(self.environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
+
+    def iterate(self, events: list[Event]) -> Nanos | None:
+        """Step the core with these events and carry out its actions; return as `run_once` does."""
         environment = self.environment
-        events = self.filter_events(environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
+        events = self.filter_events(events)
         environment.crash_point("drained")
         now = environment.now()
         if self._wake_at is not None and now - self._wake_at > STALL_MIN:

@@ -5,7 +5,7 @@ clients and status. Read the modules in this order:
 
 * `server`: `RaftServer` runs the Raft node. It attaches the payloads of messages, passes committed
   entries to the `StateMachine` (`apply_loop`), takes snapshots and maintains the write-ahead log.
-  `ReplicaServer` adds client requests.
+* `replica_server`: `ReplicaServer` adds client requests, and a short path for reads.
 * `request_handler`: `RequestHandler` turns client requests into entries, and applied entries into
   replies; `batching` decides how long to wait for more requests (group commit).
 * `process`: `ReplicaProcess` with its data directory, its endpoints for peers, clients and

@@ -23,8 +23,9 @@ from engine.replica.apply_loop import snapshot_chunks
 from engine.replica.batching import ALL_ACKS, BUSY_BATCH, deferrable_acks
 from engine.replica.client_messages import MemberStatus, Status
 from engine.replica.command_log import CommandLogHandler
+from engine.replica.replica_server import ReplicaServer
 from engine.replica.request_handler import RequestHandler
-from engine.replica.server import ReplicaServer, ServerLimits, recover
+from engine.replica.server import ServerLimits, recover
 from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
 from engine.runtime.server_loop import new_incarnation, run

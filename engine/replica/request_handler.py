@@ -23,7 +23,7 @@ from engine.record import Record
 from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import AdminReply, GetStatus, Reconfigure, RequestTransfer
 from engine.replica.state_machine import StateMachine
-from engine.sansio import Link, LinkChanged, Nanos, ReadState, Received, RequestBatch, Send
+from engine.sansio import NEVER, Link, LinkChanged, Nanos, ReadState, Received, RequestBatch, Send
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 INFLIGHT_ENTRIES_MAX = 1
 """Maximal number of entries with client commands in flight."""
 ENTRY_BYTES_MAX = 4 << 20
+CLIENT_ROLES = ("client", "admin")
 LEADERSHIP_LOST = "this member is no longer the leader"
 
 Origin = tuple[Link, int]
@@ -50,7 +51,7 @@ class PendingProposal(Record):
 
 
 class Replica(Protocol):
-    """Part of `engine.replica.server.ReplicaServer` that request handlers use."""
+    """Part of `engine.replica.replica_server.ReplicaServer` that request handlers use."""
 
     raft: Raft
     environment: Environment
@@ -156,7 +157,7 @@ class RequestHandler(StateMachine):
             kind = type(event)
             if kind is RequestBatch:
                 self.add_requests(event.requests)
-            elif kind is Received and event.link.role in ("client", "admin"):
+            elif kind is Received and event.link.role in CLIENT_ROLES:
                 translated += self._handle_request(event.link, event.message)
             elif kind is Received and type(event.message) in self.peer_message_classes:
                 self.on_peer_message(event.link, event.message)
@@ -227,6 +228,29 @@ class RequestHandler(StateMachine):
                 self._pending_transfers.append(context)
                 return [TransferLeadership(context, request.target)]
         return self.handle_request(link, request)
+
+    # --- short iterations: see `engine.replica.replica_server` -----------------------------------
+
+    def on_requests(self, batch: Iterable[tuple[Link, bytes]], now: Nanos) -> None:
+        """Queue requests that arrived in bulk, as `translate_events` does."""
+        self.add_requests(batch)
+
+    @property
+    def has_only_reads(self) -> bool:
+        """Return whether all waiting work consists of reads that are not confirmed yet."""
+        return False
+
+    def reads_due_at(self, now: Nanos) -> Nanos:
+        """Return the time at which to start the next round of reads."""
+        return NEVER
+
+    def start_read_round(self) -> int:
+        """Start a round with all waiting reads, and return its context."""
+        raise NotImplementedError
+
+    def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
+        """Handle a round of reads that probes have confirmed."""
+        self.on_read_ready(read)
 
     # --- results ---------------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ thread: never on the event loop, and never on the thread that syncs the log.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from engine.errors import DamagedData
 from engine.kernels.wal_records import record_size
@@ -34,7 +34,6 @@ from engine.sansio import (
     Event,
     Job,
     JobFinished,
-    Link,
     Nanos,
     ReadState,
     Ready,
@@ -48,10 +47,6 @@ from engine.storage.files import is_disk_full
 from engine.storage.log_format import STATE_BYTES, record_bytes
 from engine.storage.snapshots import Snapshot, SnapshotReceiver, SnapshotStore, SnapshotWriter
 from engine.storage.wal import WriteAheadLog
-
-if TYPE_CHECKING:
-    from engine.replica.client_messages import Status
-    from engine.replica.request_handler import RequestHandler
 
 SPACE_CHECK_INTERVAL: Nanos = SECOND // 10
 """Interval at which a full disk is checked for free space."""
@@ -205,9 +200,9 @@ class RaftServer(Server):
         """Return whether committed entries remain to be applied."""
         return self.applier.has_backlog
 
-    def run_once(self) -> Nanos | None:
+    def iterate(self, events: list[Event]) -> Nanos | None:
         """Run one iteration; return the current time while there are entries to apply."""
-        wake_at = super().run_once()
+        wake_at = super().iterate(events)
         may_apply = self.applier.has_backlog and not self.applier.awaits_snapshot
         if may_apply:
             return self.environment.now()
@@ -494,47 +489,3 @@ class RaftServer(Server):
         receiver, self._receiver = self._receiver, None
         assert receiver is not None
         return _metadata(receiver.finish())
-
-
-class ReplicaServer(RaftServer):
-    """Raft server that also handles client and admin requests through a `RequestHandler`.
-
-    `ReplicaProcess` runs it as a process; simulations use other subclasses.
-    """
-
-    def __init__(
-        self,
-        raft: Raft,
-        environment: Environment,
-        log: WriteAheadLog,
-        snapshots: SnapshotStore,
-        request_handler: RequestHandler,
-        limits: ServerLimits,
-    ) -> None:
-        super().__init__(raft, environment, log, snapshots, request_handler, limits)
-        self.raft, self.request_handler = raft, request_handler
-        request_handler.replica = self
-
-    def run_once(self) -> Nanos | None:
-        wake_at = super().run_once()
-        if self.request_handler.has_work(self.environment.now()):  # the next entry can start
-            wake_at = super().run_once()
-        return earliest(wake_at, self.request_handler.next_wakeup)
-
-    def filter_events(self, events: list[Event]) -> list[Event]:
-        now = self.environment.now()
-        return super().filter_events(self.request_handler.translate_events(events, now))
-
-    def apply_ready(self, ready: Ready) -> None:
-        super().apply_ready(ready)
-        sends = self.request_handler.take_sends()
-        if sends:
-            self.environment.send(sends)
-
-    def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
-        """Send encoded replies to clients whose requests arrived in bulk."""
-        raise NotImplementedError
-
-    def status(self, number: int, commands: int, digest: int) -> Status:
-        """Return the status for administrators; the request handler supplies the arguments."""
-        raise NotImplementedError

@@ -47,7 +47,7 @@ from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import Rejected, Status
 from engine.replica.disk_recovery import MAJORITY_LOST, AnnounceMember, DiskRecovery
 from engine.replica.request_handler import ENTRY_BYTES_MAX, RequestHandler
-from engine.sansio import SECOND, Link, Nanos, ReadState, Send, earliest
+from engine.sansio import NEVER, SECOND, Link, Nanos, ReadState, Send, earliest
 from engine.storage.entries import COMMAND, Entry
 
 EXPIRY_INTERVAL: Nanos = SECOND // 20
@@ -115,6 +115,10 @@ class KvRequestHandler(RequestHandler):
     def translate_events(self, events: list[Any], now: Nanos) -> list[Any]:
         self.slowlog.now = now
         return super().translate_events(events, now)
+
+    def on_requests(self, batch: Iterable[tuple[Link, bytes]], now: Nanos) -> None:
+        self.slowlog.now = now
+        self.add_requests(batch)
 
     def add_requests(self, batch: Iterable[tuple[Link, bytes]]) -> None:
         writes, reads, sharded = self._queued_requests, self._pending_reads, self.is_sharded
@@ -184,11 +188,8 @@ class KvRequestHandler(RequestHandler):
             raft_events += self._recover_disks(now)
         if self._confirmed_reads:
             self._answer_reads()
-        if self._reads_ready(now):
-            batch, self._pending_reads = self._pending_reads, []
-            self._read_round_active, self.last_batch = True, len(batch)
-            self.slowlog.read_round_started()
-            raft_events.append(RequestReadIndex(self.add_callback(self._on_reads_confirmed, batch)))
+        if self._pending_reads and self.reads_due_at(now) <= now:
+            raft_events.append(RequestReadIndex(self.start_read_round()))
         if self._expiry_due(now):
             self._expiry_pending = True
             self._expiry_at = now + EXPIRY_INTERVAL
@@ -209,9 +210,25 @@ class KvRequestHandler(RequestHandler):
     def _on_replacement_result(self, answer: Any, _: None) -> None:
         """Ignore the result: the change is requested again until it is done."""
 
-    def _reads_ready(self, now: Nanos) -> bool:
-        can_read = bool(self._pending_reads) and not self._read_round_active
-        return can_read and self.read_batching.should_send(len(self._pending_reads), now)
+    @property
+    def has_only_reads(self) -> bool:
+        return not (self._queued_requests or self._sends or self._confirmed_reads)
+
+    def reads_due_at(self, now: Nanos) -> Nanos:
+        if not self._pending_reads or self._read_round_active:
+            return NEVER
+        batching = self.read_batching
+        return now if batching.should_send(len(self._pending_reads), now) else batching.deadline
+
+    def start_read_round(self) -> int:
+        batch, self._pending_reads = self._pending_reads, []
+        self._read_round_active, self.last_batch = True, len(batch)
+        self.slowlog.read_round_started()
+        return self.add_callback(self._on_reads_confirmed, batch)
+
+    def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
+        self.slowlog.now = now
+        self.on_read_ready(read)
 
     @property
     def next_wakeup(self) -> Nanos | None:
@@ -232,7 +249,7 @@ class KvRequestHandler(RequestHandler):
         return earliest(*times)
 
     def has_work(self, now: Nanos) -> bool:
-        return super().has_work(now) or self._reads_ready(now) or self._expiry_due(now)
+        return super().has_work(now) or self.reads_due_at(now) <= now or self._expiry_due(now)
 
     # --- watches ----------------------------------------------------------------------------------
 

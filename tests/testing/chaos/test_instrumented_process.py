@@ -79,7 +79,7 @@ def subject(*arguments: object, parent: int | None = None) -> CommandResult:
 
 
 def test_failpoints_match_server_loop() -> None:
-    tree = ast.parse(textwrap.dedent(inspect.getsource(Server.run_once)))
+    tree = ast.parse(textwrap.dedent(inspect.getsource(Server.iterate)))
     calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
     names = [
         (call.lineno, ast.literal_eval(call.args[0]))

@@ -20,7 +20,8 @@ from engine.raft.node import Raft
 from engine.raft.validation import MESSAGES
 from engine.replica.apply_loop import ReadSnapshot
 from engine.replica.client_messages import Reconfigure, RequestTransfer
-from engine.replica.server import RaftServer, ReplicaServer, ServerLimits
+from engine.replica.replica_server import ReplicaServer
+from engine.replica.server import RaftServer, ServerLimits
 from engine.sansio import Event, Link, Nanos, Received, RequestBatch, Send
 from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore

@@ -1,0 +1,116 @@
+"""Read probes: ReadIndex (thesis, 6.4) for an idle leader, without a step of the Raft node.
+
+A read needs one fact from a quorum: after the read arrived, its members were still in the leader's
+term. Asking for it changes no state on either side, so neither the node nor its timers take part.
+
+A *probe* is an `AppendEntries` without entries at index 0, which every log contains, with a round
+number from `FIRST_ROUND` on. A follower that does not know probes treats it as a heartbeat, and
+its reply is the same. Probes go to as few followers as a quorum needs. In any other situation, and
+when a reply is late, the read goes to the node (`engine.raft.read_index`), which retries and
+refuses.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from engine.raft.config import MILLISECOND
+from engine.raft.leader import Leader
+from engine.raft.messages import AppendEntries, AppendReply, RequestReadIndex
+from engine.sansio import NEVER, SECOND, Nanos, ReadState, Send
+
+if TYPE_CHECKING:
+    from engine.raft.node import Raft
+
+FIRST_ROUND = 1 << 61
+"""Lowest round number of a probe; the node's own rounds never reach it."""
+PROBE_TIMEOUT: Nanos = 3 * MILLISECOND
+PROBE_PAUSE: Nanos = SECOND // 10
+"""Time without probes after all followers were too slow, as on a network with long delays."""
+
+
+class ReadProbes:
+    """Sends the probes of a leader, one round at a time, and answers them as a follower."""
+
+    def __init__(self, raft: Raft) -> None:
+        self._raft = raft
+        self.deadline = NEVER
+        """Time at which the current round expires."""
+        self._round = FIRST_ROUND
+        self._term = 0
+        self._read = ReadState(0, 0)
+        """Result of the current round."""
+        self._voters: tuple[int, ...] = ()
+        self._unanswered: set[int] = set()
+        self._answered: list[int] = []
+        """Followers that have replied in the last round; the next round asks only them."""
+        self._asked_all = False
+        self._paused_until: Nanos = 0
+
+    def can_start(self, applied_index: int, now: Nanos) -> bool:
+        """Return whether this member leads, knows the commit index, and has applied it."""
+        raft, role = self._raft, self._raft.role
+        return (
+            type(role) is Leader
+            and applied_index >= raft.commit_index >= role.term_start_index
+            and raft.membership.is_voter
+            and not raft.membership.outgoing
+            and self.deadline == NEVER
+            and now >= self._paused_until
+        )
+
+    def start(self, context: int, now: Nanos) -> list[Send]:
+        """Start a round and return its probes. Call `result` next: a single voter needs none."""
+        raft, voters, asked = self._raft, self._raft.membership.voters, self._answered
+        term, node_id, links = raft.term, raft.node_id, raft.membership.links
+        self._asked_all = voters != self._voters or len(asked) < len(voters) // 2
+        if self._asked_all:
+            asked = [member for member in voters if member != node_id]
+        self._round = number = self._round + 1
+        self._term, self._voters, self._unanswered, self._answered = term, voters, set(asked), []
+        self._read, self.deadline = ReadState(context, raft.commit_index), now + PROBE_TIMEOUT
+        sends = []
+        for member in asked:
+            probe = AppendEntries(term, node_id, member, 0, 0, 0, number, ())
+            sends.append(Send(links[member], probe))
+        return sends
+
+    def on_reply(self, reply: AppendReply) -> None:
+        """Count a reply to a probe. A rejection does not count: it may have the current term and
+        the round of an earlier one."""
+        if (
+            reply.round == self._round
+            and reply.term == self._term
+            and reply.accepted
+            and reply.to == self._raft.node_id
+            and reply.sender in self._unanswered
+        ):
+            self._unanswered.remove(reply.sender)
+            self._answered.append(reply.sender)
+
+    def result(self) -> ReadState | None:
+        """End the round and return its read, if a quorum has replied."""
+        if self.deadline == NEVER or len(self._answered) < len(self._voters) // 2:
+            return None
+        del self._answered[len(self._voters) // 2 :]
+        self._unanswered.clear()
+        self.deadline = NEVER
+        return self._read
+
+    def expire(self, now: Nanos) -> RequestReadIndex:
+        """End the round without a result, and return its read as a request for the node."""
+        self._answered, self.deadline = [], NEVER
+        self._unanswered.clear()
+        if self._asked_all:
+            self._paused_until = now + PROBE_PAUSE
+        return RequestReadIndex(self._read.context)
+
+    def reply_to(self, probe: AppendEntries) -> AppendReply | None:
+        """Return the reply to a probe of the known leader; None if the node has to handle it."""
+        raft = self._raft
+        term, sender, to, _, _, _, number, _ = probe
+        if (term, sender, to) != (raft.term, raft.leader, raft.node_id):
+            return None
+        if not raft.state_is_synced():
+            return None
+        return AppendReply(term, to, sender, 0, number, True, 0, 0, 0, False, False)

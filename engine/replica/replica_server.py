@@ -1,0 +1,144 @@
+"""Replica server: a Raft server that also handles the requests of clients and administrators.
+
+An iteration that has only reads, read probes and their replies is a *short iteration*: it skips the
+Raft node, the log and all timers, which it cannot affect (`engine.raft.read_probes`).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from engine.raft.messages import AppendEntries, AppendReply
+from engine.raft.read_probes import FIRST_ROUND, ReadProbes
+from engine.replica.request_handler import CLIENT_ROLES
+from engine.replica.server import RaftServer, ServerLimits
+from engine.sansio import (
+    NEVER,
+    POLL_BYTES_MAX,
+    POLL_FRAMES_MAX,
+    Environment,
+    Event,
+    Link,
+    Nanos,
+    Ready,
+    Received,
+    RequestBatch,
+    Send,
+    earliest,
+)
+
+if TYPE_CHECKING:
+    from engine.raft.node import Raft
+    from engine.replica.client_messages import Status
+    from engine.replica.request_handler import RequestHandler
+    from engine.storage.snapshots import SnapshotStore
+    from engine.storage.wal import WriteAheadLog
+
+
+class ReplicaServer(RaftServer):
+    """Raft server with a `RequestHandler` as its state machine.
+
+    `ReplicaProcess` runs it as a process; simulations use other subclasses.
+    """
+
+    def __init__(
+        self,
+        raft: Raft,
+        environment: Environment,
+        log: WriteAheadLog,
+        snapshots: SnapshotStore,
+        request_handler: RequestHandler,
+        limits: ServerLimits,
+    ) -> None:
+        super().__init__(raft, environment, log, snapshots, request_handler, limits)
+        self.raft, self.request_handler = raft, request_handler
+        request_handler.replica = self
+        self.probes = ReadProbes(raft)
+        self.short_iterations = 0
+        self._idle_until: Nanos = 0
+        """Time at which the next full iteration is due."""
+
+    def run_once(self) -> Nanos | None:
+        environment, handler, probes = self.environment, self.request_handler, self.probes
+        events = environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX)
+        now = environment.now()
+        others, only_requests = self._handle_probes(events, now)
+        if now >= probes.deadline:
+            others.append(probes.expire(now))
+        elif events and only_requests and now < self._idle_until:
+            for batch in others:
+                handler.on_requests(batch.requests, now)
+            others = []
+            if handler.has_only_reads and (wake_at := self._start_reads(now)) is not None:
+                self.short_iterations += 1
+                return wake_at
+        wake_at = self.iterate(others)
+        if handler.has_work(environment.now()):  # the next entry can start
+            wake_at = self.iterate([])
+        wake_at = earliest(wake_at, handler.next_wakeup)
+        self._idle_until = NEVER if wake_at is None else wake_at
+        return wake_at if probes.deadline == NEVER else min(self._idle_until, probes.deadline)
+
+    def _handle_probes(self, events: list[Any], now: Nanos) -> tuple[list[Any], bool]:
+        """Handle probes and their replies. Return the other events, and whether all of those are
+        batches of requests."""
+        others, only_requests = [], True
+        for event in events:
+            if type(event) is RequestBatch:
+                others.append(event)
+                continue
+            if type(event) is Received:
+                link, message = event
+                kind = type(message)
+                is_append = kind is AppendEntries or kind is AppendReply
+                if is_append and message.round >= FIRST_ROUND and link.role not in CLIENT_ROLES:
+                    if self._handle_probe(link, message, now):
+                        continue
+                    if kind is AppendReply:  # the node has only its own rounds
+                        event = Received(link, message._replace(round=0))
+            others.append(event)
+            only_requests = False
+        return others, only_requests
+
+    def _handle_probe(self, link: Link, message: Any, now: Nanos) -> bool:
+        """Handle a probe or its reply; return False if the node has to handle it."""
+        if type(message) is AppendEntries:
+            if (reply := self.probes.reply_to(message)) is not None:
+                self.environment.send((Send(link, reply),))
+            return reply is not None
+        self.probes.on_reply(message)
+        if (read := self.probes.result()) is not None:
+            self.request_handler.on_reads_probed(read, now)
+        return bool(message.term <= self.raft.term)
+
+    def _start_reads(self, now: Nanos) -> Nanos | None:
+        """Start a round of probes if one is due. Return the time of the next iteration, or None if
+        the waiting reads need a full one."""
+        handler, probes = self.request_handler, self.probes
+        due_at = handler.reads_due_at(now)
+        if due_at > now:
+            return min(due_at, self._idle_until, probes.deadline)
+        if not probes.can_start(self.applier.applied_index, now):
+            return None
+        self.environment.send(probes.start(handler.start_read_round(), now))
+        if (read := probes.result()) is not None:
+            handler.on_reads_probed(read, now)
+        return min(self._idle_until, probes.deadline) if handler.has_only_reads else None
+
+    def filter_events(self, events: list[Event]) -> list[Event]:
+        now = self.environment.now()
+        return super().filter_events(self.request_handler.translate_events(events, now))
+
+    def apply_ready(self, ready: Ready) -> None:
+        super().apply_ready(ready)
+        sends = self.request_handler.take_sends()
+        if sends:
+            self.environment.send(sends)
+
+    def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
+        """Send encoded replies to clients whose requests arrived in bulk."""
+        raise NotImplementedError
+
+    def status(self, number: int, commands: int, digest: int) -> Status:
+        """Return the status for administrators; the request handler supplies the arguments."""
+        raise NotImplementedError
