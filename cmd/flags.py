@@ -21,9 +21,31 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise UsageError(f"{message} (see `{self.prog} --help`).")
 
+    def positional(self, name: str, metavar: str, help_text: str) -> None:
+        """Add a positional argument."""
+        self.add_argument(name, metavar=metavar, help=help_text)
+
+    def positionals(self, name: str, metavar: str, help_text: str) -> None:
+        """Add a positional argument that is a list of one or more words."""
+        self.add_argument(name, nargs="+", metavar=metavar, help=help_text)
+
     def flag(self, name: str, help_text: str) -> None:
         """Add an option without a value."""
         self.add_argument(name, action="store_true", help=help_text)
+
+    def exclusive_flags(self, help_texts: dict[str, str]) -> None:
+        """Add options without a value, of which at most one may be given."""
+        group = self.add_mutually_exclusive_group()
+        for name, help_text in help_texts.items():
+            group.add_argument(name, action="store_true", help=help_text)
+
+    def switch(self, name: str, help_text: str) -> None:
+        """Add `--NAME` and `--no-NAME`; the value is None without them."""
+        self.add_argument(name, action=argparse.BooleanOptionalAction, help=help_text)
+
+    def hidden_option(self, name: str) -> None:
+        """Add an option with a text, which the help does not show."""
+        self.add_argument(name, default="", help=argparse.SUPPRESS)
 
     def option(self, name: str, metavar: str, help_text: str = "", **details: Any) -> None:
         """Add an option with a value; `details` are other arguments of `add_argument`."""

@@ -62,6 +62,10 @@ def main(argv: list[str] | None = None) -> int:
     for stream in (sys.stdout, sys.stderr):  # for file names that the terminal cannot show
         if hasattr(stream, "reconfigure"):
             stream.reconfigure(errors="backslashreplace")
+    if sys.argv[1:3] == ["mr", "run"]:
+        import gc
+
+        gc.set_threshold(50_000)  # imports create thousands of objects, and no garbage
     exit_process(run(sys.argv[1:]))
 
 
@@ -143,9 +147,7 @@ def verb_main(verb: str) -> Callable[[list[str]], int]:
         from engine.errors import UsageError
 
         raise UsageError(f"There is no `engine {verb}`: {suggestion(verb, VERBS)}.")
-    from importlib import import_module
-
-    main: Callable[[list[str]], int] = import_module(f"engine_cmd.{verb}").main
+    main: Callable[[list[str]], int] = __import__(f"engine_cmd.{verb}", fromlist=["main"]).main
     return main
 
 

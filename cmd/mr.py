@@ -8,19 +8,17 @@ from __future__ import annotations
 
 import os
 import sys
-from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
 from contextlib import nullcontext
 
 from engine.static_typing import TYPE_CHECKING
-from engine_cmd.flags import CommandGroup, Parser, int_between, keys_flag, print_result, to_float
+from engine_cmd.mr_flags import job_arguments, make_request, non_negative_int, run_arguments
+from engine_cmd.plain_flags import PlainParser
 
 if TYPE_CHECKING:
-    from engine.mapreduce.job import Job
-    from engine.mapreduce.request import Request
+    from argparse import Namespace
 
-APP_HELP = "a built-in (engine mr apps), module:Class, or FILE.py with one Job (FILE.py:Class)"
-MEGABYTE = 1 << 20
-UNITS = {"": MEGABYTE, "K": 1 << 10, "M": MEGABYTE, "G": 1 << 30, "T": 1 << 40}
+    from engine.mapreduce.job import Job
+    from engine_cmd.flags import CommandGroup, Parser
 
 EXAMPLES = """\
 examples:
@@ -32,6 +30,27 @@ examples:
 """
 
 
+def main(argv: list[str]) -> int:
+    """Run a verb. An ordinary command line of `run` needs neither `argparse` nor other verbs."""
+    if argv[:1] == ["run"]:
+        parser = PlainParser()
+        run_arguments(parser)
+        if (flags := parser.parse(argv[1:])) is not None:
+            return _run_job(flags)
+    code: int = _verbs().main(argv)
+    return code
+
+
+def _verbs() -> CommandGroup:
+    from engine_cmd.flags import CommandGroup
+
+    return CommandGroup("mr", EXAMPLES, (run, sequential, coordinator, worker, apps))
+
+
+def _parser(verb: str, description: str) -> Parser:
+    return _verbs().parser(verb, description)
+
+
 # --- verbs ---------------------------------------------------------------------------------------
 
 
@@ -41,22 +60,23 @@ def run(argv: list[str]) -> int:
         "Run a job on every core of this machine, or on a Spark cluster.\n"
         "Its output depends neither on the number of workers nor on where it runs."
     )
-    parser = MR.parser("run", description)
+    parser = _parser("run", description)
     parser.epilog = EXAMPLES
-    _run_arguments(parser)
+    run_arguments(parser)
     return _run_job(parser.parse_args(argv))
 
 
 def run_job(job: type[Job], argv: list[str]) -> int:
     """Run the job of a program; return the exit code. The flags are those of `run`, without APP."""
     from engine.mapreduce.loading.job_loader import job_name_of
+    from engine_cmd.flags import Parser
 
     parser = Parser(
         prog=os.path.basename(sys.argv[0]) or job.__name__,
         description=_job_description(job),
         epilog=_options_text(job),
     )
-    _run_arguments(parser, app=False)
+    run_arguments(parser, app=False)
     flags = parser.parse_args(argv)
     flags.app, flags.job = job_name_of(job), job
     return _run_job(flags)
@@ -81,23 +101,25 @@ def _options_text(job: type[Job]) -> str | None:
 
 def sequential(argv: list[str]) -> int:
     """run a job in one process with one output file: the reference"""
-    parser = MR.parser("sequential", "Run a job in this process and write one file, mr-out-0.")
-    _job_arguments(parser, parallel=False)
+    parser = _parser("sequential", "Run a job in this process and write one file, mr-out-0.")
+    job_arguments(parser, parallel=False)
     parser.set_defaults(on="inline", workers=1, reducers=1)
     return _run_job(parser.parse_args(argv))
 
 
 def coordinator(argv: list[str]) -> int:
     """coordinate a job; workers join by its address"""
+    from engine_cmd.flags import keys_flag
+
     description = "Coordinate a job and print the address that workers join."
-    parser = MR.parser("coordinator", description)
-    _job_arguments(parser)
+    parser = _parser("coordinator", description)
+    job_arguments(parser)
     help_text = "ipc:///PATH or tcp://127.0.0.1:*; any other tcp with --keys"
     parser.option("--listen", "ENDPOINT", help_text, required=True)
     parser.option("--advertise", "ENDPOINT", "address that workers connect to", default="")
     keys_flag(parser, "keys")
     help_text = "own worker processes (default: 0)"
-    parser.option("--workers", "N", help_text, type=_non_negative_int, default=0)
+    parser.option("--workers", "N", help_text, type=non_negative_int, default=0)
     parser.set_defaults(on="local")
     flags = parser.parse_args(argv)
     if not flags.listen:  # "" is a local socket, which needs no keys
@@ -107,7 +129,11 @@ def coordinator(argv: list[str]) -> int:
 
 def worker(argv: list[str]) -> int:
     """work for a coordinator until its job ends"""
-    parser = MR.parser("worker", "Join a coordinator and work until its job ends.")
+    from argparse import SUPPRESS
+
+    from engine_cmd.flags import keys_flag
+
+    parser = _parser("worker", "Join a coordinator and work until its job ends.")
     parser.option("--join", "ENDPOINT", "address that the coordinator printed", required=True)
     keys_flag(parser, "token")
     parser.option("--token", "FILE", "the coordinator's token file (tcp only)", default=SUPPRESS)
@@ -125,139 +151,16 @@ def worker(argv: list[str]) -> int:
 
 def apps(argv: list[str]) -> int:
     """list the built-in jobs"""
-    parser = MR.parser("apps", "List the built-in jobs.")
+    parser = _parser("apps", "List the built-in jobs.")
     parser.flag("--json", "one JSON object")
     flags = parser.parse_args(argv)
     from engine.mapreduce.apps import SUMMARIES
+    from engine_cmd.flags import print_result
 
     width = max(map(len, SUMMARIES))
     lines = [f"{name:<{width}}  {summary}" for name, summary in SUMMARIES.items()]
     print_result(flags, {"apps": SUMMARIES}, "\n".join(lines))
     return 0
-
-
-MR = CommandGroup("mr", EXAMPLES, (run, sequential, coordinator, worker, apps))
-main = MR.main
-
-
-# --- flags ---------------------------------------------------------------------------------------
-
-
-def _run_arguments(parser: Parser, *, app: bool = True) -> None:
-    """Add the flags of `run`."""
-    _job_arguments(parser, app=app)
-    help_text = "inline (one process), local (worker processes) or spark://HOST:PORT"
-    places = _Places(("inline", "local", "spark://HOST:PORT"))
-    parser.option("--on", "WHERE", help_text, choices=places, default="")
-    help_text = "setting of the Spark session"
-    parser.repeatable("--conf", "NAME=VALUE", help_text, type=_name_and_value)
-    parser.option(
-        "--workers", "N", "worker processes (default: number of cores)", type=_positive_int
-    )
-
-
-def _job_arguments(parser: Parser, *, parallel: bool = True, app: bool = True) -> None:
-    """Add the flags of all verbs that run a job; some only apply to `parallel` ones."""
-    if app:
-        parser.add_argument("app", metavar="APP", help=APP_HELP)
-    help_text = (
-        "files, directories, globs such as 'logs/**/*.gz', - for standard input, "
-        "URLs such as s3://… or https://…, or kv://… for the keys of a store"
-    )
-    parser.add_argument("inputs", nargs="+", metavar="INPUT", help=help_text)
-    help_text = "directory or URL for mr-out-0 … and the manifest, or kv://… for a store"
-    parser.option("--out", "OUT", help_text, required=True)
-    if parallel:
-        help_text = "output files (default 10)"
-        parser.option("--reducers", "R", help_text, type=_positive_int, default=10)
-    help_text = "of the output: text (default), csv, jsonl, parquet or pairs"
-    parser.option("--format", "NAME", help_text, dest="output_format", default="")
-    parser.option("--compress", "NAME", "compress the output: gzip, bz2, xz or zstd", default="")
-    parser.option("--top", "K", "print the K largest values", type=_positive_int)
-    parser.option("--scratch", "DIR", "directory for temporary run files (default: in --out)")
-    parser.option("--memory", "MB", "memory per worker: 512, 512M or 1G", type=_memory_bytes)
-    help_text = "bad records and keys to skip"
-    parser.option("--skip-bad", "N", help_text, type=_non_negative_int, default=0)
-    existing = parser.add_mutually_exclusive_group()
-    existing.add_argument("--resume", action="store_true", help="resume a killed job")
-    existing.add_argument("--force", action="store_true", help="replace an earlier job's output")
-    parser.flag("--fold-case", "ignore upper and lower case (wordcount)")
-    parser.repeatable("--set", "NAME=VALUE", "option of the job", type=_name_and_value)
-    parser.option("--encoding", "NAME", "encoding of inputs without a byte-order mark", default="")
-    parser.flag("--json", "the result, or the error, as one JSON object")
-    parser.add_argument("--isa", default="", help=SUPPRESS)
-    if parallel:
-        parser.option("--record-timeout", "S", "time limit for one record", type=_positive_seconds)
-    _watch_arguments(parser)
-
-
-def _watch_arguments(parser: Parser) -> None:
-    """Add the flags that show what a job does."""
-    help_text = "progress and time left on stderr (default: if it is a terminal)"
-    parser.add_argument("--progress", action=BooleanOptionalAction, help=help_text)
-    parser.flag("--status", "serve a status page to this machine, and write OUT-report.html")
-    help_text = "like --status, at this port (default: a free one)"
-    parser.option("--status-port", "PORT", help_text, type=int_between(0, 65535))
-    parser.option("--report", "FILE", "write a report when the job ends: HTML, or FILE.json")
-
-
-class _Places(tuple[str, ...]):
-    """Choices of `--on`, to which the address of any Spark master belongs."""
-
-    def __contains__(self, place: object) -> bool:
-        return super().__contains__(place) or str(place).startswith("spark://")
-
-
-def _positive_int(text: str) -> int:
-    if text.isascii() and text.isdigit() and int(text) > 0:
-        return int(text)
-    raise ArgumentTypeError(f"{text!r} is not a whole number above 0")
-
-
-def _non_negative_int(text: str) -> int:
-    if text.isascii() and text.isdigit():
-        return int(text)
-    raise ArgumentTypeError(f"{text!r} is not a whole number")
-
-
-def _positive_seconds(text: str) -> float:
-    seconds: float = to_float(text)
-    if 0 < seconds < float("inf"):
-        return seconds
-    raise ArgumentTypeError(f"{text!r} is not a number of seconds above 0")
-
-
-def _memory_bytes(text: str) -> int:
-    """Parse an amount of memory: a number of MB, or one with the unit K, M, G or T (or KB, KiB)."""
-    number = text.strip().upper()
-    if number[-1:] == "B":
-        number = number[:-2] if number[-2:-1] == "I" else number[:-1]
-    unit = number[-1:] if number[-1:] in ("K", "M", "G", "T") else ""
-    digits = number.removesuffix(unit)
-    if digits.isascii() and digits.isdigit() and int(digits) > 0:
-        return int(digits) * UNITS[unit]
-    raise ArgumentTypeError(f"{text!r} is not an amount of memory; give 512, 512M or 1G")
-
-
-def _name_and_value(text: str) -> tuple[str, str]:
-    name, separator, value = text.partition("=")
-    if name and separator:
-        return name, value
-    raise ArgumentTypeError(f"{text!r} is not NAME=VALUE")
-
-
-def _make_request(flags: Namespace) -> Request:
-    """Return the request. Flags have the names of its fields; for flags that a verb lacks, it has
-    defaults."""
-    from engine.mapreduce.client import Request
-
-    fields = {name: value for name, value in vars(flags).items() if name in Request._fields}
-    fields["inputs"] = tuple(flags.inputs)
-    if flags.progress is None:
-        fields["progress"] = sys.stderr.isatty()
-    fields["options"] = (*flags.set, *([("fold_case", "yes")] if flags.fold_case else []))
-    fields["spark_settings"] = tuple(getattr(flags, "conf", ()))
-    return Request(**fields)
 
 
 # --- running -------------------------------------------------------------------------------------
@@ -268,7 +171,7 @@ def _run_job(flags: Namespace) -> int:
     from engine.mapreduce import client
     from engine_cmd.mr_results import print_summary, stdout_to_stderr
 
-    request = _make_request(flags)
+    request = make_request(flags)
     port = 0 if flags.status and flags.status_port is None else flags.status_port
     with stdout_to_stderr() if flags.json else nullcontext():
         if port is None and flags.report is None:

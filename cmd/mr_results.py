@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 
+from engine.json_text import json_text
 from engine.mapreduce.units import format_bytes, plural
+from engine.runtime.termination import is_main_thread
 from engine.static_typing import TYPE_CHECKING, Any
-from engine_cmd.flags import print_json
 
 if TYPE_CHECKING:
     from engine.mapreduce.request import Request, Summary
@@ -18,13 +18,16 @@ if TYPE_CHECKING:
 
 def print_summary(request: Request, summary: Summary, top: int | None, as_json: bool) -> None:
     """Print the result of a finished job, with its `top` largest values."""
-    from engine.mapreduce.top_k import top_k
+    table = []
+    if top:
+        from engine.mapreduce.top_k import top_k
 
-    table = top_k(summary.output, top) if top else []
+        table = top_k(summary.output, top)
     for warning in summary.warnings:
         print(f"engine: {warning}", file=sys.stderr)
     if as_json:
-        print_json(summary_json(summary) | ({"top": table} if top else {}))
+        result = summary_json(summary) | ({"top": table} if top else {})
+        print(json_text(result, ensure_ascii=False), flush=True)
         return
     for sample in summary.samples:
         print(f"engine: skipped: {sample}", file=sys.stderr)
@@ -48,7 +51,7 @@ def stdout_to_stderr() -> Iterator[None]:
     The file descriptors are exchanged too, since worker processes inherit them. In a program with
     other threads, which may be writing, nothing is changed.
     """
-    if threading.current_thread() is not threading.main_thread() or sys.stderr is None:
+    if not is_main_thread() or sys.stderr is None:
         yield
         return
     try:

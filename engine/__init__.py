@@ -4,7 +4,8 @@ Every server and worker is a separate process. Protocol logic has no I/O (`sansi
 on real sockets and disks and in a simulator. The packages, lowest layer first; `tests/` check that
 imports run downwards only:
 
-0. `errors`; `record`: named tuples; `static_typing`; `kernels`: compiled loops, from `ext/`
+0. `errors`; `record`: named tuples; `static_typing`; `json_text`;
+   `kernels`: compiled loops, from `ext/`
 1. `sansio`: core, environment and server loop; `sessions`: duplicate-request table;
    `wire.codec` and `wire.envelope`: encoding of messages
 2. `rpc`: client calls with retries; `replication_queue`: operations that a backup has not

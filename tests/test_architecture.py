@@ -17,6 +17,7 @@ LAYERS = (
         "engine.closeable",
         "engine.deprecation",
         "engine.errors",
+        "engine.json_text",
         "engine.kernels",
         "engine.record",
     ),

@@ -19,11 +19,11 @@ in its objects or on the stack; globals are constant after their setup, or have 
 used by one thread at a time, and may then be passed to another one.
 """
 
-import importlib.machinery
+import _imp
 import os
 
 if not any(
-    name.endswith(tuple(importlib.machinery.EXTENSION_SUFFIXES))
+    name.endswith(tuple(_imp.extension_suffixes()))
     for name in os.listdir(os.path.dirname(__file__))
 ):
     raise ImportError(

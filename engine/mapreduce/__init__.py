@@ -25,7 +25,6 @@ Differences from the paper (Dean and Ghemawat, "MapReduce", OSDI 2004)
 
 from __future__ import annotations
 
-import importlib
 import sys
 from collections.abc import Sequence
 
@@ -46,6 +45,8 @@ def __getattr__(name: str) -> Any:
     """Import a name when it is first used, since most processes need only `Job`."""
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    import importlib
+
     return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
 
 
@@ -56,6 +57,8 @@ def main(job: type[Job], argv: Sequence[object] | None = None) -> int:
     name. Globals and class attributes that the program has set before the call, and that the job
     uses, have the same values in the workers. Paths and numbers in `argv` are converted to text.
     """
+    import importlib
+
     # The command line is a higher layer, so it is imported by name when it is needed.
     program = importlib.import_module("engine_cmd.main")
     code: int = program.run_job(job, sys.argv[1:] if argv is None else [str(word) for word in argv])

@@ -17,7 +17,6 @@ from time import monotonic
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.finished_output import check_same_job, finished_summary, last_step
 from engine.mapreduce.inputs.input_files import is_url, public_name
 from engine.mapreduce.job import Pipeline
 from engine.mapreduce.loading.job_loader import find_job_class
@@ -66,6 +65,7 @@ def _run_steps(request: Request) -> Summary:
     request = request._replace(loaded=cls)
     if not issubclass(cls, Pipeline):
         return _run_job(request)
+    from engine.mapreduce.finished_output import last_step
     from engine.mapreduce.pipeline import run_pipeline
 
     last = last_step(request)
@@ -78,6 +78,8 @@ def _run_job(request: Request) -> Summary:
     output = OutputDirectory(request.out)
     state = output.acquire(force=request.force, resume=request.resume)
     if state == "complete":
+        from engine.mapreduce.finished_output import check_same_job, finished_summary
+
         manifest = read_manifest(output.path)
         assert manifest is not None
         check_same_job(request, output.path, manifest)

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterable, Mapping
 
 from engine.errors import RefusedError, UsageError
+from engine.json_text import json_text
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.inputs import splits
 from engine.mapreduce.inputs.input_copies import Copier, make_input_copies, spool_streams
@@ -204,9 +205,7 @@ def _add_hidden_files(
 
 def _encode_names(names: dict[str, str]) -> str:
     """Return the journal entry "given": paths of files or folders, each with its name."""
-    import json
-
-    return json.dumps(list(names.items()))
+    return json_text(list(names.items()))
 
 
 def _original_names(inputs: list[splits.InputFile], extra: dict[str, str]) -> dict[str, str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import resource
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -303,7 +302,11 @@ def _summary_of(
     from engine.runtime.limits import peak_memory_of
 
     # Linux's ru_maxrss includes the memory of the parent process.
-    own_peak = peak_memory_of(os.getpid()) or resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    own_peak = peak_memory_of(os.getpid())
+    if not own_peak:
+        import resource
+
+        own_peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     counters = dict(result.counters)
     names = ("committed", "failed", "lost", "stale", "superseded", "copies")
     attempts = {name: counters.get(name, 0) for name in names}

@@ -11,11 +11,11 @@ from __future__ import annotations
 import os
 import signal
 import sys
-import threading
 from collections.abc import Callable
 
 from engine.errors import EngineError
 from engine.kernels.process import parent_death_signal, set_title
+from engine.runtime.termination import is_main_thread
 from engine.static_typing import Any
 
 Target = Callable[[int, str, tuple[Any, ...]], None]
@@ -35,7 +35,7 @@ def lasting_parent() -> int | None:
     The kernel kills the child when the thread that started it ends, so only the main thread may
     request that.
     """
-    return os.getpid() if threading.current_thread() is threading.main_thread() else None
+    return os.getpid() if is_main_thread() else None
 
 
 def become_child(title: str, parent: int | None, pipe: int | None) -> None:

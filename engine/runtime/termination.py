@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import _thread
 import os
-import signal
-import threading
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from engine.static_typing import Any
+from engine.static_typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import signal
+else:
+    import _signal as signal  # the same functions, without the slow import of `enum`
 
 
 class Terminated(KeyboardInterrupt):
@@ -17,13 +22,19 @@ class Terminated(KeyboardInterrupt):
     exit_code = 128 + signal.SIGTERM
 
 
+def is_main_thread() -> bool:
+    """Return whether this is the main thread; without `threading`, a program has no other."""
+    threading = sys.modules.get("threading")
+    return threading is None or threading.current_thread() is threading.main_thread()
+
+
 @contextmanager
 def termination() -> Iterator[None]:
     """Let SIGTERM unwind the stack instead of ending the process at once.
 
     Only in this process: one that is forked meanwhile has the handler that was set before.
     """
-    if threading.current_thread() is not threading.main_thread():
+    if not is_main_thread():
         yield
         return
     before = signal.signal(signal.SIGTERM, _terminate)
@@ -47,7 +58,7 @@ class _Fork:
 
     def __init__(self) -> None:
         self.handler: Any = signal.SIG_DFL
-        self._masks = threading.local()
+        self._masks = _thread._local()
 
     def prepare(self) -> None:
         """Block SIGTERM if it has the handler of `termination`."""

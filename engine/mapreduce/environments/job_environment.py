@@ -15,7 +15,6 @@ from engine.errors import JobFailed
 from engine.mapreduce import messages
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
-from engine.runtime.process_activity import read_activity
 from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Synced, Write
 from engine.static_typing import Any
 from engine.storage.files import is_disk_full, remove_tree, unlink_if_exists
@@ -90,6 +89,8 @@ class JobEnvironment(Environment):
             _remove_while_written(self.output.parts_path)
 
     def _probe(self, work: messages.Probe) -> tuple[messages.Activity, ...]:
+        from engine.runtime.process_activity import read_activity
+
         local = ((node, pid) for node, pid in work.processes if self.is_local(node, pid))
         found = ((node, read_activity(pid)) for node, pid in local)
         return tuple(messages.Activity(node, *activity) for node, activity in found if activity)

@@ -7,7 +7,6 @@ the first through a local copy.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Mapping
 
 from engine.mapreduce.store_url import is_store_url
@@ -57,7 +56,11 @@ def stream_input(path: str, source: str = "") -> InputFile:
 
 def is_url(text: str) -> bool:
     """Return whether an INPUT or a path begins with a scheme, such as `s3://`."""
-    return "://" in text and re.match(r"(\w+::)*[A-Za-z][\w+.-]*://", text) is not None
+    if "://" not in text:
+        return False
+    import re
+
+    return re.match(r"(\w+::)*[A-Za-z][\w+.-]*://", text) is not None
 
 
 def is_local(path: str) -> bool:
@@ -69,6 +72,8 @@ def public_name(text: str) -> str:
     """Return an INPUT without the parts of a URL that may be secret: user, password and query."""
     if not is_url(text) or is_store_url(text):
         return text
+    import re
+
     scheme, _, rest = text.partition("://")
     # The second form is a password with a slash, which is no valid URL but still a secret.
     rest = re.sub(r"^[^/]*@|^[^/:@[]*:(?![0-9]+/)[^@]*@", "", rest)
@@ -107,8 +112,12 @@ def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]])
         for path, manifest in manifests.items()
         if manifest.get("sorted") is True or "output" in manifest
     }
+    if not numbered:
+        return ordered
+    import re
+
     places: dict[str, list[tuple[int, int, str]]] = {}
-    for place, path in enumerate(ordered if numbered else ()):
+    for place, path in enumerate(ordered):
         folder, name = os.path.split(path)
         if folder in numbered and (found := re.match(r"mr-out-(\d+)", name)):
             places.setdefault(folder, []).append((int(found[1]), place, path))

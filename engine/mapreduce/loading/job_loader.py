@@ -239,14 +239,13 @@ def _import_named(module: str, app: str) -> type[Job]:
 
 
 def _import_module(module: str, app: str) -> ModuleType:
-    import importlib
-
     if module == "__main__":
         raise UsageError(f"{app}: __main__ is not imported again; name the job by its file.")
     if os.getcwd() not in sys.path:  # a module in the working directory, as with `python -m`
         sys.path.append(os.getcwd())
     with _wrap_import_errors(module, app):
-        return importlib.import_module(module)
+        __import__(module)  # not `importlib`, which a small job would import only for this
+    return sys.modules[module]
 
 
 def _import_file(path: str) -> ModuleType:

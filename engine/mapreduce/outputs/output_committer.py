@@ -24,6 +24,7 @@ import os
 from collections.abc import Callable, Container
 
 from engine.errors import EngineError, RefusedError
+from engine.json_text import json_text
 from engine.mapreduce.messages import OutputAccepted, Publish
 from engine.mapreduce.outputs.output_formats import OutputFormat, format_of_manifest, measure_file
 from engine.static_typing import Any, BinaryIO
@@ -36,7 +37,6 @@ from engine.storage.files import (
     write_atomically,
 )
 from engine.storage.journal import Journal
-from engine.wire.addresses import is_valid_socket_path, private_address
 
 MANIFEST = "manifest.json"
 MANIFESTS = (MANIFEST, f"_{MANIFEST}")
@@ -199,6 +199,8 @@ class OutputDirectory:
         If its path is too long for a socket (107 bytes), a private temporary directory is used. Its
         path is written to `.job`, so that a later cleanup finds it.
         """
+        from engine.wire.addresses import is_valid_socket_path, private_address
+
         path = os.path.join(self.job_path, "socket")
         if is_valid_socket_path(path):
             return f"ipc://{path}"
@@ -362,9 +364,7 @@ def listed_outputs(manifest: dict[str, Any] | None) -> set[str]:
 
 def write_manifest(out: str, manifest: dict[str, Any]) -> None:
     """Write or replace the manifest of an output directory, durably."""
-    import json
-
-    text = json.dumps(manifest, indent=1) + "\n"
+    text = json_text(manifest, indent=1) + "\n"
     write_atomically(os.path.join(out, manifest_name(manifest)), text.encode())
 
 

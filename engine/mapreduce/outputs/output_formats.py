@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from importlib import import_module
 from sys import version_info
 
 from engine.errors import JobFailed, UsageError
@@ -163,6 +162,8 @@ class OutputFormat(Record):
         return closing(stream)
 
     def _compression_module(self) -> Any:
+        from importlib import import_module
+
         name = COMPRESSIONS[self.compression][1]
         try:
             return import_module(name)

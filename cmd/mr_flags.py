@@ -1,0 +1,153 @@
+"""Flags of the commands that run a job, and their conversion to a `Request`.
+
+They are declared in a `Parser` or in a `PlainParser`, so `argparse` is imported only for an error.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from engine.static_typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from engine.mapreduce.request import Request
+    from engine_cmd.flags import Parser
+    from engine_cmd.plain_flags import PlainParser
+
+APP_HELP = "a built-in (engine mr apps), module:Class, or FILE.py with one Job (FILE.py:Class)"
+MEGABYTE = 1 << 20
+UNITS = {"": MEGABYTE, "K": 1 << 10, "M": MEGABYTE, "G": 1 << 30, "T": 1 << 40}
+
+
+def run_arguments(parser: Parser | PlainParser, *, app: bool = True) -> None:
+    """Add the flags of `run`."""
+    job_arguments(parser, app=app)
+    help_text = "inline (one process), local (worker processes) or spark://HOST:PORT"
+    places = _Places(("inline", "local", "spark://HOST:PORT"))
+    parser.option("--on", "WHERE", help_text, choices=places, default="")
+    help_text = "setting of the Spark session"
+    parser.repeatable("--conf", "NAME=VALUE", help_text, type=_name_and_value)
+    parser.option(
+        "--workers", "N", "worker processes (default: number of cores)", type=_positive_int
+    )
+
+
+def job_arguments(parser: Parser | PlainParser, *, parallel: bool = True, app: bool = True) -> None:
+    """Add the flags of all verbs that run a job; some only apply to `parallel` ones."""
+    if app:
+        parser.positional("app", "APP", APP_HELP)
+    help_text = (
+        "files, directories, globs such as 'logs/**/*.gz', - for standard input, "
+        "URLs such as s3://… or https://…, or kv://… for the keys of a store"
+    )
+    parser.positionals("inputs", "INPUT", help_text)
+    help_text = "directory or URL for mr-out-0 … and the manifest, or kv://… for a store"
+    parser.option("--out", "OUT", help_text, required=True)
+    if parallel:
+        help_text = "output files (default 10)"
+        parser.option("--reducers", "R", help_text, type=_positive_int, default=10)
+    help_text = "of the output: text (default), csv, jsonl, parquet or pairs"
+    parser.option("--format", "NAME", help_text, dest="output_format", default="")
+    parser.option("--compress", "NAME", "compress the output: gzip, bz2, xz or zstd", default="")
+    parser.option("--top", "K", "print the K largest values", type=_positive_int)
+    parser.option("--scratch", "DIR", "directory for temporary run files (default: in --out)")
+    parser.option("--memory", "MB", "memory per worker: 512, 512M or 1G", type=_memory_bytes)
+    help_text = "bad records and keys to skip"
+    parser.option("--skip-bad", "N", help_text, type=non_negative_int, default=0)
+    parser.exclusive_flags(
+        {"--resume": "resume a killed job", "--force": "replace an earlier job's output"}
+    )
+    parser.flag("--fold-case", "ignore upper and lower case (wordcount)")
+    parser.repeatable("--set", "NAME=VALUE", "option of the job", type=_name_and_value)
+    parser.option("--encoding", "NAME", "encoding of inputs without a byte-order mark", default="")
+    parser.flag("--json", "the result, or the error, as one JSON object")
+    parser.hidden_option("--isa")
+    if parallel:
+        parser.option("--record-timeout", "S", "time limit for one record", type=_positive_seconds)
+    _watch_arguments(parser)
+
+
+def _watch_arguments(parser: Parser | PlainParser) -> None:
+    """Add the flags that show what a job does."""
+    help_text = "progress and time left on stderr (default: if it is a terminal)"
+    parser.switch("--progress", help_text)
+    parser.flag("--status", "serve a status page to this machine, and write OUT-report.html")
+    help_text = "like --status, at this port (default: a free one)"
+    parser.option("--status-port", "PORT", help_text, type=_port)
+    parser.option("--report", "FILE", "write a report when the job ends: HTML, or FILE.json")
+
+
+class _Places(tuple[str, ...]):
+    """Choices of `--on`, to which the address of any Spark master belongs."""
+
+    def __contains__(self, place: object) -> bool:
+        return super().__contains__(place) or str(place).startswith("spark://")
+
+
+def _invalid(message: str) -> Exception:
+    from argparse import ArgumentTypeError
+
+    return ArgumentTypeError(message)
+
+
+def _port(text: str) -> int:
+    from engine_cmd.flags import int_between
+
+    port: int = int_between(0, 65535)(text)
+    return port
+
+
+def _positive_int(text: str) -> int:
+    if text.isascii() and text.isdigit() and int(text) > 0:
+        return int(text)
+    raise _invalid(f"{text!r} is not a whole number above 0")
+
+
+def non_negative_int(text: str) -> int:
+    if text.isascii() and text.isdigit():
+        return int(text)
+    raise _invalid(f"{text!r} is not a whole number")
+
+
+def _positive_seconds(text: str) -> float:
+    from engine_cmd.flags import to_float
+
+    seconds: float = to_float(text)
+    if 0 < seconds < float("inf"):
+        return seconds
+    raise _invalid(f"{text!r} is not a number of seconds above 0")
+
+
+def _memory_bytes(text: str) -> int:
+    """Parse an amount of memory: a number of MB, or one with the unit K, M, G or T (or KB, KiB)."""
+    number = text.strip().upper()
+    if number[-1:] == "B":
+        number = number[:-2] if number[-2:-1] == "I" else number[:-1]
+    unit = number[-1:] if number[-1:] in ("K", "M", "G", "T") else ""
+    digits = number.removesuffix(unit)
+    if digits.isascii() and digits.isdigit() and int(digits) > 0:
+        return int(digits) * UNITS[unit]
+    raise _invalid(f"{text!r} is not an amount of memory; give 512, 512M or 1G")
+
+
+def _name_and_value(text: str) -> tuple[str, str]:
+    name, separator, value = text.partition("=")
+    if name and separator:
+        return name, value
+    raise _invalid(f"{text!r} is not NAME=VALUE")
+
+
+def make_request(flags: Namespace) -> Request:
+    """Return the request. Flags have the names of its fields; for flags that a verb lacks, it has
+    defaults."""
+    from engine.mapreduce.client import Request
+
+    fields = {name: value for name, value in vars(flags).items() if name in Request._fields}
+    fields["inputs"] = tuple(flags.inputs)
+    if flags.progress is None:
+        fields["progress"] = sys.stderr.isatty()
+    fields["options"] = (*flags.set, *([("fold_case", "yes")] if flags.fold_case else []))
+    fields["spark_settings"] = tuple(getattr(flags, "conf", ()))
+    return Request(**fields)
