@@ -3,9 +3,9 @@
 Where a job runs (`engine.mapreduce.runners`):
 
 * `--on inline`: in this process.
-* small inputs: word count in this process, Python jobs in one supervised child process, since
-  starting two workers takes longer than counting 16 MB.
-* else in worker processes on this computer, one per core.
+* small inputs: kernels such as word count in this process, since starting workers takes longer
+  than counting 16 MB. Python jobs, whose cost is not known, in forked child processes.
+* else in worker processes on this computer, one per core. Those of built-in kernels are forked.
 
 An output for a store or a URL is written to a local directory first (`sinks.staging`).
 """

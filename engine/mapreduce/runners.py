@@ -1,4 +1,4 @@
-"""Runs a job in this process, in one supervised child process, on worker processes or on Spark."""
+"""Runs a job in this process, in forked child processes, on worker processes or on Spark."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from engine.mapreduce.request import Request, Summary, limit_warnings
 from engine.sansio import SECOND
 from engine.static_typing import TYPE_CHECKING, Any
 from engine.storage.files import remove_tree, unlink_if_exists
-from engine.storage.journal import Journal
+from engine.storage.journal import EmptyJournal, Journal
 
 if TYPE_CHECKING:
     from engine.mapreduce.environments.job_environment import JobEnvironment
@@ -89,14 +89,14 @@ def choose_runner(request: Request) -> tuple[Runner, Request]:
         from engine.runtime.interpreter import has_pidfd
 
         return (run_forked if sys.platform == "linux" and has_pidfd() else run_inline), request
-    if request.on or request.workers is not None or request.listen is not None:
+    if request.on or request.listen is not None:
         return run_local, request
-    if sum(entry.size for entry in find_inputs(request.inputs)) >= INLINE_BYTES_MAX:
-        return run_local, request
+    if request.workers is not None or not _is_small(request):
+        return (run_native if _can_fork_native(request) else run_local), request
     cls = request.job or request.loaded or find_job_class(request.app)
     request = request._replace(job=cls)
-    if is_native(cls):
-        return run_inline, request
+    if is_native(cls):  # only the cost of a kernel is known from the size of its input
+        return run_small, request
     from engine.mapreduce.environments.forked_environment import can_fork
 
     if can_fork():
@@ -104,6 +104,19 @@ def choose_runner(request: Request) -> tuple[Runner, Request]:
     if import_obstacle(cls):
         return run_inline, request
     return run_local, request._replace(workers=1)
+
+
+def _is_small(request: Request) -> bool:
+    return sum(entry.size for entry in find_inputs(request.inputs)) < INLINE_BYTES_MAX
+
+
+def _can_fork_native(request: Request) -> bool:
+    """Return whether the job is a built-in kernel, and this process can fork its workers."""
+    if request.app not in BUILT_IN or not is_native(find_job_class(request.app)):
+        return False
+    from engine.mapreduce.environments.forked_environment import can_fork
+
+    return can_fork()
 
 
 # --- runners -------------------------------------------------------------------------------------
@@ -114,25 +127,56 @@ def run_inline(request: Request, output: OutputDirectory, resume: bool, start: f
     return _run_plan_inline(make_plan(request, output, resume, workers=1), output, start)
 
 
-def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summary:
+def run_small(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
+    """Run a kernel on a small input in this process. After a crash it starts over, so it journals
+    nothing, unless `--scratch` is given: only the journal has the path of those files."""
+    plan = make_plan(request, output, resume, workers=1)
+    return _run_plan_inline(plan, output, start, journaled=request.scratch is not None)
+
+
+def _run_plan_inline(
+    plan: Plan, output: OutputDirectory, start: float, *, journaled: bool = True
+) -> Summary:
     from engine.mapreduce.environments.inline_environment import InlineEnvironment
 
-    with _open_journal(plan, output) as journal:
+    with _open_journal(plan, output, journaled=journaled) as journal:
         environment = InlineEnvironment(plan, journal, output)
         result = _run_scheduler(environment, workers=1, lease=NO_LEASE)
     return _summary(environment, result, start, workers=1)
 
 
+def run_native(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
+    """Run a built-in kernel in forked child processes, which start sooner than those of
+    `run_local`: they need no sockets, and no interpreter with a fixed hash seed."""
+    from engine.mapreduce.execution import native_executor  # noqa: F401  # before the fork
+    from engine.runtime.limits import raise_descriptor_limit, usable_cores
+
+    raise_descriptor_limit()
+    workers = request.workers or usable_cores()
+    return _run_plan_forked(make_plan(request, output, resume, workers), output, start, workers)
+
+
 def run_forked(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run the job in child processes that are forked from this one; without `fork`, in one."""
-    from engine.mapreduce.environments.forked_environment import ForkedEnvironment, can_fork
+    """Run the job in child processes that are forked from this one.
+
+    Without `fork` the job has a small input, and gets no more processes than it has splits.
+    """
+    from engine.mapreduce.environments.forked_environment import can_fork
     from engine.mapreduce.execution import python_executor  # noqa: F401  # before the fork
     from engine.runtime.limits import usable_cores
 
-    workers = (request.workers or usable_cores()) if request.fork else 1
+    workers = request.workers or usable_cores()
     plan = make_plan(request, output, resume, workers)
-    if not request.fork and not can_fork():  # a child would lack the threads of the job's __init__
-        return _run_plan_inline(plan, output, start)
+    if not request.fork:
+        if not can_fork():  # a child would lack the threads of the job's __init__
+            return _run_plan_inline(plan, output, start)
+        workers = min(workers, max(len(plan.planned.splits), 1))
+    return _run_plan_forked(plan, output, start, workers)
+
+
+def _run_plan_forked(plan: Plan, output: OutputDirectory, start: float, workers: int) -> Summary:
+    from engine.mapreduce.environments.forked_environment import ForkedEnvironment
+
     with _open_journal(plan, output) as journal:
         environment = ForkedEnvironment(plan, journal, output)
         try:
@@ -233,15 +277,20 @@ def _print_join_flags(request: Request, listener: Any, token: str | None) -> Non
 
 
 @contextmanager
-def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
+def _open_journal(
+    plan: Plan, output: OutputDirectory, *, journaled: bool = True
+) -> Iterator[Journal]:
     """Yield the journal, opened or created. The scratch directory exists until the end."""
     scratch = plan.planned.scratch
     if plan.recovered.resumed:
         journal, _ = Journal.open(output.journal_path)
-    else:
+    elif journaled:
         journal = Journal.create(output.journal_path)
         journal.append([plan.planned])
         journal.sync()
+        output.sync_path()
+    else:
+        journal = EmptyJournal.create(output.journal_path)
     output.has_plan = True
     try:
         os.makedirs(scratch, mode=0o700, exist_ok=True)

@@ -20,7 +20,7 @@ Recovery stops at the first record that does not verify. If a later record verif
 this offset was durable, then acknowledged data is damaged: recovery raises `DamagedData` and
 changes nothing. Otherwise it is the torn end of a write that was never acknowledged, and is
 truncated. Valid records behind it do not prove damage: a disk writes the pages of one batch in any
-order.
+order. A file whose header is incomplete or all zeros is an empty journal.
 """
 
 from __future__ import annotations
@@ -79,7 +79,8 @@ class Journal(OpenFile):
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         try:
             data = read_at(fd, os.fstat(fd).st_size, 0)
-            if len(data) < HEADER.size:  # killed while it was created
+            # Never synced: the process was killed or the power failed while it was created.
+            if len(data) < HEADER.size or not any(data[: HEADER.size]):
                 os.ftruncate(fd, 0)
                 return cls._begin(path, fd), []
             salt = _read_salt(path, data)
@@ -130,6 +131,24 @@ class Journal(OpenFile):
     def mark_synced(self, end: int) -> None:
         """Record that all bytes before `end` are durable, for later records to say."""
         self._durable = end
+
+
+class EmptyJournal(Journal):
+    """A journal that keeps no records, for work that is cheaper to repeat than to record.
+
+    Its file has no bytes, and only shows that the work has begun.
+    """
+
+    @classmethod
+    def _begin(cls, path: str, fd: int) -> Journal:
+        return cls(path, fd, b"", 0, 0)
+
+    def append(self, records: Iterable[Any]) -> int:
+        """Discard the records."""
+        return 0
+
+    def sync(self) -> None:
+        """Return at once. The caller syncs the directory if it depends on the name of the file."""
 
 
 def pack_record(salt: int, sequence: int, durable: int, kind: int, body: bytes) -> bytes:

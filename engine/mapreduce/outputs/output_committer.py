@@ -7,21 +7,23 @@
                                   (`_manifest.json` beside Parquet files)
     OUT/.job/                     while a job runs, or after it was killed:
         lock                        held by the coordinator
-        journal                     accepted files (engine.storage.journal)
-        parts/                      outputs of reduce attempts
+        journal                     accepted files (engine.storage.journal); empty for a small job
+        parts/                      outputs of reduce attempts, and the next manifest
         scratch/                    runs, unless --scratch names another disk
         pages                       progress of the workers
         state                       values that the job's program has set
         published                   names of the old and new outputs, once publishing has begun
 
 Only the coordinator renames files. Publishing can be repeated: if a coordinator dies halfway, the
-next one finds each part either in `.job/parts` or already in place.
+next one finds each part either in `.job/parts` or already in place. The name of the
+journal is durable before the first rename, since it shows that outputs without a manifest are ours.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Container
+from contextlib import suppress
 
 from engine.errors import EngineError, RefusedError
 from engine.json_text import json_text
@@ -68,6 +70,7 @@ class OutputDirectory:
         self.has_plan = False
         """The job has started, and its plan is in the journal."""
         self._lock: DirectoryLock | None = None
+        self._path_synced = False
 
     # --- acquire and release ---
 
@@ -123,9 +126,8 @@ class OutputDirectory:
 
     def _create(self) -> None:
         self.created = not os.path.isdir(self.path)
+        _make_directory(os.path.dirname(self.path))
         os.makedirs(self.path, exist_ok=True)
-        if self.created:
-            sync_directory(os.path.dirname(self.path))
         try:
             os.mkdir(self.job_path, 0o700)
         except FileExistsError:
@@ -148,6 +150,16 @@ class OutputDirectory:
             self._lock.close()
             self._lock = None
 
+    def sync_path(self) -> None:
+        """Make the names of this directory and of `.job` durable, unless they are already.
+
+        A killed job may have created them, so it does not matter whether this one has.
+        """
+        if not self._path_synced:
+            sync_directory(self.path)
+            _sync_name(self.path)
+            self._path_synced = True
+
     def read_journal(self) -> tuple[Any, ...]:
         """Return the journal's records. Raises DamagedData, RefusedError, OSError."""
         journal, records = Journal.open(self.journal_path)
@@ -162,7 +174,7 @@ class OutputDirectory:
         if read_manifest(self.path) is None:
             self._remove_old_outputs()
         self._remove_old_scratch()
-        unlink_if_exists(self.journal_path)
+        self._remove_old_journal()
         for folder in (self.parts_path, os.path.join(self.job_path, "scratch")):
             remove_tree(folder)
         os.mkdir(self.parts_path, 0o700)
@@ -175,7 +187,7 @@ class OutputDirectory:
             # journal, which shows that they are ours.
             self._remove_old_outputs()
             self._remove_old_scratch()
-        unlink_if_exists(self.journal_path)
+        self._remove_old_journal()
         with os.scandir(self.job_path) as entries:
             for entry in entries:
                 if entry.is_dir(follow_symlinks=False):
@@ -183,6 +195,12 @@ class OutputDirectory:
                 elif entry.name != "lock":
                     unlink_if_exists(entry.path)
         os.mkdir(self.parts_path, 0o700)
+
+    def _remove_old_journal(self) -> None:
+        """Delete the journal, once no power loss can bring back outputs without a manifest."""
+        if os.path.exists(self.journal_path):
+            sync_directory(self.path)
+            os.unlink(self.journal_path)
 
     def _remove_old_scratch(self) -> None:
         """Delete the scratch directory of a killed job, whose journal has its path."""
@@ -243,10 +261,16 @@ class OutputDirectory:
             return tuple(p.partition for p, path in zip(work.parts, paths, strict=True) if not path)
         crash_point("publish verified")
         parts = _align(form, work.parts, paths)
-        for part in parts:
-            if os.path.exists(part.path):
-                with open(part.path, "rb", buffering=0) as file:
+        files = [_manifest_entry(part, form) for part in parts]
+        next_manifest = os.path.join(self.parts_path, MANIFEST)
+        with open(next_manifest, "wb") as new:
+            new.write(_manifest_bytes({"format": FORMAT, **manifest, "files": files}))
+        for path in (*(part.path for part in parts), next_manifest):
+            if os.path.exists(path):
+                with open(path, "rb", buffering=0) as file:
                     sync_file(file.fileno())
+        sync_directory(self.job_path)
+        self.sync_path()
         names = {_output_name(part, form) for part in parts}
         self._record_names(names)
         crash_point("publish synced")
@@ -258,8 +282,8 @@ class OutputDirectory:
         self._remove_old_outputs(keep=names)
         sync_directory(self.path)
         crash_point("publish placed")
-        files = [_manifest_entry(part, form) for part in parts]
-        write_manifest(self.path, {"format": FORMAT, **manifest, "files": files})
+        os.rename(next_manifest, os.path.join(self.path, manifest_name(manifest)))
+        sync_directory(self.path)
         self.interrupted = False
         crash_point("publish complete")
         return ()
@@ -314,6 +338,20 @@ class OutputDirectory:
                 os.unlink(os.path.join(self.path, name))
 
 
+def _make_directory(path: str) -> None:
+    """Create a directory and its parents, durably, unless they exist."""
+    if not os.path.lexists(path):
+        _make_directory(os.path.dirname(path))
+        os.makedirs(path, exist_ok=True)
+        _sync_name(path)
+
+
+def _sync_name(path: str) -> None:
+    """Sync the directory that contains `path`, if this user may open it."""
+    with suppress(PermissionError):
+        sync_directory(os.path.dirname(path))
+
+
 def _output_name(part: OutputAccepted, form: OutputFormat) -> str:
     return f"{OUTPUT_PREFIX}{part.partition}{form.suffix}"
 
@@ -364,8 +402,11 @@ def listed_outputs(manifest: dict[str, Any] | None) -> set[str]:
 
 def write_manifest(out: str, manifest: dict[str, Any]) -> None:
     """Write or replace the manifest of an output directory, durably."""
-    text = json_text(manifest, indent=1) + "\n"
-    write_atomically(os.path.join(out, manifest_name(manifest)), text.encode())
+    write_atomically(os.path.join(out, manifest_name(manifest)), _manifest_bytes(manifest))
+
+
+def _manifest_bytes(manifest: dict[str, Any]) -> bytes:
+    return (json_text(manifest, indent=1) + "\n").encode()
 
 
 def read_manifest(out: str) -> dict[str, Any] | None:
