@@ -28,12 +28,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from checker_histories import invalid_history, shapes, valid_history
+from checker_histories import shapes, valid_history, wrong_read
 from harness import ROOT, engine_command, print_computer, rotated, warm_bytecode
 
 from engine.verify.history import Operation, history_lines, read_history
@@ -58,7 +58,9 @@ SHORT_RUNS = 3
 SECONDS_MAX = 10.0
 PYTHON_CONFIGURATIONS_MAX = 50_000
 """Limit for one key in Python; a competitor that needs more gives up."""
-VERDICTS = {LINEARIZABLE: True, NOT_LINEARIZABLE: False, "ok": True, "wrong": False}
+VERDICTS = {LINEARIZABLE: True, NOT_LINEARIZABLE: False}
+VERDICTS |= {"ok": True, "wrong": False, "linearizable": True, "not linearizable": False}
+"""The verdicts of `check`, of Porcupine and of the command; any other means undecided."""
 
 
 class Case(NamedTuple):
@@ -71,13 +73,20 @@ class Case(NamedTuple):
     linearizable: bool
 
     @property
-    def runs(self) -> int:
-        return SHORT_RUNS if len(self.operations) <= SHORT else 1
+    def is_short(self) -> bool:
+        return len(self.operations) <= SHORT
 
 
-Outcome = tuple[bool | None, float]
-"""(verdict, seconds). The verdict is None if the competitor gave up."""
-Competitors = dict[str, Callable[[Case], Outcome]]
+class Times(NamedTuple):
+    """Seconds of the check alone, and of the whole command if the competitor has one."""
+
+    check: float
+    command: float = 0.0
+
+
+Competitor = Callable[[Case], Times | None]
+"""Returns None if it gave up."""
+Medians = dict[str, Times | None]
 
 
 class CallbackModel:
@@ -94,20 +103,22 @@ def main() -> int:
     parser.add_argument("--porcupine", metavar="PROGRAM", help="check with Porcupine as well")
     parser.add_argument("--quick", action="store_true", help="one round of a few short histories")
     flags = parser.parse_args()
-    tables = make_tables(flags.porcupine)
-    rows: dict[str, list[str]] = {title: [] for title in tables}
     print_computer()
     print(f"Porcupine: {flags.porcupine or 'not installed; benchmarks/checker.py says how'}")
     if not flags.quick:
         warm_bytecode()
+    commands: dict[str, Competitor] = {"engine": run_engine}
+    if flags.porcupine:
+        commands["Porcupine"] = partial(run_porcupine, flags.porcupine)
+    in_python = {"model in Python": run_callback, "plain search": run_plain}
+    rows = {}
     with tempfile.TemporaryDirectory(prefix="checker-") as folder:
         for case in cases(Path(folder) / "history.jsonl", flags.operations, flags.quick):
-            for title, competitors in tables.items():
-                if "plain search" not in competitors or len(case.operations) <= SHORT:
-                    medians = measure(case, competitors, 1 if flags.quick else flags.rounds)
-                    rows[title].append(format_row(case, medians))
-    for title, competitors in tables.items():
-        print_table(title, competitors, rows[title])
+            competitors = commands | in_python if case.is_short else commands
+            rows[case.name] = measure(case, competitors, 1 if flags.quick else flags.rounds)
+    print_table("The check alone", rows, list(commands), "check")
+    print_table("The whole command", rows, list(commands), "command")
+    print_table("Searches in Python", rows, ["engine", *in_python], "check")
     return 0
 
 
@@ -117,8 +128,12 @@ def cases(path: Path, long: int, quick: bool) -> Iterator[Case]:
     for shape in selected:
         valid = valid_history(shape)
         sizes = f"{shape.operations:,} | {shape.clients} | {shape.keys:,}"
-        for is_valid, history in ((True, valid), (False, invalid_history(shape, valid))):
-            path.write_text("".join(history_lines(history)), "utf-8")
+        lines = list(history_lines(valid))
+        for is_valid in (True, False):
+            if not is_valid:
+                index, read = wrong_read(shape, valid)
+                (lines[index],) = history_lines([read])
+            path.write_text("".join(lines), "utf-8")
             with path.open("rb") as file:
                 operations = read_history(file, str(path))
             name = f"{shape.name}, {'valid' if is_valid else 'invalid'} | {sizes}"
@@ -128,59 +143,55 @@ def cases(path: Path, long: int, quick: bool) -> Iterator[Case]:
 # --- competitors ----------------------------------------------------------------------------------
 
 
-def make_tables(porcupine: str | None) -> dict[str, Competitors]:
-    """Return the competitors of each table; ratios are relative to the first."""
-    alone: Competitors = {"engine": run_check}
-    whole: Competitors = {"engine": run_command}
-    if porcupine:
-        alone["Porcupine"] = partial(run_porcupine_check, porcupine)
-        whole["Porcupine"] = partial(run_porcupine_command, porcupine)
-    python = {"engine": run_check, "model in Python": run_callback, "plain search": run_plain}
-    return {"The check alone": alone, "The whole command": whole, "Python": python}
+def is_decided(competitor: str, case: Case, verdict: bool | None) -> bool:
+    """Return whether there is a verdict. Exit if it is wrong."""
+    if verdict not in (None, case.linearizable):
+        raise SystemExit(f"Wrong verdict of {competitor} on: {case.name}")
+    return verdict is not None
 
 
-def run_check(case: Case) -> Outcome:
-    limits = Limits(None, None, SECONDS_MAX)
-    outcomes = [timed_check(case, MODELS[case.model], limits) for _ in range(case.runs)]
-    return min(outcomes, key=lambda outcome: outcome[1])
+def run_engine(case: Case) -> Times | None:
+    limits, runs = Limits(None, None, SECONDS_MAX), SHORT_RUNS if case.is_short else 1
+    checks = [timed_check(case, MODELS[case.model], limits) for _ in range(runs)]
+    verdict, seconds = min(checks, key=lambda one: one[1])
+    command = [*engine_command(), "verify", str(case.path), "--model", case.model]
+    output, whole = timed_process([*command, "--timeout", str(SECONDS_MAX)])
+    printed = VERDICTS.get(output.partition(":")[0])
+    decided = is_decided("engine", case, verdict) and is_decided("engine verify", case, printed)
+    return Times(seconds, whole) if decided else None
 
 
-def run_callback(case: Case) -> Outcome:
+def run_porcupine(program: str, case: Case) -> Times | None:
+    command = [program, case.model, str(case.path)]
+    output, whole = timed_process([*command, "1"])
+    if not is_decided("Porcupine", case, VERDICTS.get(output.split()[0])):
+        return None
+    if case.is_short:
+        output, _ = timed_process([*command, str(SHORT_RUNS)])
+    return Times(int(output.split()[1]) / 1e9, whole)
+
+
+def run_callback(case: Case) -> Times | None:
     limits = Limits(None, PYTHON_CONFIGURATIONS_MAX)
-    return timed_check(case, CallbackModel(MODELS[case.model]), limits)
+    verdict, seconds = timed_check(case, CallbackModel(MODELS[case.model]), limits)
+    return Times(seconds) if is_decided("the model in Python", case, verdict) else None
 
 
-def timed_check(case: Case, model: Model, limits: Limits) -> Outcome:
+def run_plain(case: Case) -> Times | None:
+    begun, verdict = time.perf_counter(), True
+    for operations in group_by_key(case.operations).values():
+        found = search_orders(operations, MODELS[case.model], PYTHON_CONFIGURATIONS_MAX)
+        if found is None:
+            return None
+        verdict &= found
+    seconds = time.perf_counter() - begun
+    return Times(seconds) if is_decided("the plain search", case, verdict) else None
+
+
+def timed_check(case: Case, model: Model, limits: Limits) -> tuple[bool | None, float]:
     begun = time.perf_counter()
     verdict = overall_verdict(check(case.operations, model, limits))
     return VERDICTS.get(verdict), time.perf_counter() - begun
-
-
-def run_plain(case: Case) -> Outcome:
-    begun = time.perf_counter()
-    verdicts = [
-        search_orders(operations, MODELS[case.model], PYTHON_CONFIGURATIONS_MAX)
-        for operations in group_by_key(case.operations).values()
-    ]
-    return None if None in verdicts else all(verdicts), time.perf_counter() - begun
-
-
-def run_command(case: Case) -> Outcome:
-    command = [*engine_command(), "verify", str(case.path), "--model", case.model]
-    output, seconds = timed_process([*command, "--timeout", str(SECONDS_MAX)])
-    verdicts = {"linearizable": True, "not linearizable": False, "undecided": None}
-    return verdicts[output.partition(":")[0]], seconds
-
-
-def run_porcupine_check(program: str, case: Case) -> Outcome:
-    output, _ = timed_process([program, case.model, str(case.path), str(case.runs)])
-    verdict, nanoseconds = output.split()
-    return VERDICTS.get(verdict), int(nanoseconds) / 1e9
-
-
-def run_porcupine_command(program: str, case: Case) -> Outcome:
-    output, seconds = timed_process([program, case.model, str(case.path), "1"])
-    return VERDICTS.get(output.split()[0]), seconds
 
 
 def timed_process(command: list[str]) -> tuple[str, float]:
@@ -196,36 +207,33 @@ def timed_process(command: list[str]) -> tuple[str, float]:
 # --- rounds and tables ---------------------------------------------------------------------------
 
 
-def measure(case: Case, competitors: Competitors, rounds: int) -> list[float | None]:
-    """Return the median seconds of each competitor, or None if it gave up.
-
-    Exits at a wrong verdict.
-    """
-    seconds: dict[str, list[float]] = {name: [] for name in competitors}
+def measure(case: Case, competitors: dict[str, Competitor], rounds: int) -> Medians:
+    """Return the median times of each competitor, or None if it gave up."""
+    measured: dict[str, list[Times]] = {name: [] for name in competitors}
     for turn in range(rounds):
-        for name in rotated(list(seconds), turn) if seconds else ():
-            verdict, took = competitors[name](case)
-            if verdict is None:
-                del seconds[name]
-            elif verdict == case.linearizable:
-                seconds[name].append(took)
+        for name in rotated(list(competitors), turn):
+            if name in measured and (times := competitors[name](case)):
+                measured[name].append(times)
             else:
-                raise SystemExit(f"Wrong verdict of {name} on: {case.name}")
-    return [statistics.median(seconds[name]) if name in seconds else None for name in competitors]
+                measured.pop(name, None)
+    medians: Medians = dict.fromkeys(competitors)
+    for name, runs in measured.items():
+        medians[name] = Times(*map(statistics.median, zip(*runs, strict=True)))
+    return medians
 
 
-def format_row(case: Case, medians: list[float | None]) -> str:
-    times = ["gave up" if median is None else f"{median * 1000:,.2f}" for median in medians]
-    ours, *others = medians
-    ratios = [f"{other / ours:,.2f} ×" if other and ours else "" for other in others]
-    return f"| {' | '.join([case.name, *times, *ratios])} |"
-
-
-def print_table(title: str, competitors: Iterable[str], rows: list[str]) -> None:
-    ours, *others = competitors
-    columns = ["history", "operations", "clients", "keys"]
-    columns += [f"{name}, ms" for name in (ours, *others)] + [f"{name} / {ours}" for name in others]
-    print(f"\n### {title}\n\n| {' | '.join(columns)} |\n{'|---' * len(columns)}|", *rows, sep="\n")
+def print_table(title: str, rows: dict[str, Medians], names: list[str], field: str) -> None:
+    """Print one field of these competitors' times, and its ratio to that of the first."""
+    columns = ["history", "operations", "clients", "keys", *(f"{name}, ms" for name in names)]
+    columns += [f"{name} / {names[0]}" for name in names[1:]]
+    print(f"\n### {title}\n\n| {' | '.join(columns)} |\n{'|---' * len(columns)}|")
+    for case, medians in rows.items():
+        if medians.keys() >= set(names):
+            seconds = [getattr(medians[name], field, None) for name in names]
+            cells = ["gave up" if one is None else f"{one * 1000:,.2f}" for one in seconds]
+            ours, *others = seconds
+            cells += [f"{other / ours:,.2f} ×" if other and ours else "" for other in others]
+            print(f"| {case} | {' | '.join(cells)} |")
 
 
 if __name__ == "__main__":

@@ -55,7 +55,7 @@ def shapes(long: int) -> list[Shape]:
     """Return all shapes; the long ones have this number of operations."""
     short, keys = min(long, 2000), max(long // 1000, 10)
     found = [
-        Shape("register with cas", "register", jepsen_request, 100, 5, 1, 0.1),
+        Shape("register with cas", "register", jepsen_request, 100, 5, 1, 0.06),
         Shape("register with cas", "register", jepsen_request, long, 5, max(long // 100, 1), 0.02),
         Shape("register", "register", unique_request, long // 10, 5, 1),
     ]
@@ -94,8 +94,8 @@ def valid_history(shape: Shape, seed: int = 0) -> list[Operation]:
     return sorted(operations, key=lambda operation: operation.called)
 
 
-def invalid_history(shape: Shape, valid: list[Operation]) -> list[Operation]:
-    """Return the history with a wrong result of its last read.
+def wrong_read(shape: Shape, valid: list[Operation]) -> tuple[int, Operation]:
+    """Return the index of a read near the end, and that read with a wrong result.
 
     If values are unique, it is stale: another read returned it, and then a write began and ended.
     Otherwise it was never written, because a write that never returned could explain any other.
@@ -109,7 +109,7 @@ def invalid_history(shape: Shape, valid: list[Operation]) -> list[Operation]:
             if (write := _last_before(read, valid, ("write", "put", "append")))
             and (earlier := _last_before(write, reads, ("read", "get")))
         )
-    return [one._replace(result=result) if one is victim else one for one in valid]
+    return valid.index(victim), victim._replace(result=result)
 
 
 def _last_before(

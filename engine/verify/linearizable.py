@@ -53,6 +53,8 @@ __getattr__ = old_names(
 CONFIGURATIONS_MAX = 1_000_000
 """Default limit of configurations for one key. Operations of unknown outcome need many, because
 each may have happened or not."""
+FIRST_TRIES_PER_OPERATION = 200
+"""Under a time limit, a key that needs more steps is postponed until the others are checked."""
 
 
 class SearchLimitReached(Exception):
@@ -135,29 +137,35 @@ def check(
 ) -> list[KeyResult]:
     """Check the linearizability of a history; return the result of each key, sorted by key.
 
-    With `explain`, violations are searched again, within the same limits, to find the longest legal
-    orders.
+    With a limit of seconds, keys that need a long search come last, so that they do not hide a
+    violation of another key. With `explain`, violations are searched again at the end, within the
+    same limits, to find the longest legal orders.
     """
     from time import monotonic
 
     deadline = None if limits.seconds is None else monotonic() + limits.seconds
 
-    def remaining_limits() -> Limits:
-        if deadline is None:
-            return limits
-        return Limits(limits.tries, limits.configurations, deadline - monotonic())
+    def attempt(key: str, tries: int | None, explain: bool) -> KeyResult:
+        seconds = None if deadline is None else deadline - monotonic()
+        if seconds is not None and seconds <= 0:
+            return KeyResult(key, UNDECIDED, tuple(groups[key]), 0, 0, "seconds")
+        remaining = Limits(tries, limits.configurations, seconds)
+        return _check_key(key, groups[key], model, remaining, explain)
 
-    results = []
-    for key, key_operations in group_by_key(operations).items():
-        if deadline is not None and monotonic() >= deadline:
-            result = KeyResult(key, UNDECIDED, tuple(key_operations), 0, 0, "seconds")
-        else:
-            result = _check_key(key, key_operations, model, remaining_limits(), False)
-        if result.verdict == NOT_LINEARIZABLE and explain:
-            explained = _check_key(key, key_operations, model, remaining_limits(), True)
-            result = explained if explained.verdict == NOT_LINEARIZABLE else result
-        results.append(result)
-    return results
+    groups = group_by_key(operations)
+    postpones = deadline is not None and limits.tries is None and len(groups) > 1
+    results = {}
+    for key, group in groups.items():
+        tries = FIRST_TRIES_PER_OPERATION * len(group) if postpones else limits.tries
+        results[key] = attempt(key, tries, False)
+    for key, result in results.items():
+        if postpones and result.bound == "tries":
+            results[key] = attempt(key, None, False)
+    for key, result in results.items():
+        if explain and result.verdict == NOT_LINEARIZABLE:
+            explained = attempt(key, limits.tries, True)
+            results[key] = explained if explained.verdict == NOT_LINEARIZABLE else result
+    return list(results.values())
 
 
 def overall_verdict(judged: Iterable[KeyResult]) -> str:

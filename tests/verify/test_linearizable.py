@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Hashable
+from itertools import groupby
 from typing import Any
 
 import pytest
@@ -336,17 +337,29 @@ def test_reached_limit_is_undecided(limits: Limits, called: bool) -> None:
     assert overall_verdict(results.values()) == UNDECIDED
     if limits.seconds is None:
         assert verdict([*expensive_history(), *good, *bad], model, limits) == NOT_LINEARIZABLE
-    else:
-        assert verdict([*expensive_history(), *bad], model, limits) == UNDECIDED, (
-            "z was not looked at"
-        )
 
 
 def test_time_limit_is_shared_by_all_keys() -> None:
     operations = [o for key in "abc" for o in expensive_history(key)]
     results = check(operations, MODELS["register"], Limits(None, None, 0.02))
     assert [one.bound for one in results] == ["seconds"] * 3
-    assert [one.tries > 0 for one in results] == [True, False, False]
+    assert sum(one.tries > 200 * len(one.operations) for one in results) <= 1
+
+
+def test_expensive_key_is_postponed_under_a_time_limit() -> None:
+    """Otherwise it could use all the time, and the violation of a later key would not be found."""
+    searched = []
+
+    def step(state: Any, operation: Operation) -> tuple[bool, Hashable]:
+        searched.append(operation.key)
+        return MODELS["register"].step(state, operation)
+
+    model = PythonModel(MODELS["register"])
+    model.step = step
+    operations = [*expensive_history("a")[-11:], Operation(1, "read", "z", (), 0, 1, "what")]
+    results = check(operations, model, Limits(None, None, 3600))
+    assert [key for key, _ in groupby(searched)] == ["a", "z", "a"]
+    assert [(one.key, one.verdict) for one in results] == [(k, NOT_LINEARIZABLE) for k in "az"]
 
 
 def test_violation_remains_if_its_explanation_reaches_a_limit(
