@@ -124,7 +124,7 @@ def main() -> int:
 
 def cases(path: Path, long: int, quick: bool) -> Iterator[Case]:
     """Write each history to `path` and yield it as it is read from there."""
-    selected = shapes(200)[1::3] if quick else shapes(long)
+    selected = shapes(200)[1:5:3] if quick else shapes(long)
     for shape in selected:
         valid = valid_history(shape)
         sizes = f"{shape.operations:,} | {shape.clients} | {shape.keys:,}"

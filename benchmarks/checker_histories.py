@@ -62,6 +62,7 @@ def shapes(long: int) -> list[Shape]:
     for clients in (1, 10, 50):
         found.append(Shape("key/value", "append", key_value_request, short, clients, 20))
         found.append(Shape("key/value", "append", key_value_request, long, clients, keys))
+    found.append(Shape("key/value", "append", key_value_request, long // 5, 10, long // 25))
     return list(dict.fromkeys(found))
 
 

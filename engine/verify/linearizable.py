@@ -10,7 +10,7 @@ A search that reaches a limit has no verdict; it must not count as a pass.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, Protocol
 
 from engine.deprecation import old_names
@@ -149,8 +149,7 @@ def check(
         seconds = None if deadline is None else deadline - monotonic()
         if seconds is not None and seconds <= 0:
             return KeyResult(key, UNDECIDED, tuple(groups[key]), 0, 0, "seconds")
-        remaining = Limits(tries, limits.configurations, seconds)
-        return _check_key(key, groups[key], model, remaining, explain)
+        return _check_key(key, groups[key], model, (tries, limits.configurations, seconds), explain)
 
     groups = group_by_key(operations)
     postpones = deadline is not None and limits.tries is None and len(groups) > 1
@@ -192,8 +191,13 @@ def blocked_operations(operations: Sequence[Operation], order: Iterable[int]) ->
 
 
 def _check_key(
-    key: str, operations: list[Operation], model: Model, limits: Limits, explain: bool
+    key: str,
+    operations: list[Operation],
+    model: Model,
+    limits: tuple[int | None, int | None, float | None],
+    explain: bool,
 ) -> KeyResult:
+    """Check one key. Histories may have very many small keys, so only the result is a record."""
     decide = getattr(model, "decide", None)
     decided = decide(operations) if decide is not None and not explain else None
     if decided is not None:
@@ -209,10 +213,7 @@ def _check_key(
             called, returned, steps, tries, configurations, seconds, explain, initial, tree, texts
         )
     else:
-
-        def step(position: int, state: Any) -> tuple[bool, Hashable]:
-            return model.step(state, operations[position])
-
+        step = _step_by_position(model, operations)
         result = linearizability.search_with_callback(
             called, returned, step, model.initial, tries, configurations, seconds, explain
         )
@@ -224,3 +225,9 @@ def _check_key(
         longest = {operation: ranks[index] for operation, index in longest.items()}
     frozen = tuple(map(tuple, orders))
     return KeyResult(key, verdict, tuple(operations), tries, configurations, bound, frozen, longest)
+
+
+def _step_by_position(
+    model: Model, operations: list[Operation]
+) -> Callable[[int, Any], tuple[bool, Hashable]]:
+    return lambda position, state: model.step(state, operations[position])

@@ -29,16 +29,8 @@ from engine.kernels.linearizability import PrefixTree
 from engine.record import Record
 from engine.verify.history import Operation, OperationCheck, is_int, operation_args
 
-Step = tuple[int, int, int]
-
-
-class TransitionTable(Record):
-    """The steps of some operations in the form that the kernel's `search` takes."""
-
-    steps: list[Step]
-    initial: int = 0
-    tree: PrefixTree | None = None
-    texts: list[bytes] | None = None
+TransitionTable = tuple[list[tuple[int, int, int]], int, PrefixTree | None, list[bytes] | None]
+"""The arguments `steps`, `initial`, `tree` and `texts` of the kernel's `search`."""
 
 
 # --- valid arguments and results -----------------------------------------------------------------
@@ -146,7 +138,7 @@ class Register(TableModel):
         return not operation.completed or result == state, state
 
     def table(self, operations: Sequence[Operation]) -> TransitionTable:
-        return TransitionTable(histories.register_steps(operations), 0, None, None)
+        return histories.register_steps(operations), 0, None, None
 
 
 class Append(TableModel):
@@ -170,7 +162,7 @@ class Append(TableModel):
     def table(self, operations: Sequence[Operation]) -> TransitionTable:
         tree = PrefixTree()
         steps, texts = histories.append_steps(operations, tree)
-        return TransitionTable(steps, 0, tree, texts)
+        return steps, 0, tree, texts
 
 
 class Versioned(TableModel):
@@ -190,7 +182,7 @@ class Versioned(TableModel):
         return not completed or result in ("maybe", "nokey" if state is None else "version"), state
 
     def table(self, operations: Sequence[Operation]) -> TransitionTable:
-        return TransitionTable(histories.versioned_steps(operations), 0, None, None)
+        return histories.versioned_steps(operations), 0, None, None
 
     def validator(self) -> OperationCheck:
         return self.problem  # it depends on values, not only on their types
@@ -215,7 +207,7 @@ class Lock(TableModel):
         return not operation.completed or result == changes, after if changes else state
 
     def table(self, operations: Sequence[Operation]) -> TransitionTable:
-        return TransitionTable(histories.lock_steps(operations), 0, None, None)
+        return histories.lock_steps(operations), 0, None, None
 
 
 MODELS: dict[str, TableModel] = {

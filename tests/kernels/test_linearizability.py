@@ -177,6 +177,13 @@ def test_prefix_tree_of_random_texts() -> None:
         assert all(tree.add(text) == known.get(text, 0) for text in texts)
 
 
+def test_long_texts_that_differ_in_one_byte_have_different_states() -> None:
+    tree = PrefixTree()
+    for position in range(70):
+        states = [tree.add(bytes(position) + byte + bytes(69 - position)) for byte in (b"\0", b"x")]
+        assert states[0] == tree.state_after(0, bytes(70)) != states[1], position
+
+
 def test_appends_follow_the_prefix_tree() -> None:
     tree = PrefixTree([b"aab"])
     read = (linearizability.READ, tree.state_after(0, b"aab"), 0)
