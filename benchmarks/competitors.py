@@ -9,25 +9,29 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-from collections.abc import Callable, Sequence
-from functools import partial
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
 from expected_output import compare
 from harness import HERE, ROOT, Competitor, engine_command
-from system_info import environment, isa_levels
+from system_info import environment
+
+from engine.runtime.limits import usable_cores
 
 PEERS = HERE / "peers"
-AVX2 = ("-mavx2", "-mbmi", "-mbmi2", "-mlzcnt", "-mpopcnt")
-ISA_FLAGS = {
-    "portable": (),
-    "sse2": ("-msse4.2", "-mpopcnt"),  # minimum of wc_limit.c
-    "sse4.2": ("-msse4.2", "-mpopcnt"),
-    "avx2": AVX2,
-    "avx512": (*AVX2, *(f"-mavx512{part}" for part in ("f", "bw", "vl", "vbmi", "vbmi2"))),
+RUSTC = ("rustc", "--edition=2021", "-Copt-level=3", "-Ctarget-cpu=native", "-Cpanic=abort")
+INSTALLATIONS = {
+    "rustc": "Rust 1.77 or later from https://rustup.rs",
+    "go": "golang-go",
+    "java": "openjdk-17-jre-headless",
+    "tr": "coreutils",
+    "unshare": "util-linux",
 }
-"""Compiler flags that give a limit the instruction set that the kernel selects at run time."""
+"""Program -> what to install, if that is not Debian's package of the same name."""
+TUNED_RUST, STD_RUST = "Rust, tuned", "Rust, std"
 
 
 class Peer(NamedTuple):
@@ -45,7 +49,11 @@ class Peer(NamedTuple):
     """True if it is fast enough for `--quick`."""
 
 
-ALL_PEERS = (
+DEFAULT_PEERS = (
+    Peer(TUNED_RUST, "wordcount_tuned.rs", program="rustc", quick=True),
+    Peer(STD_RUST, "wordcount.rs", program="rustc", quick=True),
+)
+OTHER_PEERS = (
     Peer("Python, one process", "python_single.py", workers=1, quick=True),
     Peer("multiprocessing.Pool", "python_pool.py", quick=True),
     Peer("DuckDB", "duckdb_sql.py", "duckdb", quick=True),
@@ -56,9 +64,9 @@ ALL_PEERS = (
     Peer("mrjob local", "mrjob_local.py", "mrjob.job", note="sorted within a reducer"),
     Peer("tr | sort | uniq", "tr_sort_uniq.sh", program="tr", note="ASCII words", quick=True),
     Peer("tr | mawk", "tr_mawk.sh", program="mawk", workers=1, note="ASCII words", quick=True),
-    Peer("Rust, std", "wordcount.rs", program="rustc", quick=True),
     Peer("Go", "wordcount.go", program="go", quick=True),
 )
+"""Peers that run only on request: at a gigabyte, a run takes from half a minute to an hour."""
 
 
 class Inputs(NamedTuple):
@@ -66,6 +74,9 @@ class Inputs(NamedTuple):
 
     paths: tuple[Path, ...]
     expected: Path
+    has_marks: bool = False
+    """True if the text has combining marks or joiners, which engine's default rule keeps within a
+    word and the peers do not."""
 
 
 class Build(NamedTuple):
@@ -112,21 +123,24 @@ def peer(peer_program: Peer, workers: int, inputs: Inputs, build: Build) -> Comp
 def command_prefix(peer_program: Peer, build: Build) -> list[str] | str:
     """Return the beginning of the command, or a sentence about a missing requirement."""
     if peer_program.program and not shutil.which(peer_program.program, path=build.path):
-        return f"no `{peer_program.program}` on this machine"
+        package = INSTALLATIONS.get(peer_program.program, peer_program.program)
+        return f"`{peer_program.program}` not found; install {package}"
     source = PEERS / peer_program.source
     match source.suffix:
         case ".py":
             if peer_program.module and not importable(build.python, peer_program.module):
-                return f"`{peer_program.module.split('.')[0]}` is not installed (extra `peers`)"
+                library = peer_program.module.split(".")[0]
+                return f"`{library}` not found; `make bench PEERS=all` installs it (extra `peers`)"
             return [build.python, str(source)]
         case ".sh":
             return ["/bin/sh", str(source)]
         case ".rs":
-            return compiled(build, source, ["rustc", "-C", "opt-level=3", "-o"])
+            return compiled(build, source, [*RUSTC, "-Ccodegen-units=1", "-o"])
         case _:
             return compiled(build, source, ["go", "build", "-o"])
 
 
+@cache
 def importable(python: str, module: str) -> bool:
     command = [python, "-c", f"import {module}"]
     done = subprocess.run(command, capture_output=True, env=environment(), check=False)
@@ -134,7 +148,14 @@ def importable(python: str, module: str) -> bool:
 
 
 def compiled(build: Build, source: Path, compiler: Sequence[str]) -> list[str] | str:
-    """Build `source`. Returns the command that runs it, or the compiler's error message."""
+    """Build `source` once. Returns the command that runs it, or the compiler's error message."""
+    return _compile(build, source, tuple(compiler))
+
+
+@cache
+def _compile(build: Build, source: Path, compiler: tuple[str, ...]) -> list[str] | str:
+    if not shutil.which(compiler[0], path=build.path):
+        return f"`{compiler[0]}` not found"
     build.folder.mkdir(parents=True, exist_ok=True)
     binary = build.folder / f"{source.stem}-{source.suffix[1:]}"
     command = [*compiler, str(binary), str(source)]
@@ -149,10 +170,9 @@ def compiled(build: Build, source: Path, compiler: Sequence[str]) -> list[str] |
 # --- limits --------------------------------------------------------------------------------------
 
 
-def isa_flags() -> tuple[str, ...]:
-    """Return compiler flags for the best instruction set that the kernel uses on this computer."""
-    levels = isa_levels()
-    return ISA_FLAGS.get(levels[-1], ("-march=native",)) if levels else ("-march=native",)
+def bare_python() -> Competitor:
+    """Return the start of the interpreter, which every run of engine includes."""
+    return Competitor("python -c pass", "floor", 1, lambda _: [sys.executable, "-c", "pass"])
 
 
 def cat(inputs: Inputs) -> Competitor:
@@ -181,8 +201,8 @@ def kernel_limit(workers: int, inputs: Inputs, build: Build) -> Competitor | str
 
 
 def given_limit(source: Path, workers: int, inputs: Inputs, build: Build) -> Competitor | str:
-    """Return `wc_limit.c`, built for the instruction set that the kernel uses on this computer."""
-    flags = ["-O3", *isa_flags(), "-DBATCH=64", "-pthread"]
+    """Return `wc_limit.c`, built for this processor."""
+    flags = ["-O3", "-march=native", "-DBATCH=64", "-pthread"]
     program = compiled(build, source, ["cc", *flags, "-o"])
     if isinstance(program, str):
         return program
@@ -203,22 +223,22 @@ def given_limit(source: Path, workers: int, inputs: Inputs, build: Build) -> Com
 # --- engine ---------------------------------------------------------------------------------------
 
 
-def engine(workers: int, inputs: Inputs, memory: int = 0) -> Competitor:
+def engine(workers: int, inputs: Inputs, *flags: str, memory: int = 0) -> Competitor:
     """Return `engine mr run wordcount`. `memory` is in MB per worker, 0 for the default."""
-    flags = ["--set", "words=letters"]  # the rule of the peers
-    flags += ["--memory", str(memory)] if memory else []
+    flags += ("--set", "words=letters") if inputs.has_marks else ()
+    flags += ("--memory", str(memory)) if memory else ()
     ours = job("wordcount", workers, inputs, *flags)
     return ours._replace(name=f"{ours.name}, {memory} MB") if memory else ours
 
 
 def job(app: str, workers: int, inputs: Inputs, *flags: str) -> Competitor:
-    """Return `engine mr run APP`."""
-    words = ["mr", "run", app, *map(str, inputs.paths), "--workers", str(workers), *flags]
-    command = [*engine_command(), *words, "--on", "local", "--json", "--out"]
+    """Return `engine mr run APP`. With 0 workers, the command chooses how it runs."""
+    flags += ("--workers", str(workers)) if workers else ()
+    command = [*engine_command(), "mr", "run", app, *map(str, inputs.paths), *flags, "--out"]
     return Competitor(
-        name=f"engine, {workers} workers",
+        name=f"engine, {workers} workers" if workers else "engine",
         kind="engine",
-        workers=workers,
+        workers=workers or usable_cores(),
         command=lambda folder: [*command, str(folder / "answer")],
         check=lambda folder: compare_parts(folder, inputs),
     )
@@ -257,19 +277,14 @@ def select_runnable(
     return taking, missing
 
 
-def peer_candidates(workers: int, inputs: Inputs, build: Build, quick: bool) -> list[Candidate]:
-    return [
-        (peer_program.name, partial(peer, peer_program, workers, inputs, build))
-        for peer_program in ALL_PEERS
-        if peer_program.quick or not quick
-    ]
-
-
-def limit_candidates(
-    workers: int, inputs: Inputs, build: Build, given: Path | None
+def peer_candidates(
+    peers: Iterable[Peer], workers: int, inputs: Inputs, build: Build
 ) -> list[Candidate]:
-    kernel = partial(kernel_limit, workers, inputs, build)
-    offers: list[Candidate] = [("limit: kernel in C", kernel)]
+    return [(one.name, partial(peer, one, workers, inputs, build)) for one in peers]
+
+
+def limit_candidate(workers: int, inputs: Inputs, build: Build, given: Path | None) -> Candidate:
+    """Return the given source of a limit, or else `limit.c`."""
     if given:
-        offers.append((f"limit: {given.stem}", partial(given_limit, given, workers, inputs, build)))
-    return offers
+        return f"limit: {given.stem}", partial(given_limit, given, workers, inputs, build)
+    return "limit: kernel in C", partial(kernel_limit, workers, inputs, build)

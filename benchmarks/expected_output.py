@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import itertools
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
+JOINERS = "\u200c\u200d"
 WORD = re.compile(r"[^\W\d_]+")
 
 
@@ -30,6 +32,18 @@ def write_expected_counts(inputs: Sequence[Path], answer: Path) -> None:
     answer.write_text(
         "".join(f"{word} {count}\n" for word, count in sorted(exact.items())), encoding="utf-8"
     )
+
+
+def has_marks(inputs: Sequence[Path]) -> bool:
+    """Return whether the texts have combining marks or joiners."""
+    characters = {one for path in inputs for one in set(path.read_text("utf-8", "replace"))}
+    return any(unicodedata.category(one) in ("Mn", "Mc") or one in JOINERS for one in characters)
+
+
+def multiply_counts(expected: Path, factor: int, answer: Path) -> None:
+    """Write the expected output of `factor` copies of a text."""
+    pairs = (line.rsplit(b" ", 1) for line in expected.read_bytes().splitlines())
+    answer.write_bytes(b"".join(b"%s %d\n" % (word, int(count) * factor) for word, count in pairs))
 
 
 def word_totals(answer: Path) -> tuple[int, int]:

@@ -262,6 +262,15 @@ def parse_counts(text: str) -> tuple[int, ...]:
     return tuple(map(int, text.split(",")))
 
 
+def parse_names(known: Sequence[str], text: str) -> tuple[str, ...]:
+    """Parse comma-separated names of `known`, or "all"."""
+    names = tuple(known) if text == "all" else tuple(name for name in text.split(",") if name)
+    for name in names:
+        if name not in known:
+            raise argparse.ArgumentTypeError(f"there is no {name!r}; there are {', '.join(known)}")
+    return names
+
+
 def rotated(items: Sequence[T], turn: int) -> list[T]:
     """Return the items in an order that rotates from turn to turn, so that none always follows the
     heaviest one, which may leave the disk busy."""
@@ -440,7 +449,7 @@ def rounds_allowed(first: Measurement, rounds: Rounds) -> int:
     """Return the number of rounds for a competitor, by the duration of its first run."""
     if first.code or first.timed_out:
         return 0
-    return min(rounds.number, int(rounds.time_budget / max(first.wall, 1e-3)))
+    return int(min(rounds.number, rounds.time_budget / max(first.wall, 1e-3)))
 
 
 def run_competitor(

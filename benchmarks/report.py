@@ -94,7 +94,8 @@ def machine_lines(machine: dict[str, Any]) -> str:
 
 
 def table_lines(table: Table) -> str:
-    base = baseline_of(table.rows)
+    limit = limit_of(table.rows)
+    base = limit.wall if limit else None
     head = (
         "| | wall s (min..max, n) | MB/s | MB/s a core | CPU s | tree MB | largest MB |"
         " x limit | answer |"
@@ -104,12 +105,10 @@ def table_lines(table: Table) -> str:
     return "\n".join([*lines, *(result_line(row, base) for row in ordered)])
 
 
-def baseline_of(rows: Iterable[Result]) -> float | None:
-    """Return the wall seconds of the limit: `wc_limit` if given, otherwise the one with most
-    workers."""
+def limit_of(rows: Iterable[Result]) -> Result | None:
+    """Return the limit with most workers."""
     limits = [row for row in rows if row.kind == "limit" and not row.failed]
-    limits.sort(key=lambda row: ("kernel" in row.name, -row.workers))
-    return limits[0].wall if limits else None
+    return max(limits, key=lambda row: row.workers, default=None)
 
 
 def result_line(row: Result, base: float | None) -> str:
@@ -132,12 +131,13 @@ def speed(size: int, seconds: float) -> str:
 
 
 def target_lines(goals: Sequence[Target]) -> str:
-    marks = {True: "yes", False: "**no**", None: "not measured"}
-    lines = ["### Goals", "", "| goal | bound | measured | met |", "|---|---|---|---|"]
+    marks = {True: "met", False: "**missed**", None: "not measured"}
+    lines = ["### Targets", "", "| figure | measured | target | result |", "|---|---|---|---|"]
     for goal in goals:
-        value = "-" if goal.value is None else f"{goal.value:.3g} {goal.unit}"
+        value = "-" if goal.value is None else f"{goal.value:.4g} {goal.unit}"
+        bound = f"at {'least' if goal.at_least else 'most'} {goal.bound:g} {goal.unit}"
         text = goal.text.replace("|", "\\|")
-        lines.append(f"| {text} | {goal.bound:g} {goal.unit} | {value} | {marks[goal.met]} |")
+        lines.append(f"| {text} | {value} | {bound} | {marks[goal.met]} |")
     return "\n".join(lines)
 
 
@@ -154,15 +154,25 @@ def as_json(results: Results) -> str:
                     "title": table.title,
                     "about": table.about,
                     "figures": dict(table.figures),
+                    "limit": limit.name if (limit := limit_of(table.rows)) else None,
                     "rows": [result_values(row) for row in table.rows],
                 }
                 for table in results.tables
             ],
-            "goals": [{**goal._asdict(), "met": goal.met} for goal in results.goals],
+            "goals": target_values(results.goals),
             "missing": results.missing,
         },
         indent=1,
     )
+
+
+def target_values(goals: Iterable[Target]) -> list[dict[str, Any]]:
+    return [{**goal._asdict(), "met": goal.met} for goal in goals]
+
+
+def read_targets(values: Iterable[Mapping[str, Any]]) -> list[Target]:
+    """Return the targets that `target_values` made."""
+    return [Target(*(value[name] for name in Target._fields)) for value in values]
 
 
 def result_values(row: Result) -> dict[str, Any]:

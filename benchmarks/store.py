@@ -1,8 +1,8 @@
 """Benchmark of the key/value store against its peers: throughput, failover, a million keys.
 
-    python benchmarks/store.py [--peers etcd,zookeeper,nats,redis,pysyncobj] [--rounds 5]
-                               [--seconds 3] [--kills 9] [--keys 1000000]
-                               [--clients 1,16,64,256,1000] [--folder benchmarks/out]
+    python benchmarks/store.py [--peers etcd,redis] [--loads put,get] [--clients 1,16,64,256,1000]
+                               [--rounds 5] [--seconds 1] [--kills 0] [--keys 0] [--quick]
+                               [--folder benchmarks/out]
 
 Each store has three replicas on this computer. Keys have 16 bytes (10 000 of them, all written
 before the first run) and values 256, with N outstanding requests over min(N, 100) connections to
@@ -11,10 +11,10 @@ rotates; the result is the ratio of medians. The table states the guarantees of 
 whether writes are fsynced, since they differ. A peer that is not installed is listed with the
 packages to install.
 
-Failover: the leader is killed (-9) or stopped while a client keeps writing; the result is the time
-until the next acknowledged write. Peers are measured a third as often. A million keys, only of
-engine: memory per key, the longest stall while a snapshot is taken, and the time until a killed
-replica serves requests after its restart.
+With `--kills`, the leader is killed (-9) or stopped while a client keeps writing; the result is the
+time until the next acknowledged write. Peers are measured a third as often. With `--keys 1000000`,
+only of engine: memory per key, the longest stall while a snapshot is taken, and the time until a
+killed replica serves requests after its restart.
 """
 
 from __future__ import annotations
@@ -25,17 +25,26 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import psutil
-from harness import Workload, make_parser, parse_counts, progress, rotated, run_and_report
+from harness import (
+    Workload,
+    make_parser,
+    parse_counts,
+    parse_names,
+    progress,
+    rotated,
+    run_and_report,
+)
+from report import target_values
 from stores import PEERS, EngineStore, failover, large_keyspace
 from stores.base import Servers, Store, cpu_of
-from stores.report import PROTOCOLS, plot, rows, show
+from stores.report import CLIENTS, PROTOCOLS, plot, rows, show
+from targets import store_targets
 
-CLIENTS = (1, 16, 64, 256, 1000)
-IDLE_SECONDS = 3.0
 FAILURES = (AssertionError, OSError, ValueError, psutil.Error, subprocess.SubprocessError)
 """Exceptions of a peer that does not work: it reports an error, is missing, or prints invalid JSON.
 """
@@ -100,7 +109,7 @@ class StoreWorkload(Workload):
             for store in stores.values():
                 store.suspend()
             for turn in range(self.options.rounds):
-                for protocol in PROTOCOLS:
+                for protocol in self.options.loads:
                     for clients in self.options.clients:
                         self._measure_all(stores, turn, protocol, clients)
         finally:
@@ -115,15 +124,16 @@ class StoreWorkload(Workload):
         self.notes[store.name] = store.notes
         store.fill()
         for protocol in ("put", "get"):  # warm caches, segments and JIT compilers
-            store.measure(protocol, 256, 2.0)
+            store.measure(protocol, 256, 2 * min(self.options.seconds, 1.0))
         store.find_leader()
 
     def _idle(self, stores: dict[str, Store]) -> None:
         """Measure the CPU use of each idle store, which slows down the measured one."""
         before = {name: cpu_of(store.pids) for name, store in stores.items()}
-        time.sleep(IDLE_SECONDS)
+        seconds = self.options.seconds
+        time.sleep(seconds)
         for name, store in stores.items():
-            self.idle[name] = (cpu_of(store.pids) - before[name]) / IDLE_SECONDS
+            self.idle[name] = (cpu_of(store.pids) - before[name]) / seconds
 
     def _measure_all(
         self, stores: dict[str, Store], turn: int, protocol: str, clients: int
@@ -160,8 +170,11 @@ class StoreWorkload(Workload):
         }
         order = list(self.kinds)
         turns = dict(sorted(self.turns.items(), key=lambda item: order.index(item[0][0])))
+        throughput = list(rows(turns, self.options.clients))
         return {
-            "throughput": list(rows(turns, self.options.clients)),
+            "throughput": throughput,
+            "seconds": self.options.seconds,
+            "goals": target_values(store_targets(throughput)),
             "failover_ms": self.failovers,
             "million": self.million,
             "stores": about,
@@ -169,23 +182,23 @@ class StoreWorkload(Workload):
         }
 
 
-def peers(text: str) -> tuple[str, ...]:
-    names = tuple(name for name in text.split(",") if name)
-    for name in names:
-        if name not in PEERS:
-            raise argparse.ArgumentTypeError(f"no peer {name!r}: there are {', '.join(PEERS)}")
-    return names
-
-
 def main() -> int:
     parser = make_parser(__doc__, rounds=5)
-    help_text = "by name, with commas; '' for none"
-    parser.add_argument("--peers", type=peers, default=tuple(PEERS), help=help_text)
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each turn")
-    parser.add_argument("--kills", type=int, default=9, help="of ours; a third of it of each peer")
-    parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--clients", type=parse_counts, default=CLIENTS)
+    add = parser.add_argument
+    for flag, names, default in (
+        ("--peers", PEERS, "etcd,redis"),
+        ("--loads", PROTOCOLS, "put,get"),
+    ):
+        about = f"of {','.join(names)}; all, or '' for none (default %(default)s)"
+        add(flag, type=partial(parse_names, tuple(names)), default=default, help=about)
+    add("--seconds", type=float, default=1.0, help="of each turn")
+    add("--kills", type=int, default=0, help="failovers of engine, and a third as many of a peer")
+    add("--keys", type=int, default=0, help="measure memory and recovery with this many keys")
+    add("--clients", type=parse_counts, default=CLIENTS)
+    add("--quick", action="store_true", help="one round of short turns")
     options = parser.parse_args()
+    if options.quick:
+        options.rounds, options.seconds = 1, min(options.seconds, 0.3)
 
     def show_and_plot(report: dict[str, Any], machine: dict[str, Any]) -> None:
         show(report, machine)

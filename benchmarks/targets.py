@@ -1,24 +1,81 @@
-"""Performance targets, checked against the tables of one run.
+"""Performance targets, checked against the results of one run.
 
-All figures are medians of interleaved rounds on a warm page cache. Ratios are to a row of the same
-table; if that row was not measured, the target reads "not measured" instead of an estimate.
+A ratio is of the medians of two competitors that took turns in the same rounds, on a warm page
+cache. If one of them was not measured, the target reads "not measured" instead of an estimate.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any
 
+from competitors import TUNED_RUST
 from harness import Result
-from report import MB, Table, Target
+from report import MB, Table, Target, limit_of
 
 FASTER_THAN_AT_15_MB = ("multiprocessing.Pool", "Polars", "DuckDB", "tr | mawk")
 FRAMEWORKS = ("mrjob", "Dask bag", "Ray Core", "Spark RDD")
+STORE_RATES = {
+    ("put", "etcd"): {1: 1.3, 16: 2.5, 64: 5, 256: 8, 1000: 11},
+    ("put", "redis"): {16: 1, 64: 1, 256: 1, 1000: 1},
+    ("get", "etcd"): {64: 5, 1000: 15},
+    ("get", "redis"): {256: 0.75, 1000: 0.75},
+}
+"""(load, peer) -> clients -> least operations per second, relative to the peer."""
+OPERATIONS = {"put": "write", "get": "read"}
+BASELINE = "e89d710"
+"""The commit that the times of a lone write and a lone read are compared with."""
+
+Row = Mapping[str, Any]
+
+
+# --- the store and the checker -------------------------------------------------------------------
+
+
+def store_targets(rows: Sequence[Row]) -> Iterator[Target]:
+    """Yield the targets of the rows of `store.py`."""
+    ratios = {(row["protocol"], row["store"], row["clients"]): row.get("ours_over") for row in rows}
+    for (load, peer), bounds in STORE_RATES.items():
+        for clients, bound in bounds.items():
+            who = "1 client" if clients == 1 else f"{clients:,} clients"
+            text = f"{OPERATIONS[load]}s per second of {who}, relative to {peer}"
+            yield Target(text, ratios.get((load, peer, clients)), bound, "x", at_least=True)
+
+
+def lone_request_targets(rows: Sequence[Row]) -> Iterator[Target]:
+    """Yield the targets of the rows of `trees.py`: none unless one checkout is BASELINE."""
+    for load, operation in OPERATIONS.items():
+        lone = [row for row in rows if (row["load"], row["clients"]) == (load, 1)]
+        base = next((row for row in lone if row["checkout"].startswith(BASELINE)), None)
+        for row in lone:
+            if base and row is not base:
+                text = f"time of a lone {operation} at {row['checkout']}, relative to {BASELINE}"
+                yield Target(text, base["ops"] / row["ops"], 0.5, "x")
+
+
+def checker_targets(rows: Sequence[Row]) -> Iterator[Target]:
+    """Yield the targets of the rows of `checker.py`: the history with the worst ratio counts. One
+    that only Porcupine decides misses the target, and one that it gives up has no ratio."""
+    for table in ("The check alone", "The whole command"):
+        times = [row["seconds"] for row in rows if row["table"] == table]
+        decided = [one for one in times if one.get("Porcupine")]
+        ratios = [(one["engine"] or math.inf) / one["Porcupine"] for one in decided]
+        text = f"checker, {table.lower()}, worst time relative to Porcupine"
+        yield Target(text, max(ratios, default=None), 1, "x")
+
+
+# --- jobs ----------------------------------------------------------------------------------------
 
 
 def check_targets(tables: Sequence[Table]) -> tuple[Target, ...]:
-    return tuple(
-        goal for table in tables if table.kind in RULES for goal in RULES[table.kind](table)
-    )
+    """Return the targets of the tables of jobs."""
+    by_kind = {table.kind: table for table in tables}
+    goals = [goal for table in tables if table.kind in RULES for goal in RULES[table.kind](table)]
+    for kind, table in by_kind.items():
+        if large := by_kind.get(f"large {kind}"):
+            goals += growth(table, large)
+    return tuple(goals)
 
 
 def find(table: Table, kind: str, name: str = "") -> Result | None:
@@ -29,48 +86,66 @@ def find(table: Table, kind: str, name: str = "") -> Result | None:
     )
 
 
-def given_limit(table: Table) -> Result | None:
-    """Return `wc_limit`, the reference of the targets. The kernel's own limit never replaces it."""
-    rows = (row for row in table.rows if row.kind == "limit" and "kernel" not in row.name)
-    return next(rows, None)
-
-
 def ratio(row: Result | None, base: Result | None) -> float | None:
     return row.wall / base.wall if row and base else None
 
 
-def seconds(row: Result | None) -> float | None:
-    return row.wall if row else None
+def relative_to_limit(table: Table, name: str = "") -> float | None:
+    return ratio(find(table, "engine", name), limit_of(table.rows))
+
+
+def limit_name(table: Table) -> str:
+    limit = limit_of(table.rows)
+    return f"the {limit.name}" if limit else "the limit"
+
+
+def milliseconds(row: Result | None) -> float | None:
+    return 1000 * row.wall if row else None
 
 
 def start(table: Table) -> Iterable[Target]:
-    ours = seconds(find(table, "engine"))
-    yield Target("engine --version", None if ours is None else 1000 * ours, 50, "ms")
+    yield Target("engine --version", milliseconds(find(table, "engine")), 50, "ms")
 
 
 def books(table: Table) -> Iterable[Target]:
-    yield Target(table.title, seconds(find(table, "engine")), 0.12, "s")
+    """Yield 60 ms, and the same as a ratio to a Python that starts in 20 ms."""
+    ours, python = find(table, "engine"), find(table, "floor", "python")
+    yield Target(f"{table.title}, whole command", milliseconds(ours), 60, "ms")
+    yield Target(f"{table.title}, time relative to bare Python", ratio(ours, python), 3, "x")
 
 
 def small(table: Table) -> Iterable[Target]:
     ours = find(table, "engine")
-    yield Target(table.title, seconds(ours), 0.15, "s")
+    yield Target(table.title, milliseconds(ours), 150, "ms")
     for name in FASTER_THAN_AT_15_MB:
         yield Target(
             f"{table.title} beside {name}", ratio(ours, find(table, "peer", name)), 1.0, "x"
         )
 
 
-def natural(table: Table) -> Iterable[Target]:
-    ours = find(table, "engine")
-    yield Target(f"{table.title} beside wc_limit", ratio(ours, given_limit(table)), 1.3, "x")
+def gigabyte(table: Table) -> Iterable[Target]:
+    ours, relative = find(table, "engine"), f"{table.title}, time relative to"
+    yield Target(f"{relative} {limit_name(table)}", relative_to_limit(table), 1.15, "x")
+    yield Target(f"{relative} {TUNED_RUST}", ratio(ours, find(table, "peer", TUNED_RUST)), 1, "x")
     largest = ours.largest / MB if ours else None
     yield Target(f"{table.title}, peak RSS of the largest process", largest, 100, "MB")
 
 
+def growth(table: Table, large: Table) -> Iterable[Target]:
+    """Yield that more of the same text changes neither the ratio to the limit nor the memory."""
+    before, after = relative_to_limit(table), relative_to_limit(large)
+    change = after / before if before and after else None
+    yield Target(f"{large.title}, time relative to {limit_name(large)}", after, 1.15, "x")
+    yield Target(f"{large.title}, that ratio relative to {table.title}", change, 1.05, "x")
+    few, many = find(table, "engine"), find(large, "engine")
+    memory = many.largest / few.largest if few and many else None
+    title = f"{large.title}, peak RSS of the largest process relative to {table.title}"
+    yield Target(title, memory, 1.1, "x")
+
+
 def cardinal(table: Table) -> Iterable[Target]:
-    value = ratio(find(table, "engine", "512 MB"), given_limit(table))
-    yield Target(f"{table.title}, 512 MB a worker, beside wc_limit", value, 1.5, "x")
+    title = f"{table.title}, 512 MB a worker, time relative to {limit_name(table)}"
+    yield Target(title, relative_to_limit(table, "512 MB"), 1.5, "x")
 
 
 def killed(bound: float) -> Callable[[Table], Iterable[Target]]:
@@ -107,7 +182,8 @@ RULES: dict[str, Callable[[Table], Iterable[Target]]] = {
     "start": start,
     "books": books,
     "small": small,
-    "natural": natural,
+    "repeated": gigabyte,
+    "natural": gigabyte,
     "cardinal": cardinal,
     "killed natural": killed(1.1),
     "killed cardinal": killed(1.4),

@@ -1,7 +1,7 @@
 """Benchmark of a change: the stores of several checkouts under the same load.
 
     python benchmarks/trees.py CHECKOUT CHECKOUT… [--clients 1] [--loads put,get] [--rounds 9]
-                               [--seconds 1] [--folder benchmarks/out]
+                               [--seconds 1] [--quick] [--folder benchmarks/out]
 
 Each CHECKOUT has compiled kernels, made by `make kernels` there. All run with this interpreter and
 with the load generator of this checkout. Results are relative to the first CHECKOUT. With one
@@ -12,15 +12,18 @@ from __future__ import annotations
 
 import argparse
 import sys
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 import harness
 import psutil
+from report import target_lines, target_values
 from stores import EngineStore
 from stores.report import PROTOCOLS
 from system_info import describe, output
+from targets import lone_request_targets
 
 FIGURES = ("ops", "p50_ms", "p99_ms", "cpu_us")
 PACKAGES = {"engine": "engine", "engine_cmd": "cmd", "engine_datasets": "datasets"}
@@ -52,13 +55,6 @@ def parse_checkout(text: str) -> Path:
     if not any(checkout.glob("engine/kernels/*.so")):
         raise argparse.ArgumentTypeError(f"{text} has no kernels: run `make kernels` there")
     return checkout
-
-
-def parse_loads(text: str) -> list[str]:
-    loads = text.split(",")
-    if not set(loads) <= set(PROTOCOLS):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a list of {', '.join(PROTOCOLS)}")
-    return loads
 
 
 def describe_checkout(checkout: Path) -> str:
@@ -112,16 +108,24 @@ def main() -> int:
     parser = harness.make_parser(__doc__, rounds=9)
     parser.add_argument("checkouts", metavar="CHECKOUT", nargs="+", type=parse_checkout)
     parser.add_argument("--clients", type=harness.parse_counts, default=(1,))
-    parser.add_argument("--loads", type=parse_loads, default=["put", "get"])
+    parser.add_argument("--loads", type=partial(harness.parse_names, PROTOCOLS), default="put,get")
     parser.add_argument("--seconds", type=float, default=1.0, help="of each turn")
+    parser.add_argument("--quick", action="store_true", help="one round of short turns")
     options = parser.parse_args()
+    if options.quick:
+        options.rounds, options.seconds = 1, min(options.seconds, 0.3)
     with harness.work_folder(options.folder, "trees") as work:
         rows = measure(options, work, EngineStore.build(work))
         machine = describe(work)
-    harness.save_report(options.folder / "trees.json", machine, {"trees": rows})
+    goals = list(lone_request_targets(rows))
+    results = {"trees": rows, "goals": target_values(goals)}
+    harness.save_report(options.folder / "trees.json", machine, results)
     harness.progress("")
     show(rows, len(options.checkouts))
+    print()
     harness.print_machine(machine)
+    if goals:
+        print("", target_lines(goals), sep="\n")
     return 0
 
 

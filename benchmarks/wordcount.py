@@ -4,22 +4,25 @@ All competitors get the same corpora, in interleaved rounds, as whole processes 
 shell, and every output is compared with the exact counts. Parts, in the order they run:
 
 * start: start-up time of the command line, and of Python alone;
-* words: 8 books, 15 MB and `--size` of natural text, `--size` with very many distinct words;
-* scaling: engine and the limits with 1, 2, 4 … workers;
+* words: the corpora of `--corpora`, which are 8 books, 15 MB of natural text (small), and `--size`
+  of the books repeated, of natural text, and of very many distinct words (cardinal); with
+  `--large-size`, also engine and the limit on that much repeated and natural text;
+* scaling: engine and the limit with 1, 2, 4 … workers;
 * cold: engine and `cat`, with the inputs evicted from the page cache before each run;
 * faults (worker_failure.py): a worker killed at half of the bytes.
 
+Unless `--workers` is given, engine runs with its default flags and the others on every core.
 The exit code is 1 if an output of engine was wrong; a missed target is only reported.
 """
 
 from __future__ import annotations
 
 import argparse
-import importlib.util
+import math
 import os
 import sys
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 import competitors
@@ -33,24 +36,37 @@ from competitors import Build, Candidate, Inputs
 from inputs import Corpus, parse_size
 from targets import check_targets
 
+from engine.runtime.limits import usable_cores
+
 PARTS = ("start", "words", "scaling", "cold", "faults")
-QUICK_PARTS = ("start", "words", "faults")
+CORPORA = ("books", "small", "repeated", "natural", "cardinal")
+SHORT_ROUNDS = 31
+"""Rounds for commands of a few milliseconds, whose times vary most."""
+LARGE_ROUNDS = 3
+"""Most rounds at `--large-size`."""
 
 
 def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add = parser.add_argument
-    add("--size", default="1G", help="of the large corpora (default %(default)s)")
-    add("--rounds", type=int, default=5, help="interleaved rounds (default %(default)s)")
-    add("--workers", type=int, default=2, help="processes or threads each (default %(default)s)")
-    add("--only", default="", help="contenders whose name holds one of these, by comma")
-    add("--parts", default="", help=f"of {','.join(PARTS)}, by comma (default: all)")
+    add("--size", help="of the large corpora (default 1G)")
+    add("--large-size", metavar="SIZE", help="such as 10G: compare time and memory with --size")
+    add("--rounds", type=int, help="interleaved rounds (default 7)")
+    add("--workers", type=int, default=0, help="processes or threads each (default: every core)")
+    add("--only", default="", help="competitors whose name contains one of these, by comma")
+    add("--all-peers", action="store_true", help="also the slow ones, not only Rust")
+    for flag, names, default in (
+        ("--parts", PARTS, "start,words"),
+        ("--corpora", CORPORA, "books,repeated,natural"),
+    ):
+        about = f"of {','.join(names)}, or all (default %(default)s)"
+        add(flag, type=partial(harness.parse_names, names), default=default, help=about)
     add("--quick", action="store_true", help="small corpora and quick peers: under a minute")
-    add("--limit-source", type=Path, metavar="FILE", help="wc_limit.c, to build and run beside us")
-    add("--texts", type=Path, metavar="DIR", help="real books for the small corpora")
+    add("--limit-source", type=Path, metavar="FILE", help="wc_limit.c, instead of limit.c")
+    add("--texts", type=Path, metavar="DIR", help="real books instead of generated ones")
     add("--peers-python", default=sys.executable, metavar="PATH", help="where peers are installed")
     add("--peer-path", default="", metavar="DIRS", help="more folders for compilers and tools")
-    add("--patience", type=float, default=60, help="seconds a slow contender gets a corpus")
+    add("--patience", type=float, help="seconds of a competitor's rounds on a corpus (default 25)")
     add("--timeout", type=float, default=300, help="seconds one turn may take")
     add("--json", type=Path, metavar="FILE", help="write every turn (default WORK/results.json)")
     add("--plot", type=Path, metavar="FILE", help="write a plot (default WORK/results.png)")
@@ -58,21 +74,23 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     add("--work", type=Path, default=folder, metavar="DIR", help="default %(default)s")
     flags = parser.parse_args(arguments)
     flags.only = [word.strip() for word in flags.only.split(",") if word.strip()]
-    wanted = flags.parts or ",".join(QUICK_PARTS if flags.quick else PARTS)
-    flags.parts = wanted.split(",")
-    if unknown := set(flags.parts) - set(PARTS):
-        parser.error(f"there is no part {', '.join(sorted(unknown))}")
-    if flags.quick:
-        flags.size, flags.rounds, flags.patience = "16M", min(flags.rounds, 3), 2.0
+    defaults = ("16M", 3, 2.0) if flags.quick else ("1G", 7, 25.0)
+    for name, default in zip(("size", "rounds", "patience"), defaults, strict=True):
+        if getattr(flags, name) is None:
+            setattr(flags, name, default)
+    flags.size = parse_size(flags.size)
+    flags.large_size = parse_size(flags.large_size) if flags.large_size else 0
+    if flags.limit_source and not flags.limit_source.is_file():
+        parser.error(f"--limit-source: there is no file {flags.limit_source}")
     return flags
 
 
 def predict(seen: Sequence[tuple[int, float]], size: int) -> float:
-    """Predict the seconds for `size` bytes by a line through the last two sizes, since most peers
-    start slowly."""
-    if len(seen) < 2 or seen[-1][0] <= seen[-2][0]:
-        return seen[-1][1] if seen else 0.0
-    (small, little), (large, much) = seen[-2:]
+    """Predict the seconds for `size` bytes by a line through the smallest and the largest corpus so
+    far, since most peers start slowly. Similar sizes would give a slope that is only noise."""
+    (small, little), (large, much) = min(seen, default=(0, 0.0)), max(seen, default=(0, 0.0))
+    if large <= 2 * small:
+        return much
     return much + max(0.0, (size - large) * (much - little) / (large - small))
 
 
@@ -85,6 +103,7 @@ class WordCount(harness.Workload):
         path = os.pathsep.join(filter(None, [flags.peer_path, system_info.environment()["PATH"]]))
         self.build = Build(flags.peers_python, self.work / "build", path)
         self.machine: dict[str, object] = {}
+        self.workers = flags.workers or usable_cores()
         self.corpora: list[Corpus] = []
         self.tables: list[report.Table] = []
         self.missing: competitors.Missing = {}
@@ -92,28 +111,40 @@ class WordCount(harness.Workload):
         """Competitor -> (bytes, seconds) of the corpora so far."""
 
     def prepare(self) -> None:
-        if not importlib.util.find_spec("engine"):
-            sys.exit(f"engine is not installed for {sys.executable}: run `make bench`.")
         self.work.mkdir(parents=True, exist_ok=True)
         harness.warm_bytecode()
         self.machine = system_info.describe(self.work, self.options.peers_python, self.build.path)
         print(report.machine_lines(self.machine), end="\n\n", flush=True)
 
     def generate(self) -> None:
-        flags, folder = self.options, self.work / "corpora"
-        size = parse_size(flags.size)
-        if flags.texts:
-            self.corpora.append(inputs.books(flags.texts, folder, 8))
-        else:
-            self.corpora.append(inputs.generated(folder, "books", 3_300_000, files=8))
-        self.corpora.append(inputs.generated(folder, "small", 15_000_000, files=26))
-        self.corpora.append(inputs.generated(folder, "natural", size))
-        self.corpora.append(inputs.generated(folder, "cardinal", size))
+        flags = self.options
+        if "words" not in flags.parts:
+            return  # the other parts ask for their own corpora
+        self.corpora = [self.corpus(kind, flags.size) for kind in CORPORA if kind in flags.corpora]
+        for corpus in list(self.corpora):
+            if flags.large_size and corpus.kind in ("repeated", "natural"):
+                large = self.corpus(corpus.kind, flags.large_size, like=corpus)
+                self.corpora.append(large._replace(kind=f"large {corpus.kind}"))
 
-    @property
-    def large(self) -> Corpus:
-        """Return the large natural corpus."""
-        return next(corpus for corpus in self.corpora if corpus.kind == "natural")
+    def corpus(self, kind: str, size: int, like: Corpus | None = None) -> Corpus:
+        """Return a corpus. `size` applies to the kinds that have no size of their own."""
+        harness.progress(f"writing the corpus {kind}")
+        folder = self.work / "corpora"
+        match kind:
+            case "books":
+                return self.books
+            case "small":
+                return inputs.generated(folder, kind, 15_000_000, files=26)
+            case "repeated":
+                return inputs.repeated(folder, self.books, size)
+            case _:
+                return inputs.generated(folder, kind, size, like=like)
+
+    @cached_property
+    def books(self) -> Corpus:
+        if self.options.texts:
+            return inputs.books(self.options.texts, self.work / "corpora", 8)
+        return inputs.generated(self.work / "corpora", "books", 3_300_000, files=8)
 
     def execute(self) -> None:
         for part in PARTS:
@@ -133,7 +164,6 @@ class WordCount(harness.Workload):
         """Measure bare start-up, the minimum for every small job."""
         commands: dict[str, Callable[[Path], list[str]]] = {
             "engine --version": lambda _: [*harness.engine_command(), "--version"],
-            "python -c pass": lambda _: [sys.executable, "-c", "pass"],
             "python -I -S -c pass": lambda _: [sys.executable, "-I", "-S", "-c", "pass"],
             "python -c 'import zmq'": lambda _: [sys.executable, "-c", "import zmq"],
         }
@@ -141,8 +171,8 @@ class WordCount(harness.Workload):
             harness.Competitor(name, "engine" if name.startswith("engine") else "floor", 1, command)
             for name, command in commands.items()
         ]
-        rounds = self.rounds._replace(number=max(9, self.rounds.number))
-        rows = harness.run_rounds(selected, [], 0, self.work, rounds)
+        selected.append(competitors.bare_python())
+        rows = harness.run_rounds(selected, [], 0, self.work, self.short_rounds)
         self.add("start", "start", "Nothing but starting and ending.", rows)
 
     def words(self) -> None:
@@ -156,42 +186,52 @@ class WordCount(harness.Workload):
 
     def eligible_competitors(self, corpus: Corpus) -> list[harness.Competitor]:
         """Return all competitors that can process this corpus within the time limit."""
-        given, workers = corpus.inputs, self.options.workers
-        offers = [
-            ("cat", lambda: competitors.cat(given)),
-            *self.limits(workers, given),
-            *self.ours(corpus),
-            *competitors.peer_candidates(workers, given, self.build, self.options.quick),
-        ]
+        given = corpus.inputs
+        offers = [self.limit(self.workers, given), *self.ours(corpus)]
+        if not corpus.kind.startswith("large"):
+            offers.append(("cat", partial(competitors.cat, given)))
+            offers += competitors.peer_candidates(self.peers(), self.workers, given, self.build)
+        if corpus.kind == "books":
+            offers.append(("python -c pass", competitors.bare_python))
         selected, missing = competitors.select_runnable(offers, self.options.only)
         self.missing |= missing
         return [who for who in selected if self.fits_timeout(who, corpus)]
 
-    def limits(self, workers: int, given: Inputs) -> list[Candidate]:
-        return competitors.limit_candidates(workers, given, self.build, self.options.limit_source)
+    def peers(self) -> list[competitors.Peer]:
+        """Return the peers to offer. `--only` selects from all of them."""
+        flags = self.options
+        others = competitors.OTHER_PEERS if flags.all_peers or flags.only else ()
+        if not others:
+            names = "; ".join(one.name for one in competitors.OTHER_PEERS)
+            self.missing[names] = "slow, so only with `make bench PEERS=all` or `--all-peers`"
+        peers = (*competitors.DEFAULT_PEERS, *others)
+        return [one for one in peers if one.quick or not flags.quick]
+
+    def limit(self, workers: int, given: Inputs) -> Candidate:
+        return competitors.limit_candidate(workers, given, self.build, self.options.limit_source)
 
     def ours(self, corpus: Corpus) -> list[Candidate]:
-        """Return engine with two workers, and with less and less memory where memory matters."""
+        """Return engine, with less and less memory where memory matters."""
         engine = partial(competitors.engine, self.options.workers, corpus.inputs)
         budgets = (512, 64, 16) if corpus.kind == "cardinal" else (0,)
-        return [("engine", partial(engine, memory)) for memory in budgets]
+        return [("engine", partial(engine, memory=memory)) for memory in budgets]
 
     def fits_timeout(self, who: harness.Competitor, corpus: Corpus) -> bool:
-        """Return whether a run would end before the timeout, judging by smaller corpora."""
+        """Return False for a peer that would exceed the timeout, judging by smaller corpora."""
         seen = self.wall_times.get(who.name, [])
         seconds = predict(seen, corpus.bytes)
-        if seconds <= self.options.timeout:
+        if who.kind != "peer" or seconds <= self.options.timeout:
             return True
         self.missing[f"{who.name} on {corpus.name}"] = f"would take about {seconds:.0f} s"
         return False
 
     def scaling(self) -> None:
-        """Measure engine and the limits on the large text, with more and more workers."""
-        corpus, cores = self.large, os.cpu_count() or 1
+        """Measure engine and the limit on the large text, with more and more workers."""
+        corpus, cores = self.corpus("natural", self.options.size), usable_cores()
         counts = sorted({1, 2, 4, cores, *(2**n for n in range(3, 12) if 2**n <= cores)})
         offers: list[Candidate] = []
         for workers in counts:
-            offers += self.limits(workers, corpus.inputs)
+            offers.append(self.limit(workers, corpus.inputs))
             offers.append(("engine", partial(competitors.engine, workers, corpus.inputs)))
         selected, _ = competitors.select_runnable(offers, self.options.only)
         if selected:
@@ -201,7 +241,7 @@ class WordCount(harness.Workload):
     def cold(self) -> None:
         """Measure with a cold page cache. Reading from disk is then most of the work, so `cat` is
         the limit."""
-        corpus = self.large
+        corpus = self.corpus("natural", self.options.size)
         ours = competitors.engine(self.options.workers, corpus.inputs)
         selected = [competitors.cat(corpus.inputs), ours]
         rows = self.compete(selected, corpus, cold=True)
@@ -211,18 +251,27 @@ class WordCount(harness.Workload):
         if not hasattr(psutil.Process, "io_counters"):
             self.missing["faults"] = "this system has no I/O counters of processes"
             return
-        for corpus in self.corpora[2:]:
+        for kind in ("natural", "cardinal"):
+            corpus = self.corpus(kind, self.options.size)
             part = worker_failure.WorkerFailure(corpus, self.work, self.rounds)
             part.execute()
             self.show(part.table())
 
     # --- helpers -------------------------------------------------------------------------------
 
+    @property
+    def short_rounds(self) -> harness.Rounds:
+        least = 0 if self.options.quick else SHORT_ROUNDS
+        return self.rounds._replace(number=max(least, self.rounds.number))
+
     def compete(
         self, selected: Sequence[harness.Competitor], corpus: Corpus, cold: bool = False
     ) -> list[harness.Result]:
         paths = corpus.inputs.paths
-        return harness.run_rounds(selected, paths, corpus.bytes, self.work, self.rounds, cold)
+        rounds = self.short_rounds if corpus.kind == "books" else self.rounds
+        if corpus.kind.startswith("large"):
+            rounds = rounds._replace(number=min(rounds.number, LARGE_ROUNDS), time_budget=math.inf)
+        return harness.run_rounds(selected, paths, corpus.bytes, self.work, rounds, cold)
 
     def add(self, kind: str, title: str, about: str, rows: Sequence[harness.Result]) -> None:
         self.show(report.Table(kind, title, about, tuple(rows)))

@@ -105,7 +105,7 @@ class WorkerFailure:
         self.rows = run_rounds(competitors, inputs, self.corpus.bytes, self.work, self.rounds)
 
     def make_competitor(self, what: str, watcher: RunWatcher) -> Competitor:
-        ours = engine(WORKERS, self.corpus.inputs)
+        ours = engine(WORKERS, self.corpus.inputs, "--on", "local")
 
         def command(folder: Path) -> list[str]:
             watcher.begin()

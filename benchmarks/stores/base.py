@@ -188,8 +188,7 @@ class Servers(Store):
     def build(cls, work: Path) -> Path:
         """Build `peers/store/loop.go` with the client of this store, using Debian's Go packages."""
         program = work / f"{cls.name}load"
-        go = {"GO111MODULE": "off", "GOCACHE": str(work / "gocache")}
-        go["GOPATH"] = f"/usr/share/gocode:{work / 'go'}"
+        go = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode"}
         command = ["go", "build", "-o", str(program), "loop.go", f"{cls.name}.go"]
         subprocess.run(command, cwd=PEERS, env={**os.environ, **go}, check=True)
         return program

@@ -9,16 +9,13 @@ from pathlib import Path
 from typing import Any
 
 from harness import print_machine
+from report import read_targets, target_lines
+from targets import STORE_RATES
 
 from stores.failover import GOALS as FAILOVER_GOALS
 
 PROTOCOLS = ("put", "get", "mix")
-GOALS: dict[str, dict[int, float]] = {
-    "put": {1: 1.15, 16: 2.5, 64: 4.0, 256: 7.0, 1000: 10.0},
-    "get": {64: 5.0, 1000: 15.0},
-    "mix": {},
-}
-"""Targets for operations per second relative to etcd, by number of clients."""
+CLIENTS = (1, 16, 64, 256, 1000)
 LOAD_CORES_MAX = 0.9
 """If the load generator used more CPU than this, it may have been the bottleneck."""
 COLOURS = {
@@ -52,7 +49,7 @@ def rows(turns: Turns, clients: Sequence[int]) -> Iterator[dict[str, Any]]:
                     ours = row["ops"]
                 elif ours:
                     row["ours_over"] = ours / row["ops"]
-                    row["goal"] = GOALS[protocol].get(many) if who == "etcd" else None
+                    row["goal"] = STORE_RATES.get((protocol, who), {}).get(many)
                 row["turns"] = [dict(one) for one in made]
                 yield row
 
@@ -66,7 +63,7 @@ def throughput_lines(found: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         return
     cores = os.cpu_count() or 1
     head = "| clients | store | ops/s | p50 ms | p99 ms | CPU us | load, cores | ours/peer | n |"
-    for protocol in PROTOCOLS:
+    for protocol in dict.fromkeys(row["protocol"] for row in found):
         yield f"### {protocol}\n\n{head}\n{'|---' * 9}|"
         for row in found:
             if row["protocol"] != protocol:
@@ -75,8 +72,7 @@ def throughput_lines(found: Sequence[Mapping[str, Any]]) -> Iterator[str]:
             if row["load_cores"] is not None:
                 mark = " **busy**" if busy_load(row) else ""
                 load = f"{row['load_cores']:.2f} ({row['load_cores'] / cores:.0%}){mark}"
-            goal = f" (goal {row['goal']:g})" if row.get("goal") else ""
-            ratio = f"{row['ours_over']:.2f}{goal}" if "ours_over" in row else ""
+            ratio = f"{row['ours_over']:.2f}" if "ours_over" in row else ""
             yield (
                 f"| {row['clients']} | {row['store']} | {row['ops']:.0f} | {row['p50_ms']:.2f} "
                 f"| {row['p99_ms']:.1f} | {row['cpu_us']:.1f} | {load} | {ratio} "
@@ -89,6 +85,22 @@ def throughput_lines(found: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         f"{LOAD_CORES_MAX:g} cores. Generators in Go can use several cores: busy means that they "
         "competed with the servers for CPU, not that they were the bottleneck."
     )
+
+
+def summary_lines(found: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    """Yield a table of engine's rates and its ratios to each peer, by the number of clients."""
+    if not found:
+        return
+    titles = {"put": "writes/s", "get": "linearizable reads/s", "mix": "mixed requests/s"}
+    cells: dict[tuple[str, str], dict[int, str]] = {}
+    for row in found:
+        cell = f"{row['ours_over']:.2f}" if "ours_over" in row else f"{row['ops']:,.0f}"
+        cells.setdefault((row["protocol"], row["store"]), {})[row["clients"]] = cell
+    head = [titles[protocol] if who == "ours" else f"× {who}" for protocol, who in cells]
+    yield f"### Summary\n\n| clients | {' | '.join(head)} |\n{'|---' * (len(head) + 1)}|"
+    for clients in dict.fromkeys(row["clients"] for row in found):
+        line = " | ".join(column.get(clients, "") for column in cells.values())
+        yield f"| {clients:,} | {line} |"
 
 
 def failover_lines(failovers: Mapping[str, Mapping[str, Sequence[float]]]) -> Iterator[str]:
@@ -124,6 +136,9 @@ def show(report: Mapping[str, Any], machine: Mapping[str, Any]) -> None:
         print(f"* **{name} was not measured, or not completely**: {why}")
     print("\n### Machine\n")
     print_machine(machine)
+    if report["throughput"]:
+        print("", *summary_lines(report["throughput"]), sep="\n")
+        print("", target_lines(read_targets(report["goals"])), sep="\n")
 
 
 def plot(found: Sequence[Mapping[str, Any]], machine: Mapping[str, Any], path: Path) -> str:
@@ -137,10 +152,11 @@ def plot(found: Sequence[Mapping[str, Any]], machine: Mapping[str, Any], path: P
     from matplotlib import pyplot
 
     measures = (("ops", "operations a second"), ("p99_ms", "p99, ms"))
+    protocols = list(dict.fromkeys(row["protocol"] for row in found))
     figure, axes = pyplot.subplots(
-        2, len(PROTOCOLS), figsize=(14, 8), squeeze=False, layout="constrained"
+        2, len(protocols), figsize=(14, 8), squeeze=False, layout="constrained"
     )
-    for column, protocol in enumerate(PROTOCOLS):
+    for column, protocol in enumerate(protocols):
         for line, (what, unit) in enumerate(measures):
             panel = axes[line][column]
             for who in dict.fromkeys(row["store"] for row in found):
