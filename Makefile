@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test lint newest compat bench soak lab kernels clean help
+.PHONY: wordcount test lint newest compat bench figures soak lab kernels clean help
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
@@ -81,15 +81,27 @@ compat:  ## make compat PYTHON=python3.14t: build and test the last commit with 
 		--editable '.[zstd]' pytest pytest-xdist pytest-timeout hypothesis cython setuptools
 	cd $(COMPAT) && CI= $(PY) -m pytest -n $(WORKERS) --dist loadscope --timeout 600 $(COMPAT_TESTS) $(PYTEST_ARGS)
 
-# Measured as users have it: installed from a wheel, not from the clone.
+# Measured as users have it: installed from a wheel, not from the clone. PEERS=all also installs and
+# runs the slow peers of the word count, which take gigabytes and hours.
 BENCH := benchmarks/out
-bench: $(VENV)/.ready  ## figures beside the peers, in one interleaved run
-	@test -x $(BENCH)/venv/bin/python || $(PYTHON) -m venv $(BENCH)/venv
+BENCH_VENV ?= $(BENCH)/venv
+BENCH_PY := $(BENCH_VENV)/bin/python
+ALL_PEERS := $(filter all,$(PEERS))
+BENCH_EXTRAS := bench
+ifneq ($(ALL_PEERS),)
+BENCH_EXTRAS := bench,peers
+endif
+bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture of the README
+	@test -x $(BENCH_PY) || $(PYTHON) -m venv $(BENCH_VENV)
+	rm -rf $(BENCH)/dist
 	$(PY) -m build --wheel --no-isolation --outdir $(BENCH)/dist . > /dev/null
-	$(BENCH)/venv/bin/python $(PIP_INSTALL) --upgrade pip
-	$(BENCH)/venv/bin/python -m pip install --quiet "engine[bench,peers] @ file://$(CURDIR)/$$(ls -t $(BENCH)/dist/*.whl | head -1)"
-	$(BENCH)/venv/bin/python -m pip install --quiet --force-reinstall --no-deps $$(ls -t $(BENCH)/dist/*.whl | head -1)
-	$(BENCH)/venv/bin/python benchmarks/wordcount.py $(BENCH_ARGS)
+	$(BENCH_PY) $(PIP_INSTALL) --upgrade pip
+	$(BENCH_PY) -m pip install --quiet "$$(ls $(BENCH)/dist/*.whl)[$(BENCH_EXTRAS)]"
+	$(BENCH_PY) -m pip install --quiet --force-reinstall --no-deps $(BENCH)/dist/*.whl
+	$(BENCH_PY) benchmarks/run_all.py $(if $(wildcard $(TEXTS)/*.txt),--texts $(TEXTS)) $(if $(ALL_PEERS),--all-peers) $(BENCH_ARGS)
+
+figures: $(VENV)/.ready  ## draw the picture again from the saved results of `make bench`
+	$(PY) benchmarks/figures.py
 
 soak: $(VENV)/.ready $(VENV)/.extras  ## the same tests at their full dose
 	$(call all_tests,full,7200)

@@ -1,0 +1,274 @@
+"""The benchmarks evaluate targets, draw the README's picture, and count words correctly.
+
+No test depends on a measured time.
+"""
+
+import importlib
+import json
+import os
+import random
+import shutil
+import sys
+from collections import Counter
+from types import SimpleNamespace
+from xml.etree import ElementTree
+
+import pytest
+from code_rules import ROOT
+from support import ci_or_full, run
+
+from engine.mapreduce.apps.wordcount import words
+
+FOLDER = ROOT / "benchmarks"
+MODULES = "competitors figures harness inputs report run_all system_info targets wordcount"
+GIGABYTE = 10**9
+
+pytestmark = pytest.mark.skipif(not FOLDER.exists(), reason="an sdist has no benchmarks")
+
+
+@pytest.fixture(scope="module")
+def bench():
+    """Import the benchmarks aside, since the tests have a module `harness` of their own."""
+    own = {path.stem for path in FOLDER.iterdir()}
+
+    def take_modules():
+        names = [name for name in sys.modules if name.partition(".")[0] in own]
+        return {name: sys.modules.pop(name) for name in names}
+
+    hidden = take_modules()
+    sys.path.insert(0, str(FOLDER))
+    try:
+        return SimpleNamespace(**{name: importlib.import_module(name) for name in MODULES.split()})
+    finally:
+        sys.path.remove(str(FOLDER))
+        take_modules()
+        sys.modules.update(hidden)
+
+
+def row(bench, name, *walls, memory=50e6, size=GIGABYTE, answer="equal"):
+    kinds = {"engine": "engine", "limit": "limit", "python": "floor"}
+    kind = kinds.get(name.split()[0].rstrip(":"), "peer")
+    turns = [bench.harness.Measurement(wall, 1, 0, memory, 0, 0, 0, False, 0) for wall in walls]
+    return bench.harness.Result(name, kind, 2, size, turns[0], tuple(turns), answer)
+
+
+def table(bench, kind, *rows):
+    return bench.report.Table(kind, kind, "", rows)
+
+
+def outcomes(goals):
+    return [(goal.value and round(goal.value, 3), goal.met) for goal in goals]
+
+
+# --- targets -------------------------------------------------------------------------------------
+
+
+def test_targets_are_ratios_of_medians(bench):
+    ours, kernel = row(bench, "engine", 1.1, 9.0, 1.2), row(bench, "limit: kernel in C", 1.1)
+    given, rust = row(bench, "limit: wc_limit", 1.0, 0.1, 1.0), row(bench, "Rust, tuned", 2.4)
+    goals = bench.targets.check_targets([table(bench, "repeated", ours, given, rust)])
+    assert outcomes(goals) == [(1.2, False), (0.5, True), (50, True)]
+    assert "| 1.2 x | at most 1.15 x | **missed** |" in bench.report.target_lines(goals)
+    goals = bench.targets.check_targets([table(bench, "natural", ours, kernel)])
+    assert outcomes(goals) == [(1.091, True), (None, None), (50, True)]
+
+
+def test_books_are_compared_with_bare_python(bench):
+    books = table(bench, "books", row(bench, "engine", 0.07), row(bench, "python -c pass", 0.028))
+    assert outcomes(bench.targets.check_targets([books])) == [(70, False), (2.5, True)]
+
+
+def test_large_corpus_is_compared_with_the_gigabyte_of_its_kind(bench):
+    tables = [
+        table(bench, "natural", row(bench, "engine", 5), row(bench, "limit", 1)),
+        table(bench, "repeated", row(bench, "engine", 1), row(bench, "limit", 1)),
+        table(
+            bench, "large repeated", row(bench, "engine", 11, memory=6e7), row(bench, "limit", 10)
+        ),
+    ]
+    goals = bench.targets.check_targets(tables)
+    assert outcomes(goals[-3:]) == [(1.1, True), (1.1, False), (1.2, False)]
+
+
+def test_store_targets_are_lower_bounds(bench):
+    rows = [
+        {"protocol": "put", "store": "etcd", "clients": 1, "ours_over": 1.29},
+        {"protocol": "get", "store": "redis", "clients": 256, "ours_over": 0.8},
+        {"protocol": "get", "store": "redis", "clients": 1, "ours_over": 0.1},
+    ]
+    goals = [goal for goal in bench.targets.store_targets(rows) if goal.met is not None]
+    assert outcomes(goals) == [(1.29, False), (0.8, True)]
+
+
+def test_lone_requests_are_compared_only_with_the_baseline(bench):
+    rates = [("put", "e89d710", 500), ("put", "new", 800), ("get", "new", 2500)]
+    rates.append(("get", "e89d710", 1000))
+    rows = [{"load": load, "clients": 1, "checkout": name, "ops": ops} for load, name, ops in rates]
+    assert outcomes(bench.targets.lone_request_targets(rows)) == [(0.625, False), (0.4, True)]
+    assert not list(bench.targets.lone_request_targets(rows[1:3]))
+
+
+@pytest.mark.parametrize(
+    ("ours", "peer", "met"), [(1, 1.5, True), (2, 1.5, False), (None, 1.5, False), (2, None, True)]
+)
+def test_worst_history_decides_the_target_of_the_checker(bench, ours, peer, met):
+    times = [{"engine": 1, "Porcupine": 9}, {"engine": ours, "Porcupine": peer}]
+    rows = [{"table": "The check alone", "seconds": seconds} for seconds in times]
+    assert [goal.met for goal in bench.targets.checker_targets(rows)] == [met, None]
+
+
+def test_corpora_of_similar_size_do_not_distort_a_prediction(bench):
+    assert bench.wordcount.predict([(1000, 2.0), (1001, 3.0)], 10_000) == 3.0
+    assert bench.wordcount.predict([(0, 1.0), (1000, 2.0), (1000, 3.0)], 10_000) == 21.0
+
+
+# --- the picture ---------------------------------------------------------------------------------
+
+
+def save_results(
+    bench, folder, size=GIGABYTE, rounds=5, answer="equal", peers=("etcd", "redis"), seconds=1.0
+):
+    machine = {"cpu": "R&D <CPU>", "cores": 2, "when": "2026-01-02T03:04"}
+    walls = {"engine": 1.25, "limit: kernel in C": 1.0, "Rust, tuned": 2.5, "Rust, std": 10.0}
+    rows = [
+        row(bench, name, *[wall] * rounds, size=size, answer=answer if wall == 1.25 else "equal")
+        for name, wall in walls.items()
+    ]
+    tables = tuple(table(bench, kind, *rows) for kind in bench.figures.CORPORA)
+    results = bench.report.Results(machine, tables, (), {})
+    (folder / "results.json").write_text(bench.report.as_json(results))
+    throughput = [
+        {"protocol": load, "clients": clients, "store": who, "ops": clients * 600 / slower}
+        | {"turns": [{}] * 5}
+        for load in ("put", "get")
+        for clients in (1, 16, 64, 256, 1000)
+        for slower, who in enumerate(("ours", *peers), 1)
+    ]
+    report = {"throughput": throughput, "seconds": seconds}
+    bench.harness.save_report(folder / "store.json", machine, report)
+
+
+def test_full_results_are_drawn_to_scale_and_published(bench, tmp_path):
+    save_results(bench, tmp_path)
+    bench.figures.draw_saved(tmp_path, tmp_path / "readme.svg")
+    picture = ElementTree.parse(tmp_path / "readme.svg").getroot()
+    labels = {element.text for element in picture.findall("{*}text")}
+    assert {"Rust, tuned", "C, the limit", "1.25 s", "1,000 clients", "Redis", "38,400"} <= labels
+    widths = [float(bar.get("width")) for bar in picture.findall("{*}rect")[1:]]
+    assert len(widths) == 3 * 4 + 2 * 5 * 3
+    shares = [width / max(widths) for width in widths[:4] + widths[-3:]]
+    assert shares == pytest.approx([1 / 8, 1 / 10, 1 / 4, 1, 1, 1 / 2, 1 / 3], abs=0.001)
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"size": 16_000_000}, "smaller than 1 GB"),
+        ({"rounds": 1}, "fewer than 5 rounds"),
+        ({"answer": "differs"}, "no correct result of engine"),
+        ({"peers": ("etcd",)}, "the store Redis lacks"),
+        ({"seconds": 0.3}, "the store engine lacks"),
+    ],
+)
+def test_partial_results_leave_the_readme_picture(bench, tmp_path, change, reason):
+    save_results(bench, tmp_path, **change)
+    assert reason in bench.figures.draw_saved(tmp_path, tmp_path / "readme.svg")
+    assert not (tmp_path / "readme.svg").exists()
+    assert ElementTree.parse(tmp_path / "figures.svg").getroot().findall("{*}rect")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "published"),
+    [([], 0, True), (["--run", "store"], 0, False), (["--quick"], 0, False), ([], 1, False)],
+)
+def test_only_a_full_successful_run_publishes(
+    bench, tmp_path, monkeypatch, arguments, code, published
+):
+    def pretend_to_measure(command):
+        save_results(bench, tmp_path / "quick" if "--quick" in command else tmp_path)
+        return code
+
+    monkeypatch.setattr(bench.run_all.subprocess, "call", pretend_to_measure)
+    monkeypatch.setattr(bench.run_all, "README_PICTURE", tmp_path / "readme.svg")
+    monkeypatch.setattr(sys, "argv", ["run_all.py", "--folder", str(tmp_path), *arguments])
+    assert bench.run_all.main() == code
+    assert (tmp_path / "readme.svg").exists() == published
+
+
+# --- corpora and competitors ---------------------------------------------------------------------
+
+
+def plain_counts(paths):
+    counts = Counter()
+    for path in paths:
+        counts.update(words(path.read_bytes().decode(errors="replace"), "letters"))
+    return "".join(f"{word} {count}\n" for word, count in sorted(counts.items())).encode()
+
+
+def test_repeated_corpus_has_exact_counts_and_is_written_once(bench, tmp_path):
+    (tmp_path / "a.txt").write_text("to be or not to be")
+    (tmp_path / "b.txt").write_text("cafe\u0301 été", "utf-8")
+    books = bench.inputs.books(tmp_path, tmp_path / "work")
+    corpus = bench.inputs.repeated(tmp_path / "work", books, 1000)
+    cut, kept = corpus.inputs.paths[:2]
+    cut.write_bytes(b"to")
+    os.utime(kept, (0, 0))
+    assert bench.inputs.repeated(tmp_path / "work", books, 1000) == corpus
+    assert kept.stat().st_mtime == 0
+    assert corpus.bytes == pytest.approx(1000, abs=20)
+    assert corpus.inputs.expected.read_bytes() == plain_counts(corpus.inputs.paths)
+    assert "words=letters" in bench.competitors.engine(0, corpus.inputs).command(tmp_path)
+
+
+def test_missing_peer_says_how_it_is_installed(bench, tmp_path):
+    nothing = bench.competitors.Build(sys.executable, tmp_path, path=str(tmp_path))
+    tuned = bench.competitors.DEFAULT_PEERS[0]
+    assert "rustup.rs" in bench.competitors.command_prefix(tuned, nothing)
+
+
+def test_tuned_rust_counts_like_engine(bench, tmp_path):
+    path = bench.system_info.environment()["PATH"]
+    version = bench.system_info.output(["rustc", "-V"]) if shutil.which("rustc", path=path) else ""
+    if not version or int(version.split(".")[1]) < 77:
+        pytest.skip("rustc 1.77 or later is missing")
+    build = bench.competitors.Build(sys.executable, tmp_path, path)
+    program = bench.competitors.command_prefix(bench.competitors.DEFAULT_PEERS[0], build)
+    assert isinstance(program, list), program
+    pieces = [one.encode() for one in ("a", "Z", "é", "語", "𝐀", "x" * 15, " ", "@[`{", "Ⅷ", "\0")]
+    pieces += [b"\xff", b"\x80", b"\xe8\xaa", b"\xc1\x81", b"\xed\xa0\x80"]
+    texts = {
+        "code points": "".join(map(chr, range(0x32400))).encode(errors="surrogatepass"),
+        "mixed": b"".join(random.Random(1).choices(pieces, k=50_000)) * 10,
+        "one word": "é".encode() * 600_000,
+        "whole block": b"y" * 64,
+        "cut letter": b"ab\xf0\x9d",
+        "empty": b"",
+    }
+    paths = [tmp_path / name for name in texts]
+    for file in paths:
+        file.write_bytes(texts[file.name])
+    assert run([*program, "3", str(tmp_path / "answer"), *map(str, paths)]) == (0, "", "")
+    assert (tmp_path / "answer").read_bytes().split(b"\n") == plain_counts(paths).split(b"\n")
+
+
+# --- whole runs ----------------------------------------------------------------------------------
+
+
+def test_quick_run_measures_and_draws(bench, tmp_path):
+    """The full dose adds the limit, Rust, the store with its peers, and a pair of checkouts."""
+    if bench.system_info.filesystem(tmp_path) in bench.harness.IN_MEMORY:
+        pytest.skip("the benchmarks need a real disk")
+    (tmp_path / "book.txt").write_text("to be or not to be\n")
+    command = [sys.executable, str(FOLDER / "run_all.py"), "--quick", "--folder", str(tmp_path)]
+    command += ["--texts", str(tmp_path), "--size", "1K", "--large-size", "10K", "--rounds", "0"]
+    command += ["--parts", "words", "--corpora", "repeated"]
+    command += ci_or_full(["--run", "wordcount", "--only", "engine"], ["--baseline", str(ROOT)])
+    ran = run(command, seconds=ci_or_full(120, 1200))
+    assert ran.code == 0, ran.err
+    assert "| repeated 0.01 MB, peak RSS of the largest process relative to" in ran.out
+    tables = json.loads((tmp_path / "quick/results.json").read_text())["tables"]
+    answers = [
+        one["answer"] for table in tables for one in table["rows"] if one["name"] == "engine"
+    ]
+    assert answers == ["equal", "equal"]
+    assert ">engine<" in (tmp_path / "quick/figures.svg").read_text()
