@@ -150,6 +150,18 @@ def group_by_shard(list frames not None):
 # --- answers -------------------------------------------------------------------------------------
 
 
+def answer_frames(read, list requests not None, Py_ssize_t bytes_max):
+    cdef list answers = []
+    cdef bytes answer
+    for _, frame in requests:
+        answer = read(frame)
+        answers.append(answer)
+        bytes_max -= len(answer)
+        if bytes_max <= 0:
+            break
+    return answers
+
+
 cdef bytes _message(bytes before, list frames):
     """Return `before`, followed by the frames as an array of byte strings."""
     cdef Py_ssize_t size = PyBytes_GET_SIZE(before) + BIN_HEAD, count = len(frames), length

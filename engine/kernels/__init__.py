@@ -9,8 +9,8 @@ is in this folder, and a slow reference implementation in `tests/kernels/`.
   `fsync_thread` syncs files without the GIL
 * store: `key_table` indexes keys and records, `request_frames`, `kv_get` and `kv_put` execute
   batches of requests, `resp` parses the Redis protocol
-* sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `accept` limits connections,
-  `process` sets titles and the parent-death signal
+* sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `plain_messages` encodes and
+  decodes them, `accept` limits connections, `process` sets titles and the parent-death signal
 * checkers: `linearizability` searches for a legal order of a history, `histories` parses it and
   converts it for the search
 

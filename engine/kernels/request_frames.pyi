@@ -2,7 +2,7 @@
 (`ext/request_frames.pyx`). `engine.kv.commands` documents frames and entries, and
 `engine.kv.messages` the messages around them."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 Link = TypeVar("Link")
@@ -43,6 +43,12 @@ def shard_of_frame(frame: bytes) -> int:
 def group_by_shard(frames: list[bytes]) -> dict[int, tuple[list[int], list[bytes]]]:
     """Return the positions of the frames and the frames themselves by the shard that their number
     names (`engine.kv.sharding`); the others, also malformed ones, are under -1."""
+
+def answer_frames(
+    read: Callable[[bytes], bytes], requests: list[tuple[Link, bytes]], bytes_max: int
+) -> list[bytes]:
+    """Return what `read` answers to the frames of (link, frame) pairs, until the answers have
+    `bytes_max` bytes; the last one may exceed that."""
 
 def pack_responses(
     header: bytes, requests: list[tuple[Link, bytes]], responses: list[bytes], bytes_max: int

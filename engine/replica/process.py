@@ -30,7 +30,7 @@ from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
 from engine.runtime.server_loop import new_incarnation, run
 from engine.runtime.stderr_log import log_line
-from engine.sansio import SECOND, Link, Nanos, Ready, earliest
+from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
 from engine.storage.entries import HardState, RecoveredLog, SnapshotMarker
 from engine.storage.member_dir import MemberDirectory
 from engine.storage.snapshots import SnapshotStore
@@ -103,16 +103,20 @@ class ReplicaProcess(ReplicaServer):
     _membership: Any = None
     _role: Any = None
     _was_disk_full = False
+    _may_busy_poll = True
 
     # --- event loop ------------------------------------------------------------------------------
 
     def run_once(self) -> Nanos | None:
         started_at = monotonic_ns()
         wake_at = super().run_once()
-        busy = self.request_handler.last_write_batch >= BUSY_BATCH and not self._held_sends
-        if busy and (acks := deferrable_acks(self.raft)):
+        handler = self.request_handler
+        busy = handler.last_write_batch >= BUSY_BATCH and not self._held_sends
+        if busy and self.probes.deadline == NEVER and (acks := deferrable_acks(self.raft)):
             self.environment.defer_wakeup(peers=acks == ALL_ACKS)
-        self.environment.allow_busy_poll(self.request_handler.last_batch <= BUSY_BATCH)
+        if self._may_busy_poll != (handler.last_batch <= BUSY_BATCH):
+            self._may_busy_poll = not self._may_busy_poll
+            self.environment.allow_busy_poll(self._may_busy_poll)
         if self.gateway is not None:
             wake_at = earliest(wake_at, self.gateway.next_wakeup)
         self.iterations += 1
@@ -224,6 +228,7 @@ class ReplicaProcess(ReplicaServer):
     def _counters(self) -> dict[str, int]:
         counters = {
             "turns": self.iterations,
+            "short_turns": self.short_iterations,
             "slow_turns": self.slow_iterations,
             "elections_won": self.elections_won,
             "loaded_bytes": self.applier.loaded_bytes,

@@ -165,7 +165,7 @@ class RequestHandler(StateMachine):
                 if kind is LinkChanged:
                     (self.on_connect if event.up else self.on_disconnect)(event.link)
                 translated.append(event)
-        if self.batch_ready(now):
+        if self._queued_requests and self.batch_ready(now):
             batch, self._queued_requests = self._queued_requests, []
             self.last_write_batch = self.last_batch = len(batch)
             translated += self.build_proposals(batch)
@@ -174,7 +174,7 @@ class RequestHandler(StateMachine):
 
     def has_work(self, now: Nanos) -> bool:
         """Return whether an iteration of the event loop would do any work without new input."""
-        return self.batch_ready(now)
+        return bool(self._queued_requests) and self.batch_ready(now)
 
     def batch_ready(self, now: Nanos) -> bool:
         """Return whether to build the next entry from the queued requests.
@@ -305,10 +305,10 @@ class RequestHandler(StateMachine):
             raft.leader == raft.node_id and raft.term == self._pending_proposals[-1].term
         ):
             self.fail_pending()
-        for context in self._pending_transfers:
+        while self._pending_transfers:
+            context = self._pending_transfers.pop(0)
             if context in self._callbacks:
                 self._on_admin_result(None, self._callbacks.pop(context)[1])
-        self._pending_transfers.clear()
         sends, self._sends = self._sends, []
         return sends
 

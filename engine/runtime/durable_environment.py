@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, cast
 
 from engine.kernels.fsync_thread import FsyncThread
+from engine.kernels.zmq_frames import FrameSocket
 from engine.runtime.background_thread import BackgroundThread
 from engine.runtime.environment import ClientListener, SocketEnvironment
 from engine.sansio import Event, Job, Nanos, Send, Synced, Write
@@ -46,20 +47,21 @@ class DurableEnvironment(SocketEnvironment):
         self._background_thread = BackgroundThread(work)
         self.watch(self._fsync_thread)
         self.watch(self._background_thread)
+        (self._fsync_signal,) = self._fsync_thread.pollables()
+        (self._job_signal,) = self._background_thread.pollables()
 
-    def poll(self, frames: int, size: int) -> list[Event]:
-        """Return events, `Synced` first: most other work waits for it."""
-        events: list[Event] = []
-        durable = self._fsync_thread.durable() if self._may_have_input(self._fsync_thread) else 0
-        if durable > self._synced_ticket:
-            self._synced_ticket, mark = durable, 0
-            while self._marks and self._marks[0][0] <= durable:
-                mark = self._marks.popleft()[1]
-            self.log.mark_synced(mark, write_watermark=False)
-            events.append(Synced(durable))
-        if self._may_have_input(self._background_thread):
+    def _poll_threads(self, ready: set[FrameSocket | int], events: list[Event]) -> None:
+        """Add `Synced` and the results of jobs. They come first: most other work waits for them."""
+        if self._fsync_signal in ready:
+            durable = self._fsync_thread.durable()
+            if durable > self._synced_ticket:
+                self._synced_ticket, mark = durable, 0
+                while self._marks and self._marks[0][0] <= durable:
+                    mark = self._marks.popleft()[1]
+                self.log.mark_synced(mark, write_watermark=False)
+                events.append(Synced(durable))
+        if self._job_signal in ready:
             events += self._background_thread.results()
-        return events + super().poll(frames, size)
 
     def write(self, writes: Sequence[Write]) -> int:
         """Append one batch to the log. The file write and the sync start after messages that do not
@@ -71,17 +73,18 @@ class DurableEnvironment(SocketEnvironment):
 
     def send(self, sends: Iterable[Send]) -> None:
         """Send messages as `SocketEnvironment` does, then start the sync of pending writes."""
-        super().send(sends)
-        self._start_sync()
+        if sends:
+            SocketEnvironment.send(self, sends)
+        if not self._sync_started:
+            self._start_sync()
 
     def wait(self, deadline: Nanos | None) -> None:
         """Start the sync of pending writes, then wait as `SocketEnvironment` does."""
-        self._start_sync()
-        super().wait(deadline)
+        if not self._sync_started:
+            self._start_sync()
+        SocketEnvironment.wait(self, deadline)
 
     def _start_sync(self) -> None:
-        if self._sync_started:
-            return
         self._sync_started = True
         mark, files, names = self.log.begin_sync()
         self._marks.append((self._written_ticket, mark))

@@ -9,6 +9,7 @@ them.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from operator import itemgetter
 from time import monotonic_ns
 from typing import Any, Protocol
 
@@ -27,6 +28,8 @@ CHECK_INTERVAL: Nanos = SECOND
 """Interval between checks for idle peers and of the listeners' sockets."""
 DEFERRED_WAIT_MS = 2
 """Longest wait for other input while sources are deferred by `defer_wakeup`."""
+
+_first = itemgetter(0)
 
 
 class Pollable(Protocol):
@@ -87,31 +90,32 @@ class SocketEnvironment:
         for listener in listeners:
             self.watch(listener)
 
-    def now(self) -> Nanos:
-        """Return CLOCK_MONOTONIC in nanoseconds."""
-        return monotonic_ns()
+    now = staticmethod(monotonic_ns)
 
     def poll(self, frames: int, size: int) -> list[Event]:
         """Return events of clients, listener by listener, then those of peers."""
         events, self._events = self._events, []
-        if self._ready is None:
-            self._ready = set(self._poller.poll(0))
+        ready, self._ready = self._ready, None
+        if ready is None:
+            ready = set(self._poller.poll(0))
+        self._poll_threads(ready, events)
+        is_quiet = ready.isdisjoint
         for listener in self.listeners:
-            if listener.needs_polling or self._may_have_input(listener):
+            if not is_quiet(listener.pollables()) or listener.needs_polling:
                 events += listener.poll(frames, size)
         for address, dialer in self._peers.items():
-            if dialer.wake_at or self._may_have_input(dialer):
+            if not is_quiet(dialer.pollables()) or (
+                dialer.wake_at is not None and dialer.wake_at <= monotonic_ns()
+            ):
                 events += dialer.poll(frames)
-                if dialer.last_error is None:
-                    self.connection_errors.pop(address, None)
-                else:
+                if dialer.last_error is not None:
                     self.connection_errors[address] = dialer.last_error
-        self._ready = None
+                elif self.connection_errors:
+                    self.connection_errors.pop(address, None)
         return events
 
-    def _may_have_input(self, source: Pollable) -> bool:
-        """Return whether a source has input; True if that is unknown."""
-        return self._ready is None or not self._ready.isdisjoint(source.pollables())
+    def _poll_threads(self, ready: set[FrameSocket | int], events: list[Event]) -> None:
+        """Add the events of the sources that a subclass watches."""
 
     def send(self, sends: Iterable[Send]) -> None:
         """Send messages. They are lost unless the peer is connected and its queue has space."""
@@ -124,10 +128,9 @@ class SocketEnvironment:
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
         """Send encoded messages to clients that sent batched requests."""
-        by_role: dict[str, list[tuple[Link, bytes]]] = {}
-        for message in messages:
-            by_role.setdefault(message[0].role, []).append(message)
-        for role, batch in by_role.items():
+        roles = dict.fromkeys(map(_first, map(_first, messages)))  # of the links, in a C loop
+        for role in roles:
+            batch = messages if len(roles) == 1 else [m for m in messages if m[0].role == role]
             self._role_listeners[role].send_encoded(kind, batch)
 
     def write(self, writes: Sequence[Write]) -> int:
@@ -144,12 +147,14 @@ class SocketEnvironment:
     def wait(self, deadline: Nanos | None) -> None:
         """Block until input arrives or `deadline` passes, at most `WAIT_MS_MAX`."""
         now = monotonic_ns()
-        deadline = earliest(deadline, *[dialer.wake_at for dialer in self._peers.values()])
+        for dialer in self._peers.values():
+            if dialer.wake_at is not None:
+                deadline = earliest(deadline, dialer.wake_at)
         timeout = WAIT_MS_MAX
-        if deadline is not None:
-            timeout = min(timeout, max(0, -(-(deadline - now) // 1_000_000)))
-        deferred, self._deferred = self._deferred, []
-        if deferred:
+        if deadline is not None and deadline - now < WAIT_MS_MAX * 1_000_000:
+            timeout = -((now - deadline) // 1_000_000) if deadline > now else 0
+        if self._deferred:
+            deferred, self._deferred = self._deferred, []
             self._poller.poll(min(timeout, DEFERRED_WAIT_MS), deferred)
             self._ready = None  # the other sources were not polled
         else:

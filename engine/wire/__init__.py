@@ -1,7 +1,7 @@
 """Messages between processes: encoding, sockets, authentication.
 
 * `codec`: registered message classes to msgpack and back, checked by the types in `schema`;
-  `envelope`: the header in front of each message
+  `envelope`: the header in front of each message; `frames`: both together
 * `endpoint`: overview of the handshake, and the classes `Listener` (server), `Dialer` (blocking
   client) and `ReconnectingDialer` (client of an event loop); `handshake` has its messages,
   `connection` the non-blocking client side, `monitored_socket` and `listening_socket` the sockets

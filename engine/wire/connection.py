@@ -14,8 +14,9 @@ import zmq
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.kernels.zmq_frames import FrameSocket
 from engine.sansio import Link
-from engine.wire import addresses, codec, envelope, handshake, token_auth
+from engine.wire import addresses, envelope, handshake, token_auth
 from engine.wire.codec import DecodeError
+from engine.wire.frames import decode_body, decode_plain_frame, encode_frame
 from engine.wire.monitored_socket import MonitoredSocket, retry_interrupted
 
 if TYPE_CHECKING:
@@ -127,9 +128,14 @@ class Connection:
                     return None
                 self._frames.malformed, frames = 0, [b""]  # our messages have one part
             (frame,) = frames
+            if (plain := decode_plain_frame(frame, self.cluster)) is not None:
+                kind, number, value = plain
+                is_ours = number == self._link_number != 0 and kind not in _HANDSHAKE_KINDS
+                if is_ours and (self._curve is None or not self._curve.is_spoofed(value)):
+                    return value
             try:
                 kind, cluster, number, body = envelope.unpack(frame)
-                value = codec.decode(kind, body)
+                value = decode_body(kind, body)
             except DecodeError as error:
                 self._on_refused(
                     ConnectionFailed(
@@ -186,7 +192,7 @@ class Connection:
 
     def _send_message(self, value: Any) -> bool:
         # If the connection breaks at this moment, the message is sent again on the next one.
-        frame = handshake.encode_frame(value, self.cluster, self._link_number)
+        frame = encode_frame(value, self.cluster, self._link_number)
         error = self._frames.send(None, frame, b"")
         if error not in (0, zmq.EAGAIN):
             raise zmq.ZMQError(error)

@@ -12,7 +12,7 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed
 from engine.sansio import Link
 from engine.wire.connection import Connection, too_many_connections
-from engine.wire.handshake import encode_frame
+from engine.wire.frames import encode_frame
 from engine.wire.monitored_socket import FULL
 
 if TYPE_CHECKING:

@@ -1,10 +1,7 @@
 """Messages of the handshake, which `engine.wire.endpoint` describes."""
 
 # Annotations stay types here, not text: the codec reads them, and text would have to be compiled.
-from typing import Any
-
 from engine.record import Record
-from engine.wire import codec, envelope
 from engine.wire.codec import register_message
 
 HANDSHAKE_MS = 5_000
@@ -63,9 +60,3 @@ class Resume(Record):
 class KeepAlive(Record):
     """From a listener, ignored by dialers: sending it shows whether the dialer is still
     connected."""
-
-
-def encode_frame(value: Any, cluster: int, link: int) -> bytes:
-    """Encode a registered message with its envelope."""
-    kind, body = codec.encode(value)
-    return envelope.pack(kind, cluster, link, body)

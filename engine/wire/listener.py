@@ -13,9 +13,10 @@ from engine.closeable import Closeable
 from engine.kernels.zmq_frames import FrameSocket
 from engine.record import Record
 from engine.sansio import Event, Link, LinkChanged, Received, RequestBatch
-from engine.wire import addresses, codec, envelope, handshake, token_auth
+from engine.wire import addresses, envelope, handshake, token_auth
 from engine.wire.codec import DecodeError
 from engine.wire.envelope import PREFIX_BYTES
+from engine.wire.frames import decode_body, decode_plain_frame, encode_frame
 from engine.wire.monitored_socket import MonitoredSocket, count_refused
 
 if TYPE_CHECKING:
@@ -177,8 +178,9 @@ class Listener(Closeable):
         if self._curve is not None:
             self._drop_revoked(self._curve)
         self._batched_requests, others = self._receive_frames(frames, size)
-        self._counts["malformed"] += self._frames.malformed
-        self._frames.malformed = 0
+        if self._frames.malformed:
+            self._counts["malformed"] += self._frames.malformed
+            self._frames.malformed = 0
         # With keys, each message has a sender, which is known while it is handled.
         for route, frame in others if self._curve is None else self._curve.with_senders(others):
             self._handle_frame(route, frame)
@@ -239,13 +241,18 @@ class Listener(Closeable):
     # --- frames ----------------------------------------------------------------------------------
 
     def _handle_frame(self, route: bytes, frame: bytes) -> None:
+        if (plain := decode_plain_frame(frame, self.cluster)) is not None:
+            kind, number, value = plain
+            if number and kind != self._batched_kind:
+                self._handle_link_message(route, number, value)
+                return
         try:
             kind, cluster, number, body = envelope.unpack(frame)
             if cluster not in (0, self.cluster):
                 self._refuse(route, "cluster", "This server belongs to another job or cluster.")
                 return
             is_batched = number and kind == self._batched_kind
-            value = bytes(body) if is_batched else codec.decode(kind, body)
+            value = bytes(body) if is_batched else decode_body(kind, body)
         except envelope.VersionError as error:
             self._refuse(route, "version", f"The server does not support {error}.")
             return
@@ -386,7 +393,7 @@ class Listener(Closeable):
         self._send(route, 0, handshake.HandshakeRefused(why, text))
 
     def _send(self, route: bytes, number: int, value: Any) -> bool:
-        frame = handshake.encode_frame(value, self.cluster, number)
+        frame = encode_frame(value, self.cluster, number)
         return self._check_sent(number, self._frames.send(route, frame, b""))
 
     def _check_sent(self, number: int, error: int) -> bool:

@@ -42,10 +42,10 @@ class ReconnectingDialer(Connection):
         self._reconnect_at: Nanos | None = None
         self._events: list[Event] = []
         self._dial()
+        self.wake_at = self._next_wakeup()
+        """Time at which to call `poll` even if nothing arrives."""
 
-    @property
-    def wake_at(self) -> Nanos | None:
-        """Return when to call `poll` even if nothing arrives."""
+    def _next_wakeup(self) -> Nanos | None:
         if self._reconnect_at is not None:
             return self._reconnect_at
         waiting = self._connected and self.link is None
@@ -77,6 +77,7 @@ class ReconnectingDialer(Connection):
             if now >= self._hello_sent_at + HELLO_RETRY:
                 self._hello_sent_at = now
                 self._send_hello()
+        self.wake_at = self._next_wakeup()
         events, self._events = self._events, []
         return events
 

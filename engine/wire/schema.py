@@ -56,6 +56,9 @@ Check = Callable[[Any], bool]
 Convert = Callable[[Any, int], Any]
 """Convert (value, depth) to the value on the other side, or raise `SchemaError`."""
 
+PlainShape = tuple[type, tuple[Any, ...]]
+"""Type and parts of a plain value, as in `engine.kernels.plain_messages.Layout`."""
+
 
 class FieldType(Record):
     """A compiled annotation."""
@@ -66,6 +69,7 @@ class FieldType(Record):
     """Type of all its values; None if there are several, or the field type is not flat."""
     check: Check | None = None
     """Check of flat field types: whether a value is valid, in a program and as decoded."""
+    plain_shape: PlainShape | None = None
 
 
 # --- classes -------------------------------------------------------------------------------------
@@ -86,6 +90,7 @@ class MessageSchema:
         self.pick_scalars: Callable[[Any], tuple[Any, ...]] = tuple
         self.non_scalars: tuple[int, ...] = ()
         """Indexes of the other fields."""
+        self.plain_shape: PlainShape | None = None
 
     def compile(self, unfinished: dict[type, MessageSchema]) -> None:
         field_types = [_compile_field(self.cls, name, unfinished) for name in _fields(self.cls)]
@@ -105,6 +110,8 @@ class MessageSchema:
                 self.pick_scalars = itemgetter(*scalars)
                 self.non_scalars = tuple(index for index in indexes if index not in scalars)
         self.field_types = tuple(field_types)
+        shapes = tuple([field_type.plain_shape for field_type in field_types])
+        self.plain_shape = (self.cls, shapes) if all(shapes) else None
 
     def load(self, values: Any, depth: int) -> Any:
         """Return a new instance from the array of its fields."""
@@ -250,7 +257,8 @@ _KEYS = frozenset((str, int, bytes))
 def _compile_annotation(hint: Any, unfinished: dict[type, MessageSchema]) -> FieldType:
     """Return the field type of an annotation; TypeError if the grammar does not allow it."""
     if hint in _SCALARS:
-        return _flat_type(hint, lambda value: type(value) is hint)
+        scalar = _flat_type(hint, lambda value: type(value) is hint)
+        return scalar if hint in (float, str) else scalar._replace(plain_shape=(hint, ()))
     if hint is Any or repr(hint) == "typing.Any":
         return FieldType(_load_any, _dump_any)
     if hint is AnyMessage:
@@ -258,7 +266,9 @@ def _compile_annotation(hint: Any, unfinished: dict[type, MessageSchema]) -> Fie
     origin, inner = _origin_and_arguments(hint)
     if origin is tuple:
         if inner[1:] == (Ellipsis,):
-            return _array_type(_compile_annotation(inner[0], unfinished))
+            item = _compile_annotation(inner[0], unfinished)
+            shape = item.plain_shape and (tuple, (item.plain_shape,))
+            return _array_type(item)._replace(plain_shape=shape)
         return _fixed_array_type(tuple(_compile_annotation(each, unfinished) for each in inner))
     if origin is dict and inner[0] in _KEYS:
         return _map_type(inner[0], _compile_annotation(inner[1], unfinished))
@@ -266,7 +276,7 @@ def _compile_annotation(hint: Any, unfinished: dict[type, MessageSchema]) -> Fie
         return _optional_type(_compile_annotation(inner[inner[0] is types.NoneType], unfinished))
     if isinstance(hint, type) and hint is not Record and hasattr(hint, "_fields"):
         record = _compile(hint, unfinished)
-        return FieldType(record.load, record.dump)
+        return FieldType(record.load, record.dump, plain_shape=record.plain_shape)
     raise TypeError(f"{hint} cannot be a field of a message")
 
 
@@ -295,7 +305,7 @@ def _flat_type(exact_type: type | None, check: Check) -> FieldType:
 
 
 def _optional_type(field_type: FieldType) -> FieldType:
-    load, dump, _, check = field_type
+    load, dump, _, check, _ = field_type
     if check:
         return _flat_type(None, lambda value: value is None or check(value))
     return FieldType(
@@ -309,7 +319,7 @@ def _optional_type(field_type: FieldType) -> FieldType:
 
 def _array_type(field_type: FieldType) -> FieldType:
     """Field type of `tuple[X, ...]`."""
-    load, dump, exact_type, check = field_type
+    load, dump, exact_type, check, _ = field_type
     if check is None:
         return FieldType(_convert_items(load), _convert_items(dump))
     if exact_type in _SCALARS:
@@ -393,7 +403,7 @@ def _dump_map(value: Any, keys: frozenset[type], dump: Convert, depth: int) -> d
 
 
 def _check_keys(found: Collection[Any], keys: frozenset[type]) -> None:
-    """Check the key_types of keys before they are hashed: other key_types may not be hashable."""
+    """Check the types of keys before they are hashed: other types may not be hashable."""
     key_types = set(map(type, found))
     for other in key_types.difference(keys):
         raise SchemaError(f"{_type_name(other)} is wrong as a key here")

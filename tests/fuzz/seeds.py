@@ -45,6 +45,7 @@ from engine.storage.snapshots import SnapshotStore
 from engine.storage.sorted_runs import COUNTS, RunWriter
 from engine.storage.wal import WalConfig, WriteAheadLog
 from engine.wire import codec
+from engine.wire.frames import encode_frame
 from engine.wire.handshake import (
     Challenge,
     HandshakeRefused,
@@ -53,7 +54,6 @@ from engine.wire.handshake import (
     Proof,
     Resume,
     Welcome,
-    encode_frame,
 )
 
 ROOT = Path(__file__).parent / "corpus"

@@ -17,7 +17,8 @@ from engine.sansio import Received
 from engine.wire import codec, envelope
 from engine.wire.codec import DecodeError
 from engine.wire.endpoint import Dialer, Listener
-from engine.wire.handshake import Hello, encode_frame
+from engine.wire.frames import encode_frame
+from engine.wire.handshake import Hello
 
 MANY = 1 << 18
 AMPLIFIED = 48

@@ -20,7 +20,8 @@ from engine.raft.messages import TimeoutNow
 from engine.wire import codec, curve_server, envelope, handshake, keyring, token_auth
 from engine.wire.curve_server import CurveServer
 from engine.wire.endpoint import Dialer, Listener, ReconnectingDialer
-from engine.wire.handshake import HandshakeRefused, Hello, Resume, encode_frame
+from engine.wire.frames import encode_frame
+from engine.wire.handshake import HandshakeRefused, Hello, Resume
 
 Serve = Callable[..., ListenerThread]
 

@@ -20,7 +20,8 @@ from engine.mapreduce.messages import Join, Scanned, Stop
 from engine.sansio import Event, Link, LinkChanged, Received
 from engine.wire import envelope, token_auth
 from engine.wire.endpoint import Dialer, Listener
-from engine.wire.handshake import HandshakeRefused, Hello, Proof, Welcome, encode_frame
+from engine.wire.frames import encode_frame
+from engine.wire.handshake import HandshakeRefused, Hello, Proof, Welcome
 from engine.wire.listener import ASSIGNED_NODE_FIRST
 from engine.wire.monitored_socket import MonitoredSocket
 

@@ -23,15 +23,8 @@ from engine.wire import codec, envelope, listener, token_auth
 from engine.wire import reconnecting_dialer as outgoing_module
 from engine.wire.connection import Connection
 from engine.wire.endpoint import ASSIGNED_NODE_FIRST, Listener, ReconnectingDialer
-from engine.wire.handshake import (
-    Challenge,
-    HandshakeRefused,
-    Hello,
-    Proof,
-    Resume,
-    Welcome,
-    encode_frame,
-)
+from engine.wire.frames import encode_frame
+from engine.wire.handshake import Challenge, HandshakeRefused, Hello, Proof, Resume, Welcome
 from engine.wire.reconnecting_dialer import HELLO_RETRY
 
 

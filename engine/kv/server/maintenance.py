@@ -44,6 +44,8 @@ class Maintenance:
         self._last_responses: dict[Link, messages.SnapshotTaken | messages.Hash] = {}
         """Last response to each client; it is sent again if the client repeats its request."""
         self._ready: list[tuple[Link, Any]] = []
+        self.is_idle = True
+        """True if `pop_answers` would do nothing."""
 
     @property
     def busy(self) -> bool:
@@ -52,6 +54,7 @@ class Maintenance:
 
     def handle_request(self, link: Link, request: Any) -> None:
         """Handle a message of an operator."""
+        self.is_idle = False
         kind = type(request)
         if kind is messages.FetchSnapshot:
             replica = self._handler.replica
@@ -82,6 +85,9 @@ class Maintenance:
             self._step_snapshot()
         if self._hash_requests:
             self._step_hash()
+        self.is_idle = not (
+            self._snapshot_in_progress or self._snapshot_requests or self._hash_requests
+        )
         ready, self._ready = self._ready, []
         return ready
 

@@ -14,6 +14,7 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.request_frames import (
+    answer_frames,
     encode_entry,
     pack_responses,
     shard_of_frame,
@@ -182,15 +183,16 @@ class KvRequestHandler(RequestHandler):
         """Start a read-index round for waiting reads, and append an entry if leases have to
         expire."""
         raft_events: list[Any] = []
-        for link, answer in self.maintenance.pop_answers():
-            self.send(link, answer)
+        if not self.maintenance.is_idle:
+            for link, answer in self.maintenance.pop_answers():
+                self.send(link, answer)
         if self.disk_recovery.is_needed:
             raft_events += self._recover_disks(now)
         if self._confirmed_reads:
             self._answer_reads()
         if self._pending_reads and self.reads_due_at(now) <= now:
             raft_events.append(RequestReadIndex(self.start_read_round()))
-        if self._expiry_due(now):
+        if self.replica.raft.leader == self.replica.raft.node_id and self._expiry_due(now):
             self._expiry_pending = True
             self._expiry_at = now + EXPIRY_INTERVAL
             body, _ = encode_entry(self.replica.group, self.replicated_time(now), [], 0, 0)
@@ -232,34 +234,37 @@ class KvRequestHandler(RequestHandler):
 
     @property
     def next_wakeup(self) -> Nanos | None:
-        times = [super().next_wakeup]
-        if self.disk_recovery.is_needed:
-            times.append(self.disk_recovery.next_wakeup(self.replica.raft))
-        if self._pending_reads and not self._read_round_active:
-            times.append(self.read_batching.deadline)
         if self._confirmed_reads:
-            times.append(0)
-        if self.maintenance.busy or self.watchers.busy:
+            return 0
+        raft = self.replica.raft
+        wakeup = super().next_wakeup if self._queued_requests else None
+        if self.disk_recovery.is_needed:
+            wakeup = earliest(wakeup, self.disk_recovery.next_wakeup(raft))
+        if self._pending_reads and not self._read_round_active:
+            wakeup = earliest(wakeup, self.read_batching.deadline)
+        if self.watchers.busy or (not self.maintenance.is_idle and self.maintenance.busy):
             busy = self._pending_proposals or self._read_round_active
-            times.append(self.replica.environment.now() + NOTIFY_PAUSE if busy else 0)
-        deadline = self._next_deadline()
-        if deadline is not None:
+            wakeup = earliest(wakeup, self.replica.environment.now() + NOTIFY_PAUSE if busy else 0)
+        if raft.leader == raft.node_id and (deadline := self._next_deadline()) is not None:
             _, start_time, local_start = self._time_base
-            times.append(max(self._next_expiry(deadline), local_start + deadline - start_time))
-        return earliest(*times)
+            due_at = max(self._next_expiry(deadline), local_start + deadline - start_time)
+            wakeup = earliest(wakeup, due_at)
+        return wakeup
 
     def has_work(self, now: Nanos) -> bool:
-        return super().has_work(now) or self.reads_due_at(now) <= now or self._expiry_due(now)
+        if self._queued_requests and self.batch_ready(now):
+            return True
+        return bool(self._pending_reads) and self.reads_due_at(now) <= now
 
     # --- watches ----------------------------------------------------------------------------------
 
     _leaderless = False
     """Set while this replica has not known a leader for `NO_LEADER_TIMEOUT`."""
 
-    def _check_leader(self) -> None:
+    def _check_leaderless(self) -> None:
         """Reject all watches once no leader has been known for `NO_LEADER_TIMEOUT`."""
-        now, has_leader = self.replica.environment.now(), self.replica.raft.leader != NO_NODE
-        if has_leader or self._leader_seen_at is None:
+        now = self.replica.environment.now()
+        if self._leader_seen_at is None:
             self._leader_seen_at = now
         was_leaderless = self._leaderless
         self._leaderless = now - self._leader_seen_at > NO_LEADER_TIMEOUT
@@ -288,11 +293,11 @@ class KvRequestHandler(RequestHandler):
         return max(self.store.time, start_time + now - local_start)
 
     def _next_deadline(self) -> Nanos | None:
-        """Return the deadline of the lease that ends next, or None if there is none or this replica
+        """Return the deadline of the lease that ends next, or None if there is none or the leader
         cannot append an entry for it now."""
         if self._expiry_pending or self._pending_proposals or self.replica.has_backlog:
             return None
-        return self.store.next_deadline() if self._is_leader else None
+        return self.store.next_deadline()
 
     def _expiry_due(self, now: Nanos) -> bool:
         deadline = self._next_deadline()
@@ -321,13 +326,7 @@ class KvRequestHandler(RequestHandler):
 
     def _answer_reads(self) -> None:
         """Answer confirmed reads, up to `ITERATION_ANSWER_BYTES`."""
-        read, answers, size = self.store.read, [], 0
-        for _, frame in self._confirmed_reads:
-            answer = read(frame)
-            answers.append(answer)
-            size += len(answer)
-            if size >= ITERATION_ANSWER_BYTES:
-                break
+        answers = answer_frames(self.store.read, self._confirmed_reads, ITERATION_ANSWER_BYTES)
         count = len(answers)
         batch, self._confirmed_reads = self._confirmed_reads[:count], self._confirmed_reads[count:]
         self._read_round_active = bool(self._confirmed_reads)
@@ -446,13 +445,17 @@ class KvRequestHandler(RequestHandler):
     # --- end of an iteration ----------------------------------------------------------------------
 
     def take_sends(self) -> list[Send]:
-        self._check_leader()
+        if self.replica.raft.leader == NO_NODE:
+            self._check_leaderless()
+        else:
+            self._leader_seen_at, self._leaderless = self.replica.environment.now(), False
         if self._pending_proposals:
             index = self._pending_proposals[-1].entry_index
             self.slowlog.on_entry_progress(index, self.replica.raft.synced_index)
-        for link, message in self.watchers.notifications():
-            self.outcomes["watched_events"] += len(message.events)
-            self.send(link, message._replace(sender=self.replica.raft.node_id))
+        if self.watchers.busy:
+            for link, message in self.watchers.notifications():
+                self.outcomes["watched_events"] += len(message.events)
+                self.send(link, message._replace(sender=self.replica.raft.node_id))
         return super().take_sends()
 
 

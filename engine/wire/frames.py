@@ -1,0 +1,52 @@
+"""Whole frames: a message in its envelope.
+
+The first message of each class goes through `engine.wire.codec`. If the class is plain, later ones
+go through `engine.kernels.plain_messages`, which gives the same results several times as fast.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from engine.kernels.plain_messages import Layout, pack_frame, unpack_frame
+from engine.static_typing import Any
+from engine.wire import codec, envelope
+from engine.wire.schema import kind_by_class, schema_of
+
+_layouts_by_class: dict[type, tuple[int, Layout]] = {}
+_layouts_by_kind: dict[int, Layout] = {}
+_examined_classes: set[type] = set()
+
+decode_plain_frame = partial(unpack_frame, _layouts_by_kind)
+"""Return (kind, link number, message) for a frame and the expected cluster, or None if the frame
+needs `envelope.unpack` and `decode_body`."""
+
+
+def encode_frame(value: Any, cluster: int, link: int) -> bytes:
+    """Encode a registered message with its envelope; raises as `codec.encode` does."""
+    frame = pack_frame(_layouts_by_class, value, cluster, link)
+    if frame is None:
+        kind, body = codec.encode(value)
+        frame = envelope.pack(kind, cluster, link, body)
+        _examine(type(value))
+    return frame
+
+
+def decode_body(kind: int, body: bytes | memoryview) -> Any:
+    """Return the message in the body of a frame. Raises DecodeError."""
+    value = codec.decode(kind, body)
+    _examine(type(value))
+    return value
+
+
+def _examine(cls: type) -> None:
+    """Register the layout of a message class if it is plain."""
+    if cls not in _examined_classes:
+        _examined_classes.add(cls)
+        if (shape := schema_of(cls).plain_shape) is not None:
+            kind, layout = kind_by_class[cls], _layout(*shape)
+            _layouts_by_class[cls], _layouts_by_kind[kind] = (kind, layout), layout
+
+
+def _layout(python_type: type, parts: tuple[Any, ...]) -> Layout:
+    return Layout(python_type, tuple([_layout(*part) for part in parts]))
