@@ -282,16 +282,21 @@ class Server:
         if ready.sends_after_sync:
             self._held_sends.append((self._written_ticket, ready.sends_after_sync))
         for event in events:
-            if type(event) is Synced:
-                self._synced_ticket = max(self._synced_ticket, event.ticket)
-        while self._held_sends and self._held_sends[0][0] <= self._synced_ticket:
-            environment.send(self._held_sends.pop(0)[1])
+            if type(event) is Synced and event.ticket > self._synced_ticket:
+                self._synced_ticket = event.ticket
+        if self._held_sends:
+            self._release_sends(self._synced_ticket)
         for job in ready.jobs:
             environment.start(job)
         self.apply_ready(ready)
         environment.crash_point("turned")
         self._wake_at = ready.wake_at
         return ready.wake_at
+
+    def _release_sends(self, ticket: int) -> None:
+        """Send the messages that have waited for the writes up to this ticket."""
+        while self._held_sends and self._held_sends[0][0] <= ticket:
+            self.environment.send(self._held_sends.pop(0)[1])
 
     # Hooks for subclasses.
 

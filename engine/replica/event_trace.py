@@ -208,9 +208,7 @@ class _Recorder:
         raft, latest = self.raft, 0
         for event in events:
             kind = type(event)
-            if kind is Synced:
-                self.trace.note("durable", ticket=event.ticket)
-            elif kind is RequestReadIndex:
+            if kind is RequestReadIndex:
                 self.trace.note("ask", context=event.context)
             elif kind is SnapshotSaved:
                 self.trace.note("taken", last=event.last)
@@ -298,6 +296,9 @@ class _TracedEnvironment:
     def poll(self, frames: int, size: int) -> Any:
         events = self._environment.poll(frames, size)
         self._trace.tick()
+        for event in events:
+            if type(event) is Synced:
+                self._trace.note("durable", ticket=event.ticket)
         return events
 
     def send(self, sends: Iterable[Send]) -> None:

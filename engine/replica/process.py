@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from engine.replica.event_trace import Trace
 
 GROUP = 1
-REPLICATION_DELAY: Nanos = 3 * MILLISECOND
+REPLICATION_DELAY: Nanos = 10 * MILLISECOND
 """Delay for members that are not needed for a quorum, see `RaftConfig`: a few entries of a single
 client, and almost nothing with many clients."""
 BUSY_POLL_US = 400

@@ -1,13 +1,18 @@
 """Replica server: a Raft server that also handles the requests of clients and administrators.
 
-An iteration that has only reads, read probes and their replies is a *short iteration*: it skips the
-Raft node, the log and all timers, which it cannot affect (`engine.raft.read_probes`).
+Most of the cost of a lone request is that of the loop iterations that it needs. A *short iteration*
+skips the Raft node and all timers. There are two kinds:
+
+* Only reads, read probes and their replies have arrived (`engine.raft.read_probes`).
+* Only a disk sync has finished, and it cannot commit an entry. The replies that waited for it are
+  sent. The node gets the event with the next ones, as if the sync had taken a little longer.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from engine.raft.leader import Leader
 from engine.raft.messages import AppendEntries, AppendReply
 from engine.raft.read_probes import FIRST_ROUND, ReadProbes
 from engine.replica.request_handler import CLIENT_ROLES
@@ -16,6 +21,7 @@ from engine.sansio import (
     NEVER,
     POLL_BYTES_MAX,
     POLL_FRAMES_MAX,
+    SECOND,
     Environment,
     Event,
     Link,
@@ -24,6 +30,7 @@ from engine.sansio import (
     Received,
     RequestBatch,
     Send,
+    Synced,
     earliest,
 )
 
@@ -33,6 +40,9 @@ if TYPE_CHECKING:
     from engine.replica.request_handler import RequestHandler
     from engine.storage.snapshots import SnapshotStore
     from engine.storage.wal import WriteAheadLog
+
+SYNCED_DELAY_MAX: Nanos = SECOND // 500
+"""Longest time for which a finished sync is kept from the node."""
 
 
 class ReplicaServer(RaftServer):
@@ -57,11 +67,15 @@ class ReplicaServer(RaftServer):
         self.short_iterations = 0
         self._idle_until: Nanos = 0
         """Time at which the next full iteration is due."""
+        self._postponed: list[Event] = []
 
     def run_once(self) -> Nanos | None:
         environment, handler, probes = self.environment, self.request_handler, self.probes
         events = environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX)
         now = environment.now()
+        is_synced = len(events) == 1 and type(events[0]) is Synced
+        if is_synced and now < self._idle_until and self._can_postpone_synced():
+            return self._postpone_synced(events[0], now)
         others, only_requests = self._handle_probes(events, now)
         if now >= probes.deadline:
             others.append(probes.expire(now))
@@ -72,12 +86,35 @@ class ReplicaServer(RaftServer):
             if handler.has_only_reads and (wake_at := self._start_reads(now)) is not None:
                 self.short_iterations += 1
                 return wake_at
+        if self._postponed:
+            others, self._postponed = self._postponed + others, []
         wake_at = self.iterate(others)
         if handler.has_work(environment.now()):  # the next entry can start
             wake_at = self.iterate([])
         wake_at = earliest(wake_at, handler.next_wakeup)
         self._idle_until = NEVER if wake_at is None else wake_at
         return wake_at if probes.deadline == NEVER else min(self._idle_until, probes.deadline)
+
+    def _can_postpone_synced(self) -> bool:
+        """Return whether the node would have nothing to do after a sync."""
+        raft, role = self.raft, self.raft.role
+        if not raft.state_is_synced():
+            return False
+        if type(role) is Leader:
+            for progress in role.progress.values():
+                if progress.match > raft.commit_index:
+                    return False
+            return len(raft.membership.voters) > 1
+        return True
+
+    def _postpone_synced(self, synced: Any, now: Nanos) -> Nanos:
+        """Run a short iteration for a finished sync, and return the time of the next one."""
+        self.log.write_watermark()  # must precede messages that depend on the sync
+        self._release_sends(synced.ticket)
+        self._postponed.append(synced)
+        self.short_iterations += 1
+        self._idle_until = min(self._idle_until, now + SYNCED_DELAY_MAX)
+        return min(self._idle_until, self.probes.deadline)
 
     def _handle_probes(self, events: list[Any], now: Nanos) -> tuple[list[Any], bool]:
         """Handle probes and their replies. Return the other events, and whether all of those are

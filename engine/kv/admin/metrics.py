@@ -72,6 +72,7 @@ COUNTERS = {
     "watched_events": "Events sent to watches.",
     "malformed": "Malformed messages.",
     "turns": "Iterations of the event loop.",
+    "short_turns": "Iterations of the event loop that needed no step of Raft.",
     "slow_turns": "Iterations of the event loop that took longer than 10 ms.",
     "elections_won": "Elections won.",
     "loaded_bytes": "Bytes of snapshots that were restored while the replica served.",
