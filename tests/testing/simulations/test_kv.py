@@ -57,6 +57,7 @@ REACHED = {
     "responses": 100_000,
     "linearizable": 5000,
     "retried": 3000,
+    "reads probed": 10_000,
     "reported failed": 50_000,
     "reported unknown": 100,
     "unknown": 1000,
@@ -173,7 +174,7 @@ def test_mutant_is_found(mutant: str) -> None:
 
 def test_mutants_are_found_within_few_seeds(request: pytest.FixtureRequest) -> None:
     """Every mutant is found, and half of them within twenty seeds."""
-    assert len(SIMULATION.mutants) == 30
+    assert len(SIMULATION.mutants) == 31
     found = sorted(count for tried in TRIED.values() for count in tried if count is not None)
     if found:
         median = found[len(found) // 2]

@@ -25,6 +25,7 @@ from engine.kv.state.sessions import NEW, REPEATED, STALE, SessionTable
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import StoreState
 from engine.raft.messages import Appended
+from engine.raft.read_probes import ReadProbes
 from engine.replica.request_handler import RequestHandler
 from engine.replica.server import RaftServer
 from engine.sansio import Link, Nanos
@@ -115,6 +116,13 @@ def leader_reads_without_read_index(original: Any, self: KvRequestHandler, batch
         read_on_any_replica(original, self, batch)
     else:
         original(self, batch)
+
+
+@MUTANTS.patch(ReadProbes, "result")
+def probe_without_quorum(original: Any, self: ReadProbes) -> Any:
+    """Confirm a round of read probes without waiting for replies."""
+    self._answered += sorted(self._unanswered)
+    return original(self)
 
 
 @MUTANTS.patch(RequestHandler, "on_batch_appended")

@@ -22,7 +22,7 @@ from engine.replica.apply_loop import ReadSnapshot
 from engine.replica.client_messages import Reconfigure, RequestTransfer
 from engine.replica.replica_server import ReplicaServer
 from engine.replica.server import RaftServer, ServerLimits
-from engine.sansio import Event, Link, Nanos, Received, RequestBatch, Send
+from engine.sansio import Event, Link, Nanos, ReadState, Received, RequestBatch, Send
 from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore
 from engine.testing.simulations.kv.invariants import StoreInvariantChecker
@@ -105,6 +105,10 @@ class CheckedRequestHandler(KvRequestHandler):
         pending = len(self._pending_proposals)
         super().restore(state)
         self._node.cluster.counters["failed by a snapshot"] += pending
+
+    def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
+        self._node.cluster.counters["reads probed"] += 1
+        super().on_reads_probed(read, now)
 
     def _reject_watches(self, link: Link, numbers: Sequence[int]) -> None:
         self._node.cluster.counters["watches cancelled"] += len(numbers)
