@@ -12,11 +12,10 @@ parliaments", SOSP 2013, section 6.2: thrifty.)
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from engine.raft.config import NEVER
 from engine.raft.progress import STREAM, Progress
-from engine.sansio import Nanos
 
 if TYPE_CHECKING:
     from engine.raft.leader import Leader
@@ -30,43 +29,40 @@ class DeferredReplication:
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
-        self._deferred_since: dict[int, Nanos] = {}
-        """Time since when entries for each member have been deferred."""
+        self.first_quorum: tuple[int, ...] = ()
+        """Followers that are a quorum together with the leader. They receive entries and rounds of
+        reads at once."""
 
-    def defers(self, member: int, progress: Progress) -> bool:
-        """Return whether to defer the pending entries of this follower, which is ready to receive
-        them."""
-        leader, log, now = self._leader, self._leader.raft.log, self._leader.raft.now
-        wait = leader.raft.config.replication_delay
-        if wait and not leader.transfer_target and log.size_after(progress.next - 1) < LARGE_BYTES:
-            since = self._deferred_since.setdefault(member, now)
-            if now - since < wait and leader.raft.membership.has_quorum(
-                lambda one: self._has_been_sent_all(one, member)
-            ):
-                return True
-        self._deferred_since.pop(member, None)
-        return False
+    def choose_quorum(self, is_preferred: Callable[[int], bool] = lambda _: False) -> None:
+        """Choose the first quorum, from preferred followers as far as possible, and move them to
+        the front of the progress table. It has no follower that a quorum does not need."""
+        leader, raft = self._leader, self._leader.raft
+        order = sorted(leader.progress, key=is_preferred, reverse=True)
+        chosen = {raft.node_id, *order}
+        for member in reversed(order):
+            if raft.membership.has_quorum((chosen - {member}).__contains__):
+                chosen.remove(member)
+        leader.progress = {member: leader.progress[member] for member in order}
+        self.first_quorum = tuple([member for member in order if member in chosen])
 
-    def _has_been_sent_all(self, member: int, deferred: int) -> bool:
+    def defers(self, progress: Progress) -> bool:
+        """Return whether to defer the pending entries of a follower that is ready to receive them,
+        and is not in the first quorum."""
+        raft = self._leader.raft
+        until = progress.deferred_until or raft.now + raft.config.replication_delay
+        defers = (
+            raft.now < until
+            and not self._leader.transfer_target
+            and raft.log.size_after(progress.next - 1) < LARGE_BYTES
+            and raft.membership.has_quorum(self._has_been_sent_all)
+        )
+        progress.deferred_until = until if defers else 0
+        return defers
+
+    def _has_been_sent_all(self, member: int) -> bool:
         """Return whether the leader has sent this follower its whole log."""
-        if member == self._leader.raft.node_id:
-            return True
-        progress = self._leader.progress.get(member)
-        if progress is None or member == deferred or progress.state != STREAM:
-            return False
-        return progress.next > self._leader.raft.log.last
-
-    @property
-    def next_wakeup(self) -> Nanos:
-        """Return the time at which the next deferred entries are due."""
-        if not self._deferred_since:
-            return NEVER
         leader = self._leader
-        times = [
-            since + leader.raft.config.replication_delay
-            for member, since in self._deferred_since.items()
-            if (progress := leader.progress.get(member)) is not None
-            and progress.state == STREAM
-            and leader.can_stream(progress)
-        ]
-        return min(times, default=NEVER)
+        progress = leader.progress.get(member)
+        if progress is None:
+            return member == leader.raft.node_id
+        return progress.next > leader.raft.log.last and progress.state == STREAM

@@ -31,6 +31,9 @@ class Follower(Role):
     def __init__(self, raft: Raft) -> None:
         super().__init__(raft)
         self.election_deadline = raft.now + raft.random_election_timeout()
+        self._timeout: Nanos = 0
+        self._redraw_at: Nanos = 0
+        """Election timeout after a message of the leader, and the time until which it is used."""
 
     def receive(self, link: Link, message: Any) -> None:
         kind = type(message)
@@ -44,8 +47,13 @@ class Follower(Role):
             self.raft.campaign(pre_vote=False, transfer=True)
 
     def _on_leader_message(self, leader: int) -> None:
-        self.raft.on_leader_contact(leader)
-        self._reset_election_timer()
+        """Reset the election timer. Messages in quick succession share one random timeout."""
+        raft = self.raft
+        raft.on_leader_contact(leader)
+        if raft.now >= self._redraw_at:
+            self._timeout = raft.random_election_timeout()
+            self._redraw_at = raft.now + raft.config.timeouts.heartbeat // 2
+        self.election_deadline = raft.now + self._timeout
 
     def _reset_election_timer(self) -> None:
         self.election_deadline = self.raft.now + self.raft.random_election_timeout()
@@ -73,27 +81,32 @@ class Follower(Role):
 
     def _handle_append(self, link: Link, request: AppendEntries) -> None:
         raft = self.raft
-        request = self._skip_compacted(request)
+        if request.previous < raft.log.base:
+            request = self._skip_compacted(request)
         if not self._log_matches(request):
             raft.send_when_state_is_synced(link, raft.append_reply(request, False, 0))
             return
-        matching = self._matching_count(request.previous, request.entries)
-        new = request.entries[matching:]
+        verified, new = request.previous, request.entries
+        if new and verified < raft.log.last:
+            matching = self._matching_count(verified, new)
+            verified, new = verified + matching, new[matching:]
         if new and raft.disk_full:
             # A full disk still accepts the empty entry of a new leader, so that reads continue.
             new = tuple(takewhile(lambda entry: not entry.body, new))
-        verified = request.previous + matching + len(new)
         if new:
-            first = request.previous + matching + 1
-            if first <= raft.log.last:
-                raft.truncate(first)
+            if verified < raft.log.last:
+                raft.truncate(verified + 1)
             raft.append(new)
-        raft.commit_to(self._new_commit_index(request, verified))
+            verified += len(new)
+        if request.commit > raft.commit_index:
+            raft.commit_to(self._new_commit_index(request, verified))
         if new:
             raft.send_after_sync(link, raft.append_reply(request, True, verified))
         else:
             # A heartbeat reply does not wait for the disk. Entries in a snapshot are committed.
-            match = min(max(verified, raft.log.base), raft.synced_index)
+            match = raft.synced_index
+            if verified < match:
+                match = min(max(verified, raft.log.base), match)
             raft.send_when_state_is_synced(link, raft.append_reply(request, True, match))
 
     def _skip_compacted(self, request: AppendEntries) -> AppendEntries:
@@ -101,8 +114,6 @@ class Follower(Role):
         leader's log."""
         log = self.raft.log
         skipped = log.base - request.previous
-        if skipped <= 0:
-            return request
         if skipped > len(request.entries):
             # The snapshot covers all entries: keep only the last index of the message.
             reach = request.previous + len(request.entries)

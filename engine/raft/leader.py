@@ -11,11 +11,11 @@ round of messages that *begins* after them, and only one round is in progress at
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from engine.kernels.checksum import crc32c
 from engine.raft import membership
+from engine.raft.config import NEVER
 from engine.raft.deferred_replication import DeferredReplication
 from engine.raft.membership_change import MembershipChange
 from engine.raft.messages import (
@@ -48,8 +48,7 @@ COMMIT_NOTICE_DIVISOR = 8
 class Leader(Role):
     """Leader role: replicates entries and sends heartbeats.
 
-    `progress` tracks the replication state of each other member. Followers that come first in it
-    are the first to receive entries and rounds of reads.
+    `progress` tracks the replication state of each other member.
     """
 
     def __init__(self, raft: Raft) -> None:
@@ -69,7 +68,11 @@ class Leader(Role):
         """True if TimeoutNow was sent. Until the target has started its election, or the deadline
         has passed, no proposal is accepted: followers with one more entry would not vote for the
         target."""
-        self._elected_at = raft.now
+        self._saw_full_disk = False
+        """True if any follower has reported a full disk in this term."""
+        self._offered_index = 0
+        """End of the log when entries were last offered to the followers."""
+        self._wake_at = self._elected_at = raft.now
         self._quorum_check_at = raft.now + raft.config.timeouts.election_max
 
     def begin(self) -> None:
@@ -87,13 +90,7 @@ class Leader(Role):
         previous, self.progress = self.progress, {}
         for member in raft.membership.peers:
             self.progress[member] = previous.get(member) or Progress(raft.log.last, raft.now)
-        self.reads.choose_quorum()
-
-    def prefer_followers(self, is_preferred: Callable[[int], bool]) -> None:
-        """Move these followers to the front of the progress table."""
-        order = sorted(self.progress, key=is_preferred, reverse=True)
-        self.progress = {member: self.progress[member] for member in order}
-        self.reads.choose_quorum()
+        self.deferred.choose_quorum()
 
     # --- requests --------------------------------------------------------------------------------
 
@@ -114,7 +111,7 @@ class Leader(Role):
             raft.refuse(request.context, reason)
             return
         first = raft.log.last + 1
-        raft.append(tuple([Entry(raft.term, COMMAND, crc, body) for crc, body in request.commands]))
+        raft.append(tuple([Entry(raft.term, COMMAND, *command) for command in request.commands]))
         raft.add_result(Appended(request.context, first, raft.term))
 
     def refusal_reason(self) -> str:
@@ -123,11 +120,12 @@ class Leader(Role):
         raft = self.raft
         if raft.disk_full:
             return "the disk of the leader is full"
-        if not raft.membership.has_quorum(self._has_disk_space):
+        if self._saw_full_disk and not raft.membership.has_quorum(self._has_disk_space):
             return "the disks of too many members are full"
         if self.transfer_target:
             return "a leadership transfer is in progress"
-        if raft.log.size_after(raft.commit_index) > raft.config.uncommitted_max:
+        log, commit = raft.log, raft.commit_index
+        if commit < log.last and log.size_after(commit) > raft.config.uncommitted_max:
             return "too many bytes are uncommitted"
         return ""
 
@@ -166,6 +164,7 @@ class Leader(Role):
         """Stop accepting proposals, and let this voter start an election once it has the whole
         log."""
         self.transfer_target, self._timeout_now_sent = target, False
+        self._offered_index = 0  # no entries are deferred during a transfer
         self._transfer_deadline = self.raft.now + self.raft.config.timeouts.election_max
 
     # --- members ---------------------------------------------------------------------------------
@@ -200,13 +199,20 @@ class Leader(Role):
             return
         kind = type(message)
         if kind is AppendReply:
-            # Before it was connected, it may have been down.
-            silent_since = max(progress.last_response_at, progress.connected_at)
-            self.raft.adaptive_timeout.record_silence(self.raft.now - silent_since, self.raft.now)
-            progress.last_response_at, progress.chunk_retries = self.raft.now, 0
-            progress.read_round_acked = max(progress.read_round_acked, message.round)
+            now = self.raft.now
+            if now - progress.last_response_at > self.raft.config.timeouts.heartbeat:
+                # Before it was connected, it may have been down.
+                silent_since = max(progress.last_response_at, progress.connected_at)
+                self.raft.adaptive_timeout.record_silence(now - silent_since, now)
+            progress.last_response_at, progress.chunk_retries = now, 0
+            if message.round > progress.read_round_acked:
+                progress.read_round_acked = message.round
             progress.disk_full = message.full
-            self._handle_append_reply(progress, message)
+            self._saw_full_disk |= message.full
+            if message.accepted:
+                self._on_append_accepted(progress, message)
+            else:
+                self._on_append_rejected(progress, message)
         elif kind is SnapshotReply:
             progress.last_response_at = self.raft.now
             ours = progress.state == SNAPSHOT and message.last == progress.snapshot
@@ -215,35 +221,33 @@ class Leader(Role):
             if ours and message.offset != progress.offset:
                 progress.offset, progress.paused = message.offset, False
 
-    def _handle_append_reply(self, progress: Progress, reply: AppendReply) -> None:
-        if reply.lost and not reply.accepted and reply.hint < progress.match:
-            # The follower lost entries that it had acknowledged. Entries committed with its help
-            # stay committed, since it does not vote until it has them again.
-            progress.match = 0
-            progress.probe(reply.hint + 1)
-        elif reply.accepted:
-            self._on_append_accepted(progress, reply)
-        elif reply.previous > progress.match and progress.state != SNAPSHOT:
-            self._on_append_rejected(progress, reply)
-
     def _on_append_accepted(self, progress: Progress, reply: AppendReply) -> None:
+        self._commit_may_advance = True
+        if progress.state == STREAM:
+            progress.advance_match(reply.match, self.raft.now)
+            return
         agreed = reply.previous >= progress.next - 1
         progress.advance_match(reply.match, self.raft.now)
-        self._commit_may_advance = True
         if progress.state == SNAPSHOT:
             if progress.match < progress.snapshot:
                 return
             progress.probe(progress.match + 1)
-        if progress.state == PROBE and agreed:
+        if agreed:
             # The logs match up to the next entry: stream all entries from there.
             progress.state, progress.paused = STREAM, False
 
     def _on_append_rejected(self, progress: Progress, reply: AppendReply) -> None:
         """Back up by one term (end of 5.3). Ignore replies to earlier probes."""
-        if progress.state == PROBE and reply.previous != progress.next - 1:
-            return
-        hint = self.raft.log.find_conflict_by_term(reply.hint, reply.hint_term)
-        progress.probe(min(hint + 1, reply.previous))
+        if reply.lost and reply.hint < progress.match:
+            # The follower lost entries that it had acknowledged. Entries committed with its help
+            # stay committed, since it does not vote until it has them again.
+            progress.match = 0
+            progress.probe(reply.hint + 1)
+        elif reply.previous > progress.match and progress.state != SNAPSHOT:
+            if progress.state == PROBE and reply.previous != progress.next - 1:
+                return
+            hint = self.raft.log.find_conflict_by_term(reply.hint, reply.hint_term)
+            progress.probe(min(hint + 1, reply.previous))
 
     def on_synced(self) -> None:
         self._commit_may_advance = True
@@ -293,7 +297,7 @@ class Leader(Role):
             if not self.has_quorum_contact():
                 raft.become_follower(raft.term, 0)
                 return
-        if raft.now >= self._transfer_deadline:
+        if (self.transfer_target or raft.disk_full) and raft.now >= self._transfer_deadline:
             self.transfer_target = 0
             self.on_disk_space_changed()
 
@@ -301,66 +305,84 @@ class Leader(Role):
 
     def send_pending(self) -> None:
         """Commit, confirm reads and send messages; called once per iteration of the event loop."""
-        raft = self.raft
-        self.membership_change.advance()
+        raft, reads, change = self.raft, self.reads, self.membership_change
+        wake_at = self._quorum_check_at
+        if change.requested is not None:
+            change.advance()
+            wake_at = min(wake_at, change.deadline)
         if self._commit_may_advance:
-            self._advance_commit()
-            self.membership_change.continue_transition()
-            if raft.role is not self:
-                return
+            if raft.commit_index < raft.log.last:
+                self._advance_commit()
+            if raft.membership.in_transition:
+                change.continue_transition()
+                if raft.role is not self:
+                    return
             self._commit_may_advance = False
-        self.reads.start_round()
-        last, since = raft.log.last, raft.now - raft.config.timeouts.heartbeat
-        commit, read_round = raft.commit_index, self.reads.round
-        for member, progress in self.progress.items():
-            idle = progress.state == STREAM and progress.next > last
-            up_to_date = progress.commit_sent >= commit and progress.read_round_sent >= read_round
-            if not (idle and up_to_date and progress.last_sent_at > since):
-                self._replicate_to(member, progress)
+        if reads.has_pending:
+            reads.start_round()
+            if reads.ask_all_at < wake_at:
+                wake_at = reads.ask_all_at
+        if self.transfer_target or raft.disk_full:
+            retry_at = raft.now + raft.config.timeouts.heartbeat
+            wake_at = min(wake_at, max(self._transfer_deadline, retry_at))
+        self._wake_at = self._send_to_followers(wake_at)
         target = self.transfer_target
-        if target and not self._timeout_now_sent and self.match_index(target) == last:
+        if target and not self._timeout_now_sent and self.match_index(target) == raft.log.last:
             self._send_timeout_now(target)
             self._timeout_now_sent = True
 
-    def _replicate_to(self, member: int, progress: Progress) -> None:
+    def _send_to_followers(self, wake_at: Nanos) -> Nanos:
+        """Send all messages that are due. Return when the next one is, or `wake_at` if that is
+        earlier."""
+        raft = self.raft
+        now, last, heartbeat = raft.now, raft.log.last, raft.config.timeouts.heartbeat
+        has_grown, self._offered_index = last != self._offered_index, last
+        for member, progress in self.progress.items():
+            if progress.state != STREAM or progress.next <= raft.log.base:
+                wake_at = min(wake_at, self._catch_up(member, progress))
+            elif progress.next <= last and (has_grown or now >= progress.deferred_until):
+                self._stream(member, progress)
+            due_at = progress.last_sent_at + heartbeat
+            if now < progress.deferred_until:  # these entries will carry the commit index
+                if progress.deferred_until < wake_at:
+                    wake_at = progress.deferred_until
+            elif progress.commit_sent < raft.commit_index and progress.awaits_commit():
+                due_at = progress.last_sent_at + heartbeat // COMMIT_NOTICE_DIVISOR
+            if now >= due_at or progress.read_round_sent < progress.read_round_due:
+                self._send_heartbeat(member)
+                due_at = now + heartbeat
+            if due_at < wake_at:
+                wake_at = due_at
+        return wake_at
+
+    def _catch_up(self, member: int, progress: Progress) -> Nanos:
+        """Send a probe or a snapshot chunk if one is due; return when a chunk is sent again."""
         raft = self.raft
         heartbeat = raft.config.timeouts.heartbeat
-        heartbeat_due = raft.now - progress.last_sent_at >= heartbeat
         if progress.state != SNAPSHOT and progress.next <= raft.log.base:
             progress.begin_snapshot(raft.snapshots.retained[0].last)
         if progress.state == PROBE:
-            if not progress.paused or heartbeat_due:
+            if not progress.paused or raft.now - progress.last_sent_at >= heartbeat:
                 self._send_entries(member, progress)
                 progress.paused = True
-        elif progress.state == STREAM:
-            while self.can_stream(progress) and not self.deferred.defers(member, progress):
-                self._send_entries(member, progress)
-        elif not progress.paused or raft.now >= progress.chunk_retry_at(heartbeat):
+            return NEVER
+        if not progress.paused or raft.now >= progress.chunk_retry_at(heartbeat):
             self._send_snapshot_chunk(member, progress)
-        silent = progress.last_sent_at != raft.now
-        due = silent and (heartbeat_due or self._must_send_commit(progress))
-        if due or progress.read_round_sent < progress.read_round_due:
-            self._send_heartbeat(member)
+        return progress.chunk_retry_at(heartbeat)
 
-    def can_stream(self, progress: Progress) -> bool:
-        raft = self.raft
-        if progress.next > raft.log.last:
-            return False
-        if progress.disk_full and raft.log.last_without_body(progress.next) < progress.next:
-            return False
-        limit = progress.inflight_limit(raft.sync_time, raft.config.inflight_max)
-        return len(progress.in_flight) < limit
-
-    def _must_send_commit(self, progress: Progress) -> bool:
-        """Return whether to send the commit index now, because no entries will carry it soon."""
-        delay = self.raft.config.timeouts.heartbeat // COMMIT_NOTICE_DIVISOR
-        idle = self.raft.now - progress.last_sent_at >= delay
-        return idle and self._has_unsent_commit(progress)
-
-    def _has_unsent_commit(self, progress: Progress) -> bool:
-        if progress.state != STREAM or progress.commit_sent >= self.raft.commit_index:
-            return False
-        return progress.commit_sent < progress.next - 1
+    def _stream(self, member: int, progress: Progress) -> None:
+        """Send new entries, as far as flow control allows and they are not deferred."""
+        raft, in_flight = self.raft, progress.in_flight
+        while progress.next <= raft.log.last:
+            if progress.disk_full and raft.log.last_without_body(progress.next) < progress.next:
+                return
+            if in_flight and len(in_flight) >= progress.inflight_limit(
+                raft.sync_time, raft.config.inflight_max
+            ):
+                return
+            if member not in self.deferred.first_quorum and self.deferred.defers(progress):
+                return
+            self._send_entries(member, progress)
 
     def _send_entries(self, member: int, progress: Progress) -> None:
         """Send entries from `next` on; the message may be empty when it is a probe."""
@@ -372,7 +394,7 @@ class Leader(Role):
         self._send_append(member, progress, previous, last)
         if progress.state == STREAM:
             progress.in_flight.append((last, raft.now))
-            progress.next = last + 1
+            progress.next, progress.deferred_until = last + 1, 0
 
     def _send_heartbeat(self, member: int) -> None:
         """Send a heartbeat: an empty message. It refers to the last entry sent, so that the reply
@@ -385,15 +407,14 @@ class Leader(Role):
 
     def _send_append(self, member: int, progress: Progress, previous: int, last: int) -> None:
         raft = self.raft
-        term = raft.log.term(previous)
+        term, commit, read_round = raft.log.term(previous), raft.commit_index, self.reads.round
         assert term >= 0, (raft, previous)
         message = AppendEntries(
-            raft.term, raft.node_id, member, previous, term, raft.commit_index, self.reads.round, ()
+            raft.term, raft.node_id, member, previous, term, commit, read_round, ()
         )
-        progress.last_sent_at, progress.read_round_sent = raft.now, self.reads.round
-        progress.commit_sent = min(raft.commit_index, last)
-        link = raft.link(member)
-        assert link is not None
+        progress.last_sent_at, progress.read_round_sent = raft.now, read_round
+        progress.commit_sent = commit if commit < last else last
+        link = raft.membership.links[member]
         raft.send_now(link, WithEntries(message, last) if last > previous else message)
 
     # --- snapshots -------------------------------------------------------------------------------
@@ -414,20 +435,7 @@ class Leader(Role):
     # --- time ------------------------------------------------------------------------------------
 
     def wake_at(self) -> Nanos | None:
-        raft, wake_at = self.raft, self._quorum_check_at
-        heartbeat = raft.config.timeouts.heartbeat
-        for progress in self.progress.values():
-            deadline = progress.last_sent_at + heartbeat
-            if progress.state == SNAPSHOT:
-                deadline = min(deadline, progress.chunk_retry_at(heartbeat))
-            if self._has_unsent_commit(progress):
-                deadline = progress.last_sent_at + heartbeat // COMMIT_NOTICE_DIVISOR
-            wake_at = min(wake_at, deadline)
-        wake_at = min(wake_at, self.deferred.next_wakeup, self.membership_change.deadline)
-        wake_at = min(wake_at, self.reads.ask_all_at)
-        if self.transfer_target or raft.disk_full:
-            wake_at = min(wake_at, max(self._transfer_deadline, raft.now + heartbeat))
-        return wake_at
+        return self._wake_at
 
     def check(self) -> None:
         raft = self.raft

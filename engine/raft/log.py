@@ -35,10 +35,9 @@ class LogView:
     def term(self, index: int) -> int:
         """Return the term of this entry; -1 if it is unknown, before the base or after the end.
         Index 0, before the first entry, has term 0."""
-        offset = index - self.base
-        if 0 < offset <= len(self.terms):
-            return self.terms[offset - 1]
-        if offset == 0:
+        if self.base < index <= self.last:
+            return self.terms[index - self.base - 1]
+        if index == self.base:
             return self.base_term
         return 0 if index == 0 else -1
 
@@ -81,6 +80,8 @@ class LogView:
     def batch_end(self, first: int, entries: int, size: int) -> int:
         """Return the last index of a message that starts with entry `first`, within the limits on
         the number of entries and their total size. A single entry always fits."""
+        if first >= self.last:
+            return self.last
         last = min(self.last, first + entries - 1)
         batch_size = 0
         for index in range(first, last + 1):
@@ -99,4 +100,4 @@ class LogView:
 
     def size_after(self, index: int) -> int:
         """Return the total size of the entries after this index."""
-        return sum(self.sizes[max(0, index - self.base) :])
+        return sum(self.sizes[index - self.base :] if index > self.base else self.sizes)

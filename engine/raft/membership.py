@@ -180,23 +180,26 @@ class Membership:
         self.all_voters = tuple(sorted({*self.voters, *self.outgoing}))
         """Voters of both halves, without duplicates."""
         self.is_voter = self.node_id in self.all_voters
+        is_joining = any(member.role == JOINING for member in current.members)
+        self.in_transition = current.joint or is_joining or not self.is_voter
+        """True if this member, as the leader, has further steps of a membership change to take."""
         self.links = {member.id: peer(member.address) for member in current.members}
         self.peers = tuple([member.id for member in current.members if member.id != self.node_id])
 
     def has_quorum(self, agrees: Callable[[int], bool]) -> bool:
         """Return whether the members that agree are a quorum: a majority in each half of a joint
         configuration."""
-        return all(
-            2 * sum(map(agrees, half)) > len(half) for half in (self.voters, self.outgoing) if half
-        ) and bool(self.voters)
+        voters, outgoing = self.voters, self.outgoing
+        if outgoing and 2 * sum(map(agrees, outgoing)) <= len(outgoing):
+            return False
+        return 2 * sum(map(agrees, voters)) > len(voters)
 
     def quorum_index(self, value: Callable[[int], int]) -> int:
         """Return the largest value that a quorum has reached; 0 without voters."""
-        if not self.voters:
+        voters, outgoing = self.voters, self.outgoing
+        if not voters:
             return 0
-        reached = [
-            sorted(map(value, half), reverse=True)[len(half) // 2]
-            for half in (self.voters, self.outgoing)
-            if half
-        ]
-        return min(reached)
+        reached = sorted(map(value, voters))[(len(voters) - 1) // 2]
+        if outgoing:
+            return min(reached, sorted(map(value, outgoing))[(len(outgoing) - 1) // 2])
+        return reached

@@ -28,7 +28,7 @@ class MembershipChange:
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
         self._context = self._round = 0
-        self._requested: Configuration | None = None
+        self.requested: Configuration | None = None
         """Requested configuration, until enough voters have responded."""
         self.deadline: Nanos = NEVER
         """Time at which voters without a response count as dead."""
@@ -40,7 +40,7 @@ class MembershipChange:
         current = raft.membership.current
         requested = membership.requested_configuration(current, request.members)
         learners = {m.id for m in current.members if m.role == membership.LEARNER}
-        if not reason and self._requested is not None:
+        if not reason and self.requested is not None:
             reason = CHANGE_IN_PROGRESS
         if not reason and not requested.voters:
             reason = "a group needs a voter"
@@ -49,7 +49,7 @@ class MembershipChange:
         if reason:
             raft.refuse(request.context, reason)
             return
-        self._context, self._requested, self._round = request.context, requested, 0
+        self._context, self.requested, self._round = request.context, requested, 0
         if set(raft.membership.voters) - set(requested.voters):
             self._round = self._leader.reads.force_round()
             self.deadline = raft.now + raft.extended_timeout(raft.config.timeouts.election_max)
@@ -76,8 +76,8 @@ class MembershipChange:
 
     def advance(self) -> None:
         """Append the requested configuration once enough voters have responded, or refuse it after
-        the deadline. Called in every iteration of the event loop, and at the deadline."""
-        requested, leader = self._requested, self._leader
+        the deadline. Called in every iteration of the event loop until then."""
+        requested, leader = self.requested, self._leader
         if requested is None:
             return
         silent = [number for number in requested.voters if not self._has_responded(number)]
@@ -96,8 +96,8 @@ class MembershipChange:
         return progress is None or progress.read_round_acked >= self._round
 
     def _finish(self, reason: str) -> None:
-        requested, context, raft = self._requested, self._context, self._leader.raft
-        self._requested, self.deadline = None, NEVER
+        requested, context, raft = self.requested, self._context, self._leader.raft
+        self.requested, self.deadline = None, NEVER
         assert requested is not None
         if reason:
             raft.refuse(context, reason)
@@ -107,7 +107,7 @@ class MembershipChange:
 
     def cancel(self) -> None:
         """Refuse a pending change, because this member has lost leadership."""
-        if self._requested is not None:
+        if self.requested is not None:
             self._finish("this member is no longer the leader")
 
     # --- automatic steps -------------------------------------------------------------------------

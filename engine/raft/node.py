@@ -119,12 +119,13 @@ class Raft:
         self._started = self._dirty = False
         self._unsynced_writes: deque[list[int]] = deque()
         self._writes: list[Any] = []
-        self._sends: list[Send] = []
-        self._sends_after_sync: list[Send] = []
-        self._jobs: list[Job] = []
-        self._applies: list[ApplyRange] = []
-        self._reads: list[ReadState] = []
-        self._results: list[Any] = []
+        # Parts of the next `Ready`. Most are empty or have one item, so tuples are the cheapest.
+        self._sends: tuple[Send, ...] = ()
+        self._sends_after_sync: tuple[Send, ...] = ()
+        self._jobs: tuple[Job, ...] = ()
+        self._applies: tuple[ApplyRange, ...] = ()
+        self._reads: tuple[ReadState, ...] = ()
+        self._results: tuple[Any, ...] = ()
         self._job = 0
         self.vote_requests = VoteRequestHandler(self)
         self.role: Follower | Candidate | Leader = Follower(self)
@@ -222,8 +223,9 @@ class Raft:
     def on_leader_contact(self, leader: int) -> None:
         """Record contact with the leader of the current term."""
         assert self.leader in (NO_NODE, leader), (self.term, self.leader, leader)
-        if self.leader == leader:
-            self.adaptive_timeout.record_silence(self.now - self.leader_seen_at, self.now)
+        silence = self.now - self.leader_seen_at
+        if silence > self.config.timeouts.heartbeat and self.leader == leader:
+            self.adaptive_timeout.record_silence(silence, self.now)
         self.leader, self.leader_seen_at, self.failed_campaigns = leader, self.now, 0
 
     def campaign(self, *, pre_vote: bool, transfer: bool = False) -> None:
@@ -293,11 +295,11 @@ class Raft:
     def restore_snapshot(self, index: int) -> None:
         """Restore the state machine from the snapshot that ends with this entry."""
         self.commit_index = self.applied_index = max(self.commit_index, index)
-        self._applies = [ApplyRange(index, index, True)]
+        self._applies = (ApplyRange(index, index, True),)
 
     def initial_restore(self) -> ApplyRange | None:
         """Remove and return the request to restore the initial snapshot, if there is one."""
-        spans, self._applies = self._applies, []
+        spans, self._applies = self._applies, ()
         return spans[0] if spans else None
 
     def commit_to(self, index: int) -> None:
@@ -308,10 +310,13 @@ class Raft:
 
     def _on_synced(self, ticket: int) -> None:
         """Record that all groups of writes up to this ticket are synced."""
-        self.synced_ticket = max(self.synced_ticket, ticket)
-        while self._unsynced_writes and self._unsynced_writes[0][0] <= self.synced_ticket:
-            _, last, submitted_at = self._unsynced_writes.popleft()
-            self.synced_index = max(self.synced_index, last)
+        if ticket > self.synced_ticket:
+            self.synced_ticket = ticket
+        unsynced = self._unsynced_writes
+        while unsynced and unsynced[0][0] <= ticket:
+            _, last, submitted_at = unsynced.popleft()
+            if last > self.synced_index:
+                self.synced_index = last
             self.sync_time += (self.now - submitted_at - self.sync_time) // 4
         if self.missing_until is not None:
             end = LogEnd(self.log.term(self.synced_index), self.synced_index)
@@ -322,29 +327,29 @@ class Raft:
     # --- output ----------------------------------------------------------------------------------
 
     def send_now(self, link: Link, message: Any) -> None:
-        self._sends.append(Send(link, message))
+        self._sends += (Send(link, message),)
 
     def send_after_sync(self, link: Link, message: Any) -> None:
         """Send a message once all writes so far are synced."""
-        self._sends_after_sync.append(Send(link, message))
+        self._sends_after_sync += (Send(link, message),)
 
     def send_when_state_is_synced(self, link: Link, message: Any) -> None:
         """Send a message that depends only on the current term and vote: at once if those are
         synced."""
         if self.state_is_synced():
-            self._sends.append(Send(link, message))
+            self._sends += (Send(link, message),)
         else:
-            self._sends_after_sync.append(Send(link, message))
+            self._sends_after_sync += (Send(link, message),)
 
     def link(self, member: int) -> Link | None:
         """Return the link to another member; None if its address is unknown."""
         return self.membership.links.get(member)
 
     def append_reply(self, request: AppendEntries, accepted: bool, match: int) -> AppendReply:
-        hint = 0
+        hint = hint_term = 0
         if not accepted:
             hint = self.log.find_conflict_by_term(request.previous, request.previous_term)
-        hint_term = max(0, self.log.term(hint))
+            hint_term = max(0, self.log.term(hint))
         return AppendReply(
             self.term,
             self.node_id,
@@ -361,38 +366,38 @@ class Raft:
 
     def start_job(self, work: Any) -> int:
         self._job += 1
-        self._jobs.append(Job(self._job, work))
+        self._jobs += (Job(self._job, work),)
         return self._job
 
     def confirm_read(self, context: int, index: int) -> None:
-        self._reads.append(ReadState(context, index))
+        self._reads += (ReadState(context, index),)
 
     def add_result(self, answer: Any) -> None:
-        self._results.append(answer)
+        self._results += (answer,)
 
     def refuse(self, context: int, reason: str) -> None:
         leader = self.leader if self.leader != self.node_id else NO_NODE
-        self._results.append(RequestRefused(context, reason, leader))
+        self._results += (RequestRefused(context, reason, leader),)
 
     def ready(self) -> Ready:
         self.role.send_pending()
         writes = self._collect_writes() if self._writes or self._dirty else ()
         last = self._last_applicable()
         if last > self.applied_index:
-            self._applies.append(ApplyRange(self.applied_index, last, False))
+            self._applies += (ApplyRange(self.applied_index, last, False),)
             self.applied_index = last
         ready = Ready(
             writes,
-            tuple(self._sends),
-            tuple(self._sends_after_sync),
-            tuple(self._jobs),
+            self._sends,
+            self._sends_after_sync,
+            self._jobs,
             self.role.wake_at(),
-            tuple(self._applies),
-            tuple(self._reads),
-            tuple(self._results),
+            self._applies,
+            self._reads,
+            self._results,
         )
-        self._sends, self._sends_after_sync, self._jobs = [], [], []
-        self._applies, self._reads, self._results = [], [], []
+        self._sends = self._sends_after_sync = self._jobs = ()
+        self._applies = self._reads = self._results = ()
         return ready
 
     def _last_applicable(self) -> int:
@@ -402,13 +407,12 @@ class Raft:
     def _collect_writes(self) -> tuple[Write, ...]:
         """Return all records to write. The term and vote come first: no entry on disk may have a
         later term than the state on disk."""
-        if self._dirty:
-            self._writes.insert(0, HardState(self.config.group, self.term, self.vote))
         self.write_ticket += 1
         if self._dirty:
+            self._writes.insert(0, HardState(self.config.group, self.term, self.vote))
             self._dirty, self.state_ticket = False, self.write_ticket
         self._unsynced_writes.append([self.write_ticket, self.log.last, self.now])
-        writes = tuple([Write(record) for record in self._writes])
+        writes = tuple(map(Write, self._writes))
         self._writes = []
         return writes
 

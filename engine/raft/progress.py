@@ -44,6 +44,8 @@ class Progress:
         """Time when the follower was last connected."""
         self.last_sent_at = now - (1 << 40)
         """Time when any message was last sent to the follower."""
+        self.deferred_until: Nanos = 0
+        """Time at which deferred entries are sent; 0 if none are deferred."""
         self.paused = False
         """True if a probe or a snapshot chunk is unanswered."""
         self.chunk_sent_at = self.last_sent_at
@@ -65,20 +67,28 @@ class Progress:
         while self.in_flight and self.in_flight[0][0] <= index:
             _, sent = self.in_flight.popleft()
             self.round_trip += (now - sent - self.round_trip) // 4
-        self.match = max(self.match, index)
-        self.next = max(self.next, index + 1)
+        if index > self.match:
+            self.match = index
+        if index >= self.next:
+            self.next = index + 1
+
+    def awaits_commit(self) -> bool:
+        """Return whether the follower was sent entries beyond the commit index that it knows."""
+        return self.commit_sent < self.next - 1 and self.state == STREAM
 
     def probe(self, first: int) -> None:
         """Return to probing: whether entries from `first` on match is unknown."""
         self.state = PROBE
         self.next = max(self.match + 1, first)
         self.paused = False
+        self.deferred_until = 0
         self.in_flight.clear()
 
     def begin_snapshot(self, last: int) -> None:
         """Start to send the snapshot that ends with entry `last` and covers the next entry."""
         self.state, self.snapshot, self.offset = SNAPSHOT, last, 0
         self.paused = False
+        self.deferred_until = 0
         self.in_flight.clear()
 
     def on_chunk_sent(self, now: Nanos) -> None:

@@ -8,7 +8,6 @@ delays only one round.
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from engine.raft.config import NEVER
@@ -36,21 +35,10 @@ class ReadIndexQueue:
         self._waiting: list[int] = []
         self._unconfirmed: list[int] = []
         self._index = 0
-        self._asked_first: Collection[int] = ()
 
     def add(self, context: int) -> None:
         self._waiting.append(context)
         self.has_pending = True
-
-    def choose_quorum(self) -> None:
-        """Choose the followers to ask first, in the order of the leader's progress table. It leaves
-        out each one that a quorum does not need, in both halves of a joint configuration."""
-        raft = self._leader.raft
-        chosen = {raft.node_id, *self._leader.progress}
-        for member in reversed(self._leader.progress):
-            if raft.membership.has_quorum((chosen - {member}).__contains__):
-                chosen.remove(member)
-        self._asked_first = tuple([one for one in self._leader.progress if one in chosen])
 
     def start_round(self) -> None:
         """Confirm the reads of the current round if a quorum has replied, then start the next
@@ -65,11 +53,12 @@ class ReadIndexQueue:
             self.round += 1
             self._unconfirmed, self._waiting = self._waiting, []
             self._index = raft.commit_index
-            if not self._asked_first and self._confirm():
+            first_quorum = leader.deferred.first_quorum
+            if not first_quorum and self._confirm():
                 return  # a single voter needs no replies
             if delay := raft.config.replication_delay:
                 self.ask_all_at = raft.now + delay
-                for member in self._asked_first:
+                for member in first_quorum:
                     leader.progress[member].read_round_due = self.round
             else:
                 self._ask_all()
@@ -87,13 +76,18 @@ class ReadIndexQueue:
 
     def _confirm(self) -> bool:
         """Confirm the reads of the current round if a quorum has replied; return whether it has."""
-        raft = self._leader.raft
+        leader = self._leader
+        raft = leader.raft
         if not raft.membership.has_quorum(self._has_acked):
             return False
         for context in self._unconfirmed:
             raft.confirm_read(context, self._index)
-        if self.ask_all_at == NEVER and self._asked_first and raft.config.replication_delay:
-            self._leader.prefer_followers(self._has_acked)
+        if (
+            self.ask_all_at == NEVER
+            and raft.config.replication_delay
+            and leader.deferred.first_quorum
+        ):
+            leader.deferred.choose_quorum(self._has_acked)
         self._unconfirmed, self.has_pending, self.ask_all_at = [], bool(self._waiting), NEVER
         return True
 

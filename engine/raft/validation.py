@@ -32,7 +32,7 @@ class ValidatingRaft(Raft):
 
     def _receive(self, link: Link, message: Any) -> None:
         if is_valid(self, message):
-            super()._receive(link, message)
+            Raft._receive(self, link, message)
         else:
             self.malformed += 1
 
@@ -40,16 +40,22 @@ class ValidatingRaft(Raft):
 def is_valid(raft: Raft, message: Any) -> bool:
     """Return whether the node can handle this message safely."""
     kind = type(message)
+    if kind is AppendReply:
+        if min(message) < 0 or max(message) >= NUMBER_MAX:
+            return False
+        # A follower cannot match entries beyond the leader's last index.
+        return bool(message.match <= raft.log.last or message.term != raft.term)
+    if kind is AppendEntries:
+        numbers = message[:-1]
+        if min(numbers) < 0 or max(numbers) >= NUMBER_MAX or message.previous_term > message.term:
+            return False
+        if message.entries and not _entries_are_valid(raft, message):
+            return False
+        return _sender_may_lead(raft, message)
     if kind not in MESSAGES:
         return False
-    for value in message:
-        if type(value) is int and not 0 <= value < NUMBER_MAX:
-            return False
-    if kind is AppendEntries:
-        return _sender_may_lead(raft, message) and _entries_are_valid(raft, message)
-    if kind is AppendReply:
-        # A follower cannot match entries beyond the leader's last index.
-        return bool(message.term != raft.term or message.match <= raft.log.last)
+    if any(type(value) is int and not 0 <= value < NUMBER_MAX for value in message):
+        return False
     if kind is InstallSnapshot:
         if not message.last or message.offset + len(message.data) > message.size:
             return False
@@ -66,8 +72,6 @@ def _entries_are_valid(raft: Raft, request: AppendEntries) -> bool:
     """Return whether terms do not decrease, checksums match, and no committed entry would
     change."""
     term = request.previous_term
-    if term > request.term:
-        return False
     for entry in request.entries:
         if not term <= entry.term <= request.term or entry.kind not in ENTRY_KINDS:
             return False
@@ -76,7 +80,9 @@ def _entries_are_valid(raft: Raft, request: AppendEntries) -> bool:
         if entry.kind == CONFIG and not _configuration_is_valid(entry):
             return False
         term = entry.term
-    decided = request.entries[: max(0, raft.commit_index - request.previous)]
+    if request.previous >= raft.commit_index:
+        return True
+    decided = request.entries[: raft.commit_index - request.previous]
     for index, entry in enumerate(decided, request.previous + 1):
         if index > raft.log.base and raft.log.term(index) != entry.term:
             return False

@@ -7,7 +7,6 @@ is read into a new state on another thread, while the current state remains unch
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -43,39 +42,34 @@ class Applier:
         """Size of the applied entries that no local snapshot covers."""
         self.loaded_bytes = 0
         """Total size of the snapshots read."""
-        self._ranges: deque[ApplyRange] = deque()
-
-    @property
-    def has_backlog(self) -> bool:
-        """Return whether there are entries or snapshots to apply."""
-        return bool(self._ranges)
-
-    @property
-    def awaits_snapshot(self) -> bool:
-        """Return whether a snapshot comes next, which a job reads."""
-        return bool(self._ranges) and self._ranges[0].from_snapshot
+        self.has_backlog = False
+        """True if there are entries or snapshots to apply."""
+        self.awaits_snapshot = False
+        """True if a snapshot comes next, which a job reads."""
+        self._snapshot_index = self._committed_index = 0
 
     def add(self, ranges: tuple[ApplyRange, ...]) -> ReadSnapshot | None:
         """Add committed ranges; return the job to start if a snapshot comes next."""
         work = None
-        for apply_range in ranges:
-            if apply_range.from_snapshot:  # the snapshot covers all earlier ranges
-                self._ranges.clear()
-                work = ReadSnapshot(apply_range.after)
-            self._ranges.append(apply_range)
+        for after, last, from_snapshot in ranges:
+            if from_snapshot:  # the snapshot covers all earlier ranges
+                self.awaits_snapshot, self._snapshot_index = True, after
+                work = ReadSnapshot(after)
+            self.has_backlog, self._committed_index = True, last
         return work
 
     def apply(self, size: int) -> None:
-        """Apply entries of about this size in total, but at least one if there is any."""
-        if not self._ranges or self._ranges[0].from_snapshot:
-            return
-        first, last = self.applied_index + 1, self._ranges[0].last
-        entries = self.log.entries(self.group, first, min(last, first + APPLY_ENTRIES - 1), size)
+        """Apply entries of about this size in total, but at least one. There must be a backlog that
+        does not wait for a snapshot."""
+        first, last = self.applied_index + 1, self._committed_index
+        if last - first >= APPLY_ENTRIES:
+            last = first + APPLY_ENTRIES - 1
+        entries = self.log.entries(self.group, first, last, size)
         self.state.apply(first, entries)
         self.applied_index += len(entries)
-        self.applied_bytes += sum([len(entry.body) for entry in entries])
-        if self.applied_index == last:
-            self._ranges.popleft()
+        for entry in entries:
+            self.applied_bytes += len(entry.body)
+        self.has_backlog = self.applied_index < self._committed_index
 
     def read_snapshot(self, work: ReadSnapshot) -> Any:
         """Read a snapshot, on any thread. Raises DamagedData or OSError."""
@@ -90,9 +84,9 @@ class Applier:
     def restore(self, work: ReadSnapshot, state: Any) -> bool:
         """Replace the state by the one just read; return False if a later snapshot was installed
         meanwhile."""
-        if not self.awaits_snapshot or self._ranges[0].after != work.last:
+        if not self.awaits_snapshot or self._snapshot_index != work.last:
             return False
-        self._ranges.popleft()
+        self.awaits_snapshot, self.has_backlog = False, work.last < self._committed_index
         self.state.restore(state)
         self.applied_index, self.applied_bytes = work.last, 0
         return True

@@ -7,7 +7,7 @@ thread: never on the event loop, and never on the thread that syncs the log.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from engine.errors import DamagedData
@@ -50,6 +50,8 @@ from engine.storage.wal import WriteAheadLog
 
 SPACE_CHECK_INTERVAL: Nanos = SECOND // 10
 """Interval at which a full disk is checked for free space."""
+SNAPSHOT_CHECK_INTERVAL: Nanos = SECOND // 50
+"""Interval at which a snapshot is considered while no entries are applied."""
 PREALLOCATE_INTERVAL: Nanos = 10 * SECOND
 """Interval after which the log preallocates segments again, once the disk was full."""
 MAINTENANCE_STEP_INTERVAL: Nanos = SECOND // 200
@@ -101,15 +103,9 @@ class Release(Record):
     """Job: delete the segments that the log has preallocated."""
 
 
-def _bytes_to_write(event: Any) -> int:
-    """Return the maximal number of bytes that an event may add to the log."""
-    kind = type(event)
-    if kind is Received and type(event.message) is AppendEntries:
-        entries = event.message.entries
-        return record_size(entries) if any(entry.body for entry in entries) else 0
-    if kind is Propose:
-        return sum([record_bytes(len(body)) for _, body in event.commands])
-    return 0
+def _entry_bytes(entries: tuple[Entry, ...]) -> int:
+    """Return the log space to reserve for entries; those without data fit even on a full disk."""
+    return record_size(entries) if entries[0].body or any(e.body for e in entries) else 0
 
 
 def _metadata(snapshot: Snapshot) -> SnapshotMetadata:
@@ -155,8 +151,11 @@ class RaftServer(Server):
         self.group = raft.config.group
         self.log, self.snapshots, self.state, self.limits = log, snapshots, state, limits
         self.applier = Applier(self.group, log, snapshots, state)
-        self._pending_reads: list[ReadState] = []
+        self._pending_reads: tuple[ReadState, ...] = ()
         self._has_space = self._space_check_due = True
+        self._space_margin = 0
+        """Bytes of entries that can be written before the free space is checked again: half of what
+        exceeded the reserve at the last check."""
         self._maintenance_exhausted = False
         self._refused_bytes = 0
         """Size of the writes that were refused for lack of space."""
@@ -185,8 +184,8 @@ class RaftServer(Server):
         self._preallocate_at: Nanos = 0
         self._snapshot_retry_at: Nanos = 0
         self._idle_since: Nanos = 0
-        self._idle_index = 0
-        """Index of the last applied entry since that time."""
+        """Time when an entry was last applied."""
+        self._snapshot_check_at: Nanos = 0
         self.failed_snapshots = 0
         """Number of snapshots that failed."""
 
@@ -203,8 +202,7 @@ class RaftServer(Server):
     def iterate(self, events: list[Event]) -> Nanos | None:
         """Run one iteration; return the current time while there are entries to apply."""
         wake_at = super().iterate(events)
-        may_apply = self.applier.has_backlog and not self.applier.awaits_snapshot
-        if may_apply:
+        if self.applier.has_backlog and not self.applier.awaits_snapshot:
             return self.environment.now()
         return wake_at if self._chunk_due_at is None else earliest(wake_at, self._chunk_due_at)
 
@@ -212,15 +210,26 @@ class RaftServer(Server):
 
     def filter_events(self, events: list[Event]) -> list[Event]:
         passed: list[Any] = []
+        need = 0  # the maximal number of bytes that the events add to the log
+        event: Any
         for event in events:
-            if type(event) is JobFinished and event.job < 0:
+            kind = type(event)
+            if kind is Received:
+                if type(event.message) is AppendEntries and (entries := event.message.entries):
+                    need += _entry_bytes(entries)
+            elif kind is Propose:
+                for _, body in event.commands:
+                    need += record_bytes(len(body))
+            elif kind is JobFinished and event.job < 0:
                 passed += self._on_job_finished(event)
-            else:
-                passed.append(event)
+                continue
+            passed.append(event)
         if self._space_check_due:  # a full disk refuses the entries of this batch already
             passed = self._check_disk_space() + passed
-        need = sum(map(_bytes_to_write, passed))
-        if need and self._has_space and not self.log.reserve(need + STATE_BYTES):
+        if not need:
+            return passed
+        self._space_margin -= need
+        if self._has_space and not self.log.reserve(need + STATE_BYTES):
             self._has_space, self._refused_bytes = False, need + STATE_BYTES
             # The whole batch is refused; an earlier report of free space was for a smaller size.
             passed = [event for event in passed if type(event) is not DiskSpace]
@@ -232,7 +241,8 @@ class RaftServer(Server):
         free any."""
         self._space_check_due = False
         exhausted, self._maintenance_exhausted = self._maintenance_exhausted, False
-        has_space = self.log.free_bytes() > self.limits.reserve
+        self._space_margin = (self.log.free_bytes() - self.limits.reserve + 1) // 2
+        has_space = self._space_margin > 0
         # After a full disk the log pauses preallocation, so reserve the space here.
         if (has_space and self._refused_bytes) or (not has_space and exhausted):
             has_space = self.log.reserve(self._refused_bytes or self.limits.reserve)
@@ -246,7 +256,7 @@ class RaftServer(Server):
 
     def _on_job_finished(self, event: JobFinished) -> list[Any]:
         """Handle the result of a background job."""
-        work = self._jobs.pop(event.job)
+        work, self._snapshot_check_at = self._jobs.pop(event.job), 0
         if type(work) is Maintain:
             self._space_check_due = True
             self._maintaining, self._more_maintenance = False, bool(event.result)
@@ -277,19 +287,19 @@ class RaftServer(Server):
 
     def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
         self.log.write_watermark()  # must precede messages that depend on the last sync
-        return [self._attach_payload(send) for send in sends] if sends else sends
-
-    def _attach_payload(self, send: Send) -> Send:
-        message = send.message
-        if type(message) is WithEntries:
-            request, last = message
-            entries = self.log_entries(request.previous + 1, last)
-            return Send(send.link, request._replace(entries=entries))
-        if type(message) is WithChunk:
-            chunk, size = message
-            data = self.read_snapshot_chunk(chunk.last, chunk.offset, size)
-            return Send(send.link, chunk._replace(data=data))
-        return send
+        attached = []
+        for send in sends:
+            link, message = send
+            if type(message) is WithEntries:
+                request, last = message
+                entries = self.log_entries(request.previous + 1, last)
+                send = Send(link, AppendEntries(*request[:-1], entries))
+            elif type(message) is WithChunk:
+                chunk, size = message
+                data = self.read_snapshot_chunk(chunk.last, chunk.offset, size)
+                send = Send(link, chunk._replace(data=data))
+            attached.append(send)
+        return attached
 
     def log_entries(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return a range of log entries; empty if `last` is before `first`."""
@@ -304,24 +314,30 @@ class RaftServer(Server):
     # --- committed entries -----------------------------------------------------------------------
 
     def apply_ready(self, ready: Ready) -> None:
-        if ready.applies and (work := self.applier.add(ready.applies)) is not None:
+        applier, now = self.applier, self.core.now
+        if ready.applies and (work := applier.add(ready.applies)) is not None:
             self._start_job(work)
-        self.applier.apply(self.limits.apply_bytes)
+        if applier.has_backlog and not applier.awaits_snapshot:
+            applier.apply(self.limits.apply_bytes)
+            self._idle_since = now
+            if self._has_applied_enough():
+                self._snapshot_check_at = now
         for answer in ready.results:
             self.state.on_proposal_result(answer)
-        self._pending_reads += ready.reads
-        if self._pending_reads:
-            self._serve_reads()
+        if ready.reads or self._pending_reads:
+            self._serve_reads(ready.reads)
         if ready.writes:
             self._writes_since_maintenance += 1
-            self._space_check_due = True
+            if self._space_margin <= 0:
+                self._space_check_due = True
         if (
             self._more_maintenance
             or self._writes_since_maintenance >= WRITES_PER_MAINTENANCE
             or not self._has_space
         ):
             self._maintain_if_due()
-        self._snapshot_if_due()
+        if now >= self._snapshot_check_at or self._chunk_due_at is not None:
+            self._snapshot_if_due(now)
 
     def restore_newest_snapshot(self, state: Any = None) -> None:
         """Restore the newest snapshot, if there is one, before this member takes part in anything.
@@ -336,38 +352,40 @@ class RaftServer(Server):
         if self.applier.restore(work, state):
             self._state_replaced = self._chunks is not None
 
-    def _serve_reads(self) -> None:
-        reads, applied = self._pending_reads, self.applied_index
-        due = [read for read in reads if read.last <= applied]
-        self._pending_reads = [read for read in reads if read.last > applied]
-        for read in due:
-            self.state.on_read_ready(read)
+    def _serve_reads(self, confirmed: tuple[ReadState, ...]) -> None:
+        reads, self._pending_reads = self._pending_reads + confirmed, ()
+        for read in reads:
+            if read.last <= self.applier.applied_index:
+                self.state.on_read_ready(read)
+            else:
+                self._pending_reads += (read,)
 
     # --- snapshots -------------------------------------------------------------------------------
 
-    def _snapshot_if_due(self) -> None:
+    def _snapshot_if_due(self, now: Nanos) -> None:
+        self._snapshot_check_at = now + SNAPSHOT_CHECK_INTERVAL
         if self._chunks is not None:
             self._write_chunk_if_due()
-            return
-        if self.applier.awaits_snapshot:
-            return
-        every, size = self.limits.snapshot_every, self.limits.snapshot_bytes
-        snapshots = self.core.snapshots.retained
-        last = snapshots[0].last if snapshots else 0
-        entries_due = 0 < every <= self.applied_index - last
-        size_due = 0 < size <= self.applier.applied_bytes
-        if entries_due or size_due or (self.limits.snapshot_idle and self._is_idle(snapshots)):
+        elif not self.applier.awaits_snapshot and (
+            self._has_applied_enough() or self._is_idle(now)
+        ):
             self._begin_snapshot(self.limits.snapshot_pause)
 
-    def _is_idle(self, snapshots: Sequence[SnapshotMetadata]) -> bool:
+    def _has_applied_enough(self) -> bool:
+        """Return whether the entries since the last snapshot have reached a limit."""
+        if every := self.limits.snapshot_every:
+            snapshots = self.core.snapshots.retained
+            if self.applier.applied_index - (snapshots[0].last if snapshots else 0) >= every:
+                return True
+        return 0 < self.limits.snapshot_bytes <= self.applier.applied_bytes
+
+    def _is_idle(self, now: Nanos) -> bool:
         """Return whether no entry has come for a while, and a small snapshot would cover more
         entries than the last one."""
-        now, newest = self.environment.now(), snapshots[0] if snapshots else None
-        if self._idle_index != self.applied_index:
-            self._idle_index, self._idle_since = self.applied_index, now
+        newest = next(iter(self.core.snapshots.retained), None)
         if newest and (newest.last == self.applied_index or newest.size > SMALL_SNAPSHOT_BYTES):
             return False
-        return self.applied_index > 0 and now - self._idle_since >= self.limits.snapshot_idle
+        return self.applied_index > 0 and 0 < self.limits.snapshot_idle <= now - self._idle_since
 
     def snapshot_now(self) -> bool:
         """Start a snapshot now; return False if one is in progress or there is no space."""
@@ -435,10 +453,15 @@ class RaftServer(Server):
             due_at = self._maintenance_step_at
         elif self._writes_since_maintenance >= WRITES_PER_MAINTENANCE:
             due_at = now
-        if now >= due_at:
-            self._writes_since_maintenance, self._maintaining = 0, True
-            self._space_check_at = now + SPACE_CHECK_INTERVAL
+        if now < due_at:
+            return
+        self._writes_since_maintenance, self._space_check_at = 0, now + SPACE_CHECK_INTERVAL
+        is_short = not self._has_space or self.log.free_bytes() <= self.limits.reserve
+        if is_short or self._more_maintenance or self.log.needs_maintenance():
+            self._maintaining = True
             self._start_job(Maintain())
+        else:
+            self._space_check_due = True
 
     def _start_job(self, work: Any) -> None:
         self._job -= 1

@@ -34,15 +34,6 @@ class EntryColumns(Record):
     terms: array[int]
 
 
-class CachedEntries:
-    """Entries that are also in memory, from index `first` on."""
-
-    __slots__ = ("entries", "first")
-
-    def __init__(self, first: int, entries: tuple[Entry, ...]) -> None:
-        self.first, self.entries = first, entries
-
-
 class GroupIndex:
     """Index of one group. Entries are known from index `known_after.last` + 1 on, without a gap.
 
@@ -58,11 +49,12 @@ class GroupIndex:
         self.positions = array("Q")
         self.sizes = array("I")
         self.terms = array("Q")
+        self.cached: list[Entry | None] = []
+        """The entries themselves, as far as they are in memory; see `EntryCache`."""
         self.configs: list[tuple[int, bytes]] = []
         self.missing_until: LogEnd | None = None
         self.reset_at = 0
         """Position of the record that reset the group's log; 0 if there is none."""
-        self.cached_spans: deque[CachedEntries] = deque()
         self.pins: deque[tuple[int, int]] = deque()
         """(position, oldest needed): once everything before `position` is durable, the group needs
         no entry before the position `oldest needed`."""
@@ -94,14 +86,29 @@ class GroupIndex:
             self._drop_entries_up_to(LogEnd(0, first - 1))
             keep = 0
         if keep < len(self.terms):
-            del self.positions[keep:], self.sizes[keep:], self.terms[keep:]
-            self._drop_metadata_from(first)
+            self._truncate(first)
         self.positions += columns.positions
         self.sizes += columns.sizes
         self.terms += columns.terms
+        self.cached += [None] * len(columns.terms)
         self.configs += configs
-        if self.missing_until is not None:
-            self._clear_missing()
+        self._clear_missing()
+
+    def write_entries(self, batch: RecordBatch, first: int, entries: tuple[Entry, ...]) -> None:
+        """Write entries that replace those from `first` on. Raises ValueError."""
+        last = self.known_after.last + len(self.terms)
+        if not entries or not self.base.last < first <= last + 1:
+            raise ValueError(f"{len(entries)} entries from {first} on, after {self.end}")
+        positions, sizes, terms, configs = batch.put_entries(self.number, first, entries)
+        if first > last and not configs and self.missing_until is None:
+            self.positions += positions
+            self.sizes += sizes
+            self.terms += terms
+            self.cached += entries
+        else:
+            bodies = [(index, entries[index - first].body) for index in configs]
+            self.replace(first, EntryColumns(positions, sizes, terms), bodies)
+            self.cached[-len(entries) :] = entries
 
     def apply_snapshot(self, base: SnapshotMarker) -> None:
         """Apply a snapshot marker: a snapshot covers all entries up to `base.last`."""
@@ -150,40 +157,18 @@ class GroupIndex:
 
     def _drop_entries_up_to(self, behind: LogEnd) -> None:
         """Drop all entries; those up to `behind` become unknown."""
-        del self.positions[:], self.sizes[:], self.terms[:]
-        self._drop_metadata_from(0)
+        del self.positions[:], self.sizes[:], self.terms[:], self.cached[:], self.configs[:]
         self.known_after = behind
 
     def _trim(self, index: int) -> None:
         count = index - self.known_after.last
-        del self.positions[:count], self.sizes[:count], self.terms[:count]
+        del self.positions[:count], self.sizes[:count], self.terms[:count], self.cached[:count]
         del self.configs[: bisect_right(self.configs, index, key=lambda config: config[0])]
-        spans = self.cached_spans
-        while spans and spans[0].first + len(spans[0].entries) - 1 <= index:
-            spans.popleft().entries = ()
 
-    def _drop_metadata_from(self, first: int) -> None:
+    def _truncate(self, first: int) -> None:
+        keep = first - self.first
+        del self.positions[keep:], self.sizes[keep:], self.terms[keep:], self.cached[keep:]
         del self.configs[bisect_left(self.configs, first, key=lambda config: config[0]) :]
-        spans = self.cached_spans
-        while spans and spans[-1].first >= first:
-            spans.pop().entries = ()
-        if spans:
-            spans[-1].entries = spans[-1].entries[: first - spans[-1].first]
-
-    def cached(self, first: int, last: int) -> list[Entry]:
-        """Return the entries `first` … `last`, as far as they are in memory from `first` on."""
-        found: list[Entry] = []
-        spans = self.cached_spans
-        if not spans or first < spans[0].first:
-            return found
-        at = bisect_right(spans, first, key=lambda span: span.first) - 1
-        while first <= last and at < len(spans):
-            span = spans[at]
-            some = span.entries[first - span.first : last + 1 - span.first]
-            found += some
-            first += len(some)
-            at += 1
-        return found
 
     def to_recovered_log(self) -> RecoveredLog:
         entries = list(self.terms), list(self.sizes), list(self.configs)
@@ -252,22 +237,22 @@ class GroupIndex:
 
 
 class EntryCache:
-    """The most recently written entries of all groups, kept in memory."""
+    """Limits the entries that all groups keep in memory to the most recently written ones."""
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._spans: deque[tuple[GroupIndex, CachedEntries, int]] = deque()
-        self._bytes = 0
+        self._spans: deque[tuple[GroupIndex, int, int]] = deque()
+        """(group, position after the last entry, size in the log) of each write, oldest first."""
+        self._bytes_left = limit
 
-    def add(self, group: GroupIndex, first: int, entries: tuple[Entry, ...], size: int) -> None:
-        """Cache entries that take `size` bytes in the log, and evict the oldest ones over the
-        limit."""
-        span = CachedEntries(first, entries)
-        group.cached_spans.append(span)
-        self._spans.append((group, span, size))
-        self._bytes += size
-        while self._bytes > self._limit:
-            group, span, size = self._spans.popleft()
-            self._bytes -= size
-            if group.cached_spans and group.cached_spans[0] is span:
-                group.cached_spans.popleft()
+    def add(self, group: GroupIndex, end: int, size: int) -> None:
+        """Count entries that take the `size` bytes before position `end`, and evict the oldest ones
+        over the limit."""
+        self._spans.append((group, end, size))
+        self._bytes_left -= size
+        while self._bytes_left < 0:
+            group, end, size = self._spans.popleft()
+            self._bytes_left += size
+            if group.positions and group.positions[0] < end:  # no snapshot covers them yet
+                start = bisect_left(group.positions, end - size)
+                stop = bisect_left(group.positions, end, start)
+                group.cached[start:stop] = [None] * (stop - start)

@@ -14,14 +14,15 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from typing import Self
+from typing import Any, Self
 
-from engine.kernels.wal_records import RecordBatch, record_size
-from engine.storage.entries import COMMAND, Append, Entry, HardState, LogEnd, SnapshotMarker
+from engine.kernels.wal_records import RecordBatch, command_size, record_size
+from engine.storage.entries import Append, Entry, HardState, LogEnd, SnapshotMarker
 from engine.storage.filesystem import Directory, File
 from engine.storage.log_format import (
     HEAD_BYTES,
     HEADER_BYTES,
+    OFFSET_MAX,
     STATE_BYTES,
     SegmentHeader,
     offset_of,
@@ -29,7 +30,7 @@ from engine.storage.log_format import (
     record_bytes,
     segment_of,
 )
-from engine.storage.log_index import EntryCache, EntryColumns, GroupIndex, encoded_size
+from engine.storage.log_index import EntryCache, GroupIndex, encoded_size
 from engine.storage.log_reader import last_within, read_entries, read_unsynced_tail
 from engine.storage.recovery import Finding, Recovery
 from engine.storage.segments import (
@@ -70,15 +71,17 @@ class WriteAheadLog:
         self._durable = self._end
         self._written_watermark = 0
         """Watermark of the last record."""
-        self._batch: tuple[int, ...] = ()
-        self._previous_batch: tuple[int, ...] = ()
-        """Groups of the last batch, and of the one before."""
+        self._last_groups: tuple[int, ...] = ()
+        """Groups that the last batch wrote to."""
+        self._state_groups: tuple[int, ...] = ()
+        """Groups of the last batch and of the one before; it ends with their hard states."""
         self._reserve = min(RESERVE_MAX, settings.segment_bytes // 4)
         self._reserved_bytes = 0
         """Size that the last call of `reserve` granted; the next append uses it."""
         self._cache = EntryCache(settings.cache_bytes)
         self._lock = threading.Lock()
-        self._dirty: set[int] = set()
+        self._dirty: dict[int, File] = {}
+        """Files of the segments with writes since the last sync began, by ascending number."""
         self._names_changed = False
         self._failed: OSError | None = None
         self.preallocate = True
@@ -155,33 +158,38 @@ class WriteAheadLog:
 
         Raises DiskFull without any effect; OSError.
         """
-        touched = tuple(dict.fromkeys([write.group for write in writes]))
-        state_groups = touched
-        if touched != self._batch:
-            state_groups = tuple(dict.fromkeys((*touched, *self._batch)))
-        size, command_bytes = STATE_BYTES * len(state_groups), 0
+        groups: tuple[int, ...] = ()
+        size = command_bytes = 0
         for write in writes:
-            write_size = encoded_size(write)
-            size += write_size
-            # No-op entries and configurations may use the reserve, as votes do.
-            if isinstance(write, Append) and any(
-                entry.kind == COMMAND and entry.body for entry in write.entries
-            ):
-                command_bytes += write_size
+            if write.group not in groups:
+                groups += (write.group,)
+            if type(write) is Append:
+                size += record_size(write.entries)
+                # No-op entries and configurations may use the reserve, as votes do.
+                command_bytes += command_size(write.entries)
+            else:
+                size += encoded_size(write)
+        state_groups = groups if groups == self._last_groups else self._with_last_groups(groups)
         with self._lock:
             plain, self._reserved_bytes = command_bytes > self._reserved_bytes, 0
-            batch = self._new_batch(size, plain)
+            batch = self._new_batch(size + STATE_BYTES * len(state_groups), plain)
             for write in writes:
                 self._add_write(batch, write)
             for number in state_groups:
                 self._groups[number].write_state(batch)
-            self._write_batch(batch, touched, deferred)
+            self._add_batch(batch, groups, state_groups)
+            if not deferred:
+                self.flush()
         return self._end
+
+    def _with_last_groups(self, groups: tuple[int, ...]) -> tuple[int, ...]:
+        return tuple(dict.fromkeys(groups + self._last_groups))
 
     def flush(self) -> None:
         """Write the deferred batch to the file. Raises OSError."""
         if self._deferred_write is not None:
-            self._deferred_write[0].write(*self._deferred_write[1:])
+            file, offset, buffers = self._deferred_write
+            file.write(offset, buffers)
             self._deferred_write = None
 
     def reset_group(self, number: int, missing_until: LogEnd) -> None:
@@ -199,21 +207,17 @@ class WriteAheadLog:
             group.write_base(batch, reset=True)
             group.write_lost(batch)
             group.write_state(batch)
-            self._write_batch(batch, (number,), deferred=False)
+            self._add_batch(batch, (number,), self._with_last_groups((number,)))
+            self.flush()
 
     def _add_write(self, batch: RecordBatch, write: LogWrite) -> None:
         group = self._groups.get(write.group)
         if group is None:
             group = self._groups[write.group] = GroupIndex(write.group)
         if isinstance(write, Append):
-            number, first, entries = write
-            if not entries or not group.base.last < first <= group.last + 1:
-                raise ValueError(f"{len(entries)} entries from {first} on, after {group.end}")
             begin = batch.position
-            positions, sizes, terms, configs = batch.put_entries(number, first, entries)
-            columns = EntryColumns(positions, sizes, terms)
-            group.replace(first, columns, [(i, entries[i - first].body) for i in configs])
-            self._cache.add(group, first, entries, batch.position - begin)
+            group.write_entries(batch, write.first, write.entries)
+            self._cache.add(group, batch.position, batch.position - begin)
         elif isinstance(write, HardState):
             _, group.term, group.vote = write
             group.write_state(batch)
@@ -221,21 +225,24 @@ class WriteAheadLog:
             batch.put_snapshot_marker(*write)
             group.apply_snapshot(write)
 
-    def _write_batch(self, batch: RecordBatch, touched: tuple[int, ...], deferred: bool) -> None:
-        """Write a batch created by `_new_batch`, with writes of the groups `touched`."""
-        self._write_records(batch, deferred)
-        self._previous_batch, self._batch = self._batch, touched
-        for number in touched:
+    def _add_batch(
+        self, batch: RecordBatch, groups: tuple[int, ...], state_groups: tuple[int, ...]
+    ) -> None:
+        """Add a batch created by `_new_batch`, with writes of these groups."""
+        self._add_records(batch)
+        self._last_groups, self._state_groups = groups, state_groups
+        for number in groups:
             self._groups[number].pin(self._end)
 
-    def _write_records(self, batch: RecordBatch, deferred: bool) -> None:
-        """Write records to the active segment."""
-        offset = 0 if self._unwritten_head else offset_of(self._end)
-        buffers, self._unwritten_head = [*self._unwritten_head, batch.data], []
-        self._deferred_write = self._active.file, offset, buffers
-        if not deferred:
-            self.flush()
-        self._dirty.add(self._active.number)
+    def _add_records(self, batch: RecordBatch) -> None:
+        """Add records to the active segment; `flush` writes them."""
+        active = self._active
+        if self._unwritten_head:
+            self._deferred_write = active.file, 0, [*self._unwritten_head, batch.data]
+            self._unwritten_head = []
+        else:
+            self._deferred_write = active.file, self._end & OFFSET_MAX, [batch.data]
+        self._dirty[active.number] = active.file
         self._end, self._chain = batch.position, batch.previous
         self._written_watermark = batch.watermark
 
@@ -260,7 +267,8 @@ class WriteAheadLog:
         """
         if self._failed is not None:
             raise self._failed
-        self.flush()
+        if self._deferred_write is not None:
+            self.flush()
         rest = self._active.limit - self._end - size
         if rest < 0 or (plain and rest < self._reserve):
             self._provide_segment(size, plain, rest)
@@ -322,9 +330,9 @@ class WriteAheadLog:
             raise self._failed
         self.flush()
         with self._lock:
-            dirty, self._dirty = self._dirty, set()
+            dirty, self._dirty = self._dirty, {}
             names, self._names_changed = self._names_changed, False
-            return self._end, [self._segments[number].file for number in sorted(dirty)], names
+            return self._end, list(dirty.values()), names
 
     def sync(self) -> int:
         """Sync everything appended before the call and return its mark. After an OSError the
@@ -350,8 +358,8 @@ class WriteAheadLog:
         If the caller is about to append, that batch can have the new watermark instead:
         `write_watermark=False`.
         """
-        with self._lock:
-            self._durable = max(self._durable, mark)
+        if mark > self._durable:
+            self._durable = mark  # other threads only read it
         if write_watermark:
             self.write_watermark()
 
@@ -364,19 +372,20 @@ class WriteAheadLog:
         """Write a small record with the current watermark, without a sync, if no record has it yet.
         If the process is killed now, damage to a durable batch can still be told from a torn one.
         To be called before the batch is acknowledged. Raises OSError."""
-        if not self.has_unwritten_watermark:
+        if self._durable <= self._written_watermark:
             return
         with self._lock:
-            self.flush()
-            state_groups = tuple(dict.fromkeys((*self._batch, *self._previous_batch)))
-            size = STATE_BYTES * len(state_groups)
+            if self._deferred_write is not None:
+                self.flush()
+            size = STATE_BYTES * len(self._state_groups)
             rest, reserve = self._active.limit - self._end - size, self._reserve
-            if rest < 0 or (rest < reserve and self._free_with_reserve() - size < reserve):
+            if rest < reserve and (rest < 0 or self._free_with_reserve() - size < reserve):
                 return
             batch = RecordBatch(size, self._active.seed, self._end, self._chain, self._durable)
-            for number in state_groups:
+            for number in self._state_groups:
                 self._groups[number].write_state(batch)
-            self._write_records(batch, deferred=False)
+            self._add_records(batch)
+            self.flush()
 
     # --- reading ---------------------------------------------------------------------------------
 
@@ -390,17 +399,29 @@ class WriteAheadLog:
         if first > last:
             return ()
         index = self._groups[group]
-        if first < index.first or last > index.last:
+        start, stop = first - index.known_after.last - 1, last - index.known_after.last
+        if start < 0 or stop > len(index.terms):
             known = f"a log from {index.first} to {index.last}"
             raise ValueError(f"entries {first} to {last} of {known}")
-        last = last_within(index, first, last, limit)
-        cached = index.cached(first, last)
-        if len(cached) == last + 1 - first:
+        if first < last and sum(index.sizes[start:stop]) > limit:
+            last = last_within(index, first, last, limit)
+            stop = start + last + 1 - first
+        cached: list[Any] = index.cached[start:stop]
+        if all(cached):
             return tuple(cached)
         self.flush()
         return tuple(read_entries(self._segments, index, first, last))
 
     # --- maintenance -----------------------------------------------------------------------------
+
+    def needs_maintenance(self) -> bool:
+        """Return whether `maintain` has anything to do, or waits for something."""
+        with self._lock:
+            if self._pool.missing > 0 and self.preallocate:
+                return True
+            if not self._settings.spare_segments and len(self._pool.ready) > 1:
+                return True
+        return self._awaits_removal()
 
     def maintain(self) -> bool:
         """Do one small step of background work: fill spares, retire segments. Return whether there
@@ -453,7 +474,7 @@ class WriteAheadLog:
             return None
         if any(group.needs_segment(oldest, durable) for group in self._groups.values()):
             return None
-        self._dirty.discard(oldest)
+        self._dirty.pop(oldest, None)
         return self._segments.pop(oldest)
 
     def _awaits_removal(self) -> bool:

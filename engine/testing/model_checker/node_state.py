@@ -70,14 +70,15 @@ IGNORED_FIELDS = {
     Raft: "config node_id rng now membership missing_until disk_full leader_seen_at"
     " failed_campaigns sync_time adaptive_timeout vote_requests snapshots _started"
     " _dirty _writes _sends _sends_after_sync _jobs _applies _reads _results _job",
-    Follower: "raft election_deadline",
+    Follower: "raft election_deadline _timeout _redraw_at",
     Candidate: "raft is_transfer election_deadline _retry_at",
     Leader: "raft reads deferred membership_change transfer_target _transfer_deadline"
-    " _timeout_now_sent _quorum_check_at _elected_at _commit_may_advance",
+    " _timeout_now_sent _quorum_check_at _elected_at _commit_may_advance _saw_full_disk"
+    " _offered_index _wake_at",
     Progress: "read_round_acked read_round_sent last_response_at connected_at last_sent_at"
-    " chunk_sent_at chunk_retries round_trip snapshot offset disk_full read_round_due",
-    ReadIndexQueue: "round _leader _waiting _unconfirmed _index has_pending ask_all_at"
-    " _asked_first",
+    " chunk_sent_at chunk_retries round_trip snapshot offset disk_full read_round_due"
+    " deferred_until",
+    ReadIndexQueue: "round _leader _waiting _unconfirmed _index has_pending ask_all_at",
 }
 """Fields that are constant, only measure time, or are empty between steps."""
 
