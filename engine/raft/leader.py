@@ -205,7 +205,7 @@ class Leader(Role):
                 silent_since = max(progress.last_response_at, progress.connected_at)
                 self.raft.adaptive_timeout.record_silence(now - silent_since, now)
             progress.last_response_at, progress.chunk_retries = now, 0
-            if message.round > progress.read_round_acked:
+            if progress.read_round_acked < message.round <= progress.read_round_sent:
                 progress.read_round_acked = message.round
             progress.disk_full = message.full
             self._saw_full_disk |= message.full

@@ -193,7 +193,9 @@ class Raft:
                     link, VoteReply(self.term, self.node_id, message.sender, message.pre, False)
                 )
         elif kind is AppendEntries:
-            self.send_when_state_is_synced(link, self.append_reply(message, False, 0))
+            # Its sender may lead the current term too, in which rounds of reads start again.
+            reply = self.append_reply(message._replace(round=0), False, 0)
+            self.send_when_state_is_synced(link, reply)
         elif kind is InstallSnapshot:
             self.send_when_state_is_synced(
                 link, SnapshotReply(self.term, self.node_id, message.sender, message.last, 0)

@@ -7,6 +7,9 @@ import re
 import pytest
 from raft.cluster import Cluster
 
+from engine.raft.messages import AppendReply
+from engine.sansio import Received, peer
+
 DELAY_MS = 3
 
 
@@ -79,3 +82,31 @@ def test_joint_configuration_asks_a_quorum_of_each_half() -> None:
 
 def test_check_of_remaining_voters_asks_all() -> None:
     assert receivers(start(3).run("check-and-change 1 1 3")) == [2, 3]
+
+
+def lead_again_with_late_heartbeat(cluster: Cluster) -> AppendReply:
+    """Let member 1 lead a later term. Return the reply of member 2 to a heartbeat with round 3 of
+    the first term, which is still in the network."""
+    for line in ("read 1 a", "flow", "read 1 b", "flow", "read 1 c"):
+        cluster.run(line)
+    late = cluster.waiting[0]
+    for line in ("lose all", "transfer 1 2", "settle", "transfer 2 1", "settle"):
+        cluster.run(line)
+    assert cluster.leads(1)
+    cluster.run(f"again {late}")
+    reply = cluster.messages[-1][2]
+    assert (reply.sender, reply.term) == (2, cluster.raft(1).term)
+    return reply
+
+
+def test_reply_to_an_earlier_term_repeats_no_round() -> None:
+    assert lead_again_with_late_heartbeat(start(3)).round == 0
+
+
+def test_round_that_has_not_begun_confirms_no_read() -> None:
+    """Members of the previous version repeat the round of an earlier term."""
+    cluster = start(3)
+    reply = lead_again_with_late_heartbeat(cluster)._replace(round=3)
+    cluster.run_once(cluster.members[1], Received(peer("m2"), reply))
+    cluster.run("lose all")
+    assert confirmed(cluster.run("read 1 d") + cluster.run_once(cluster.members[1])) == []
