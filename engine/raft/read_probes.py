@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 FIRST_ROUND = 1 << 61
 """Lowest round number of a probe; the node's own rounds never reach it."""
-PROBE_TIMEOUT: Nanos = 3 * MILLISECOND
-PROBE_PAUSE: Nanos = SECOND // 10
+PROBE_TIMEOUT: Nanos = 10 * MILLISECOND
+PROBE_PAUSE: Nanos = SECOND
 """Time without probes after all followers were too slow, as on a network with long delays."""
 
 

@@ -109,10 +109,12 @@ class ReplicaProcess(ReplicaServer):
 
     def run_once(self) -> Nanos | None:
         started_at = monotonic_ns()
+        short_iterations = self.short_iterations
         wake_at = super().run_once()
         handler = self.request_handler
         busy = handler.last_write_batch >= BUSY_BATCH and not self._held_sends
-        if busy and self.probes.deadline == NEVER and (acks := deferrable_acks(self.raft)):
+        was_full = short_iterations == self.short_iterations
+        if busy and was_full and self.probes.deadline == NEVER and (acks := deferrable_acks(self.raft)):
             self.environment.defer_wakeup(peers=acks == ALL_ACKS)
         if self._may_busy_poll != (handler.last_batch <= BUSY_BATCH):
             self._may_busy_poll = not self._may_busy_poll
