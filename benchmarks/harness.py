@@ -232,6 +232,13 @@ def evict(paths: Iterable[str | Path]) -> bool:
     return True
 
 
+def exit_once(number: int, _frame: object) -> None:
+    """Exit by an exception, so that servers are stopped and folders removed. A repeated signal does
+    not interrupt that."""
+    signal.signal(number, lambda *_: None)
+    sys.exit(128 + number)
+
+
 @contextmanager
 def work_folder(folder: Path, name: str) -> Iterator[Path]:
     """Create a temporary folder below `folder`, and remove it at the end. Exit if it is in memory,
@@ -240,8 +247,7 @@ def work_folder(folder: Path, name: str) -> Iterator[Path]:
     kind = filesystem(folder)
     if kind in IN_MEMORY:
         raise SystemExit(f"{folder} is on {kind}, in memory: choose another --folder.")
-    # Unwind on SIGTERM too, so that detached servers are stopped and the folder is removed.
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    signal.signal(signal.SIGTERM, exit_once)
     with tempfile.TemporaryDirectory(prefix=f"{name}-", dir=folder.resolve()) as work:
         yield Path(work)
 

@@ -36,9 +36,16 @@ class EngineStore(Store):
     def _engine(self, *words: str) -> Any:
         command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", *words]
         env = {**os.environ, "PYTHONPATH": str(self.packages)} if self.packages else None
-        done = subprocess.run(command, capture_output=True, text=True, cwd=self.packages, env=env)
-        assert done.stdout, f"{command}: {done.stderr}"
-        return json.loads(done.stdout)
+        # An interruption waits for the command, since `down` misses a store that is starting.
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+        process = subprocess.Popen(command, cwd=self.packages, env=env, process_group=0, **pipes)
+        try:
+            out, errors = process.communicate()
+        except (KeyboardInterrupt, SystemExit):
+            process.communicate()
+            raise
+        assert out, f"{command}: {errors}"
+        return json.loads(out)
 
     def status(self) -> dict[str, Any]:
         found: dict[str, Any] = self._engine("status", "--cluster", str(self.folder), "--json")
