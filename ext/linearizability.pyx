@@ -10,7 +10,7 @@ from cpython.exc cimport PyErr_CheckSignals
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from libc.stdint cimport int64_t, uint32_t, uint64_t, uint8_t
 from libc.stdlib cimport calloc, free, malloc
-from libc.string cimport memset
+from libc.string cimport memcpy, memset
 
 
 cdef extern from "linearizability.h" nogil:
@@ -214,12 +214,12 @@ cdef class Problem:
         self.search.known, self.search.unknown = known, count - known
         return True
 
-    cdef use_table(self, list steps, uint64_t initial, PrefixTree tree, list texts):
-        """Use a table as the model: `steps` has one (kind, a, b) for each operation."""
+    cdef use_table(self, bytes steps, uint64_t initial, PrefixTree tree, list texts):
+        """Use a table as the model: `steps` has (kind, a, b) for each operation."""
         cdef bytes text
         cdef size_t i
-        cdef int kind
-        cdef uint64_t a, b
+        cdef uint64_t kind, a, b
+        cdef uint64_t words[3]
         cdef dict last = {}
         self.search.state = initial
         if tree is not None:
@@ -233,8 +233,9 @@ cdef class Problem:
                 self.texts[i].length = len(text)
             self.search.texts = self.texts
         for i in range(self.search.known + self.search.unknown):
-            kind, a, b = steps[self.order[i]]
-            if not 0 <= kind < LINEAR_CALLBACK:
+            memcpy(words, <const char *>steps + self.order[i] * sizeof(words), sizeof(words))
+            kind, a, b = words[0], words[1], words[2]
+            if kind >= LINEAR_CALLBACK:
                 raise ValueError(f"{kind} is not a kind of step")
             if kind == LINEAR_APPEND and (tree is None or a >= <size_t>len(texts)):
                 raise ValueError(f"there is no text {a}")
@@ -340,10 +341,10 @@ cdef int poll(void *self) noexcept with gil:
         return LINEAR_FAILED
 
 
-def search(list called, list returned, list steps, tries=None, configurations=None, seconds=None,
+def search(list called, list returned, bytes steps, tries=None, configurations=None, seconds=None,
            explain=False, uint64_t initial=0, PrefixTree tree=None, list texts=None):
     """Search with a table as the model: see the `.pyi`."""
-    if len(steps) != len(called):
+    if <size_t>len(steps) != 3 * sizeof(uint64_t) * len(called):
         raise ValueError("an operation has a step")
     cdef Problem problem = Problem(called, returned)
     problem.use_table(steps, initial, tree, [] if texts is None else texts)

@@ -11,8 +11,8 @@ is in this folder, and a slow reference implementation in `tests/kernels/`.
   batches of requests, `resp` parses the Redis protocol
 * sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `plain_messages` encodes and
   decodes them, `accept` limits connections, `process` sets titles and the parent-death signal
-* checkers: `linearizability` searches for a legal order of a history, `histories` parses it and
-  converts it for the search
+* checkers: `linearizability` searches for a legal order of a history, `history_parser` parses
+  its lines, `histories` converts its operations for the search
 
 `setup.py` declares every kernel safe for free-threaded Python. So a kernel keeps its mutable state
 in its objects or on the stack; globals are constant after their setup, or have a lock. An object is

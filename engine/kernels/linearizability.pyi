@@ -59,7 +59,7 @@ class PrefixTree:
 def search(
     called: list[int],
     returned: Sequence[int | None],
-    steps: list[tuple[int, int, int]],
+    steps: bytes,
     tries: int | None = None,
     configurations: int | None = None,
     seconds: float | None = None,
@@ -68,7 +68,9 @@ def search(
     tree: PrefixTree | None = None,
     texts: list[bytes] | None = None,
 ) -> SearchResult:
-    """Search with a table as the model: operation i does `steps[i]`.
+    """Search with a table as the model: operation i does step i.
+
+    `steps` has kind, a and b of each step as unsigned 64-bit numbers in native byte order.
 
     Operation i was called at `called[i]` and returned at `returned[i]`. None is an unknown outcome:
     the operation took effect at any time after its call, or never. It is in an order only where it

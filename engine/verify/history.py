@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeGuard
 
 from engine.errors import UsageError
-from engine.kernels.histories import LineParser
+from engine.kernels.history_parser import LineParser
 from engine.record import Record
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class Operation(Record):
 
     `argument` is a value, or a tuple unless there is exactly one. If `returned` is None the outcome
     is unknown: the operation may have happened at any time after the call, or never, and `result`
-    means nothing. `engine.kernels.histories` relies on the order of the fields.
+    means nothing. The kernels rely on the order of the fields.
     """
 
     client: int | str

@@ -148,7 +148,7 @@ def check(
     def attempt(key: str, tries: int | None, explain: bool) -> KeyResult:
         seconds = None if deadline is None else deadline - monotonic()
         if seconds is not None and seconds <= 0:
-            return KeyResult(key, UNDECIDED, tuple(groups[key]), 0, 0, "seconds")
+            return KeyResult(key, UNDECIDED, groups[key], 0, 0, "seconds")
         return _check_key(key, groups[key], model, (tries, limits.configurations, seconds), explain)
 
     groups = group_by_key(operations)
@@ -192,18 +192,18 @@ def blocked_operations(operations: Sequence[Operation], order: Iterable[int]) ->
 
 def _check_key(
     key: str,
-    operations: list[Operation],
+    operations: tuple[Operation, ...],
     model: Model,
     limits: tuple[int | None, int | None, float | None],
     explain: bool,
 ) -> KeyResult:
     """Check one key. Histories may have very many small keys, so only the result is a record."""
     decide = getattr(model, "decide", None)
-    decided = decide(operations) if decide is not None and not explain else None
+    decided = decide(list(operations)) if decide is not None and not explain else None
     if decided is not None:
         verdict, order = decided
         explained = (tuple(order),) if verdict == LINEARIZABLE else ()
-        return KeyResult(key, verdict, tuple(operations), len(operations), 0, "", explained)
+        return KeyResult(key, verdict, operations, len(operations), 0, "", explained)
     called, returned = times(operations)
     table = getattr(model, "table", None)
     tries, configurations, seconds = limits
@@ -224,10 +224,10 @@ def _check_key(
         orders = [orders[index] for index in by_length]
         longest = {operation: ranks[index] for operation, index in longest.items()}
     frozen = tuple(map(tuple, orders))
-    return KeyResult(key, verdict, tuple(operations), tries, configurations, bound, frozen, longest)
+    return KeyResult(key, verdict, operations, tries, configurations, bound, frozen, longest)
 
 
 def _step_by_position(
-    model: Model, operations: list[Operation]
+    model: Model, operations: tuple[Operation, ...]
 ) -> Callable[[int, Any], tuple[bool, Hashable]]:
     return lambda position, state: model.step(state, operations[position])

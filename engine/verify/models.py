@@ -20,7 +20,7 @@ the first request was applied, or the version had never matched.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable
 from typing import Any, ClassVar, Protocol
 
 from engine.kernels import histories
@@ -29,7 +29,7 @@ from engine.kernels.linearizability import PrefixTree
 from engine.record import Record
 from engine.verify.history import Operation, OperationCheck, is_int, operation_args
 
-TransitionTable = tuple[list[tuple[int, int, int]], int, PrefixTree | None, list[bytes] | None]
+TransitionTable = tuple[bytes, int, PrefixTree | None, list[bytes] | None]
 """The arguments `steps`, `initial`, `tree` and `texts` of the kernel's `search`."""
 
 
@@ -85,7 +85,7 @@ class TableModel(Protocol):
     signatures: ClassVar[dict[str, Signature]]
 
     def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]: ...
-    def table(self, operations: Sequence[Operation]) -> TransitionTable: ...
+    def table(self, operations: tuple[Operation, ...]) -> TransitionTable: ...
 
     def validator(self) -> OperationCheck:
         """Return a function like `problem` that is faster for many operations."""
@@ -137,7 +137,7 @@ class Register(TableModel):
                 return is_legal, argument[1] if matches else state
         return not operation.completed or result == state, state
 
-    def table(self, operations: Sequence[Operation]) -> TransitionTable:
+    def table(self, operations: tuple[Operation, ...]) -> TransitionTable:
         return histories.register_steps(operations), 0, None, None
 
 
@@ -159,7 +159,7 @@ class Append(TableModel):
                 return True, state + (operation.argument or "")
         return not operation.completed or (operation.result or "") == state, state
 
-    def table(self, operations: Sequence[Operation]) -> TransitionTable:
+    def table(self, operations: tuple[Operation, ...]) -> TransitionTable:
         tree = PrefixTree()
         steps, texts = histories.append_steps(operations, tree)
         return steps, 0, tree, texts
@@ -181,7 +181,7 @@ class Versioned(TableModel):
             return not completed or result in ("ok", "maybe"), (value, expected + 1)
         return not completed or result in ("maybe", "nokey" if state is None else "version"), state
 
-    def table(self, operations: Sequence[Operation]) -> TransitionTable:
+    def table(self, operations: tuple[Operation, ...]) -> TransitionTable:
         return histories.versioned_steps(operations), 0, None, None
 
     def validator(self) -> OperationCheck:
@@ -206,7 +206,7 @@ class Lock(TableModel):
         changes = state == before
         return not operation.completed or result == changes, after if changes else state
 
-    def table(self, operations: Sequence[Operation]) -> TransitionTable:
+    def table(self, operations: tuple[Operation, ...]) -> TransitionTable:
         return histories.lock_steps(operations), 0, None, None
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import random
 import threading
 import time
+from array import array
 from collections import Counter
-from itertools import combinations, permutations
+from itertools import chain, combinations, permutations
 from typing import Any
 
 import pytest
@@ -18,7 +19,6 @@ from engine.kernels.linearizability import (
     NOT_LINEARIZABLE,
     UNDECIDED,
     PrefixTree,
-    search,
     search_with_callback,
 )
 
@@ -27,6 +27,11 @@ TEXTS = [b"a", b"ab", b""]
 READ_TEXTS = [b"", b"a", b"aab", b"aba", b"abab", b"b"]
 
 Row = tuple[int, int, int]
+
+
+def search(called: Any, returned: Any, rows: list[Row], **options: Any) -> Any:
+    steps = array("Q", chain.from_iterable(rows)).tobytes()
+    return linearizability.search(called, returned, steps, **options)
 
 
 def after(row: Row, state: Any) -> tuple[bool, Any]:
