@@ -1,6 +1,7 @@
 """Benchmark of the linearizability checker, against Porcupine and a plain search in Python.
 
     python benchmarks/checker.py [--rounds 3] [--operations 100000] [--porcupine PROGRAM] [--quick]
+                                 [--json FILE]
 
 `checker_histories.py` generates the histories, each valid and invalid. In each round every
 competitor checks the same history, in an order that rotates; ratios are of medians. The exit code
@@ -34,7 +35,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from checker_histories import shapes, valid_history, wrong_read
-from harness import ROOT, engine_command, print_computer, rotated, warm_bytecode
+from harness import ROOT, engine_command, print_computer, rotated, save_report, warm_bytecode
+from system_info import describe
 
 from engine.verify.history import Operation, history_lines, read_history
 from engine.verify.linearizable import (
@@ -63,10 +65,19 @@ VERDICTS |= {"ok": True, "wrong": False, "linearizable": True, "not linearizable
 """The verdicts of `check`, of Porcupine and of the command; any other means undecided."""
 
 
+class Label(NamedTuple):
+    """The first columns of a row."""
+
+    history: str
+    operations: int
+    clients: int
+    keys: int
+
+
 class Case(NamedTuple):
     """A history that all competitors check, its file, and the correct verdict."""
 
-    name: str
+    label: Label
     model: str
     operations: list[Operation]
     path: Path
@@ -87,6 +98,8 @@ class Times(NamedTuple):
 Competitor = Callable[[Case], Times | None]
 """Returns None if it gave up."""
 Medians = dict[str, Times | None]
+Table = dict[Label, dict[str, float | None]]
+"""Median seconds of each competitor; None if it gave up."""
 
 
 class CallbackModel:
@@ -102,6 +115,7 @@ def main() -> int:
     parser.add_argument("--operations", type=int, default=100_000, help="of a long history")
     parser.add_argument("--porcupine", metavar="PROGRAM", help="check with Porcupine as well")
     parser.add_argument("--quick", action="store_true", help="one round of a few short histories")
+    parser.add_argument("--json", metavar="FILE", type=Path, help="write the medians to this file")
     flags = parser.parse_args()
     print_computer()
     print(f"Porcupine: {flags.porcupine or 'not installed; benchmarks/checker.py says how'}")
@@ -115,10 +129,22 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="checker-") as folder:
         for case in cases(Path(folder) / "history.jsonl", flags.operations, flags.quick):
             competitors = commands | in_python if case.is_short else commands
-            rows[case.name] = measure(case, competitors, 1 if flags.quick else flags.rounds)
-    print_table("The check alone", rows, list(commands), "check")
-    print_table("The whole command", rows, list(commands), "command")
-    print_table("Searches in Python", rows, ["engine", *in_python], "check")
+            rows[case.label] = measure(case, competitors, 1 if flags.quick else flags.rounds)
+    tables = {
+        "The check alone": select(rows, list(commands), "check"),
+        "The whole command": select(rows, list(commands), "command"),
+        "Python": select(rows, ["engine", *in_python], "check"),
+    }
+    for title, table in tables.items():
+        print_table(title, table)
+    if flags.json:
+        report = [
+            {"table": title, **label._asdict(), "seconds": seconds}
+            for title, table in tables.items()
+            for label, seconds in table.items()
+        ]
+        flags.json.parent.mkdir(parents=True, exist_ok=True)
+        save_report(flags.json, describe(flags.json.parent), {"rows": report})
     return 0
 
 
@@ -127,7 +153,6 @@ def cases(path: Path, long: int, quick: bool) -> Iterator[Case]:
     selected = shapes(200)[1:5:3] if quick else shapes(long)
     for shape in selected:
         valid = valid_history(shape)
-        sizes = f"{shape.operations:,} | {shape.clients} | {shape.keys:,}"
         lines = list(history_lines(valid))
         for is_valid in (True, False):
             if not is_valid:
@@ -136,8 +161,9 @@ def cases(path: Path, long: int, quick: bool) -> Iterator[Case]:
             path.write_text("".join(lines), "utf-8")
             with path.open("rb") as file:
                 operations = read_history(file, str(path))
-            name = f"{shape.name}, {'valid' if is_valid else 'invalid'} | {sizes}"
-            yield Case(name, shape.model, operations, path, is_valid)
+            name = f"{shape.name}, {'valid' if is_valid else 'invalid'}"
+            label = Label(name, shape.operations, shape.clients, shape.keys)
+            yield Case(label, shape.model, operations, path, is_valid)
 
 
 # --- competitors ----------------------------------------------------------------------------------
@@ -146,7 +172,9 @@ def cases(path: Path, long: int, quick: bool) -> Iterator[Case]:
 def is_decided(competitor: str, case: Case, verdict: bool | None) -> bool:
     """Return whether there is a verdict. Exit if it is wrong."""
     if verdict not in (None, case.linearizable):
-        raise SystemExit(f"Wrong verdict of {competitor} on: {case.name}")
+        history, operations, clients, _ = case.label
+        sizes = f"{operations:,} operations of {clients} clients"
+        raise SystemExit(f"Wrong verdict of {competitor} on: {history}, {sizes}")
     return verdict is not None
 
 
@@ -222,18 +250,27 @@ def measure(case: Case, competitors: dict[str, Competitor], rounds: int) -> Medi
     return medians
 
 
-def print_table(title: str, rows: dict[str, Medians], names: list[str], field: str) -> None:
-    """Print one field of these competitors' times, and its ratio to that of the first."""
-    columns = ["history", "operations", "clients", "keys", *(f"{name}, ms" for name in names)]
+def select(rows: dict[Label, Medians], names: list[str], field: str) -> Table:
+    """Return one field of these competitors' times, for the histories that they all checked."""
+    return {
+        label: {name: getattr(medians[name], field, None) for name in names}
+        for label, medians in rows.items()
+        if medians.keys() >= set(names)
+    }
+
+
+def print_table(title: str, table: Table) -> None:
+    """Print the times, and their ratios to that of the first competitor."""
+    names = list(next(iter(table.values())))
+    columns = [*Label._fields, *(f"{name}, ms" for name in names)]
     columns += [f"{name} / {names[0]}" for name in names[1:]]
     print(f"\n### {title}\n\n| {' | '.join(columns)} |\n{'|---' * len(columns)}|")
-    for case, medians in rows.items():
-        if medians.keys() >= set(names):
-            seconds = [getattr(medians[name], field, None) for name in names]
-            cells = ["gave up" if one is None else f"{one * 1000:,.2f}" for one in seconds]
-            ours, *others = seconds
-            cells += [f"{other / ours:,.2f} ×" if other and ours else "" for other in others]
-            print(f"| {case} | {' | '.join(cells)} |")
+    for (history, *sizes), seconds in table.items():
+        cells = [history, *(f"{size:,}" for size in sizes)]
+        cells += ["gave up" if one is None else f"{one * 1000:,.2f}" for one in seconds.values()]
+        ours, *others = seconds.values()
+        cells += [f"{other / ours:,.2f} ×" if other and ours else "" for other in others]
+        print(f"| {' | '.join(cells)} |")
 
 
 if __name__ == "__main__":

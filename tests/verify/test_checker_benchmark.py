@@ -1,5 +1,6 @@
 """`benchmarks/checker.py` runs, and fails if a competitor's verdict is wrong."""
 
+import json
 import subprocess
 import sys
 
@@ -11,11 +12,14 @@ def run_quick(*arguments):
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def test_quick_mode_prints_all_tables():
-    completed = run_quick()
+def test_quick_mode_prints_all_tables(tmp_path):
+    completed = run_quick("--json", str(tmp_path / "checker.json"))
     assert completed.returncode == 0, completed.stderr
     for row in ("| register with cas, invalid |", "| key/value, valid |"):
-        assert completed.stdout.count(row) >= 3
+        assert completed.stdout.count(row) == 3
+    rows = json.loads((tmp_path / "checker.json").read_text())["rows"]
+    assert {row["table"] for row in rows} == {"The check alone", "The whole command", "Python"}
+    assert all(row["seconds"]["engine"] > 0 for row in rows)
 
 
 def test_wrong_verdict_of_a_peer_fails(tmp_path):
