@@ -112,10 +112,8 @@ class ReplicaProcess(ReplicaServer):
         short_iterations = self.short_iterations
         wake_at = super().run_once()
         handler = self.request_handler
-        busy = handler.last_write_batch >= BUSY_BATCH and not self._held_sends
-        was_full = short_iterations == self.short_iterations
-        if busy and was_full and self.probes.deadline == NEVER and (acks := deferrable_acks(self.raft)):
-            self.environment.defer_wakeup(peers=acks == ALL_ACKS)
+        if handler.last_write_batch >= BUSY_BATCH and short_iterations == self.short_iterations:
+            self._defer_acks()
         if self._may_busy_poll != (handler.last_batch <= BUSY_BATCH):
             self._may_busy_poll = not self._may_busy_poll
             self.environment.allow_busy_poll(self._may_busy_poll)
@@ -130,6 +128,12 @@ class ReplicaProcess(ReplicaServer):
             self.slow_iterations += 1
             log_event(f"event loop blocked for {duration / MILLISECOND:.0f} ms")
         return wake_at
+
+    def _defer_acks(self) -> None:
+        """Let the next wait ignore acknowledgements that would change nothing."""
+        is_waiting = self._held_sends or self.probes.deadline != NEVER
+        if not is_waiting and (acks := deferrable_acks(self.raft)):
+            self.environment.defer_wakeup(peers=acks == ALL_ACKS)
 
     def apply_ready(self, ready: Ready) -> None:
         super().apply_ready(ready)
