@@ -4,7 +4,8 @@ Where a job runs (`engine.mapreduce.runners`):
 
 * `--on inline`: in this process.
 * small inputs: kernels such as word count in this process, since starting workers takes longer
-  than counting 16 MB. Python jobs, whose cost is not known, in forked child processes.
+  than counting 16 MB (`small_word_count`).
+  Python jobs, whose cost is not known, in forked child processes.
 * else in worker processes on this computer, one per core. Those of built-in kernels are forked.
 
 An output for a store or a URL is written to a local directory first (`sinks.staging`).
@@ -24,8 +25,7 @@ from engine.mapreduce.outputs.output_committer import (
     OutputDirectory,
     read_manifest,
 )
-from engine.mapreduce.planner import MEMORY_BYTES_MIN, output_format_of
-from engine.mapreduce.request import Request, Summary
+from engine.mapreduce.request import MEMORY_BYTES_MIN, Request, Summary
 from engine.runtime.termination import Terminated, termination
 
 __all__ = ["Request", "Summary", "Terminated", "run"]
@@ -67,6 +67,7 @@ def _run_steps(request: Request) -> Summary:
         return _run_job(request)
     from engine.mapreduce.finished_output import last_step
     from engine.mapreduce.pipeline import run_pipeline
+    from engine.mapreduce.planner import output_format_of
 
     last = last_step(request)
     output_format_of(request, last).check(last)  # before the earlier steps run
@@ -86,6 +87,11 @@ def _run_job(request: Request) -> Summary:
         return finished_summary(output.path, manifest)
     keep = state == "resume"  # a correct command can still resume it, unless the job itself fails
     try:
+        if state == "fresh" and request.app == "wordcount" and _leaves_place_open(request):
+            from engine.mapreduce.small_word_count import run_small_word_count
+
+            if summary := run_small_word_count(request, output, started_at):
+                return summary
         from engine.mapreduce.runners import choose_runner
 
         runner, request = choose_runner(request)
@@ -100,6 +106,11 @@ def _run_job(request: Request) -> Summary:
         raise
     finally:
         output.release(keep=keep or output.interrupted)
+
+
+def _leaves_place_open(request: Request) -> bool:
+    """Return whether the engine chooses where the job runs."""
+    return not (request.on or request.fork) and request.workers is None and request.listen is None
 
 
 def _validate(request: Request) -> None:

@@ -6,8 +6,9 @@ from engine.errors import RefusedError
 from engine.mapreduce.inputs import splits
 from engine.mapreduce.job import Job, Pipeline
 from engine.mapreduce.loading.job_loader import absolute_job_name, find_job_class, step_classes
+from engine.mapreduce.manifest import inputs_for_manifest
 from engine.mapreduce.outputs.output_formats import format_of_manifest
-from engine.mapreduce.planner import inputs_for_manifest, output_format_of
+from engine.mapreduce.planner import output_format_of
 from engine.mapreduce.request import Request, Summary
 from engine.static_typing import Any
 

@@ -13,12 +13,11 @@ import os
 import sys
 from collections.abc import Iterable, Mapping
 
-from engine.errors import RefusedError, UsageError
+from engine.errors import RefusedError
 from engine.json_text import json_text
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.inputs import splits
 from engine.mapreduce.inputs.input_copies import Copier, make_input_copies, spool_streams
-from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.job import shipped_paths
 from engine.mapreduce.loading.job_loader import (
     JOB_PREFIX,
@@ -26,10 +25,11 @@ from engine.mapreduce.loading.job_loader import (
     create_job,
     find_job_class,
 )
+from engine.mapreduce.manifest import describe_output, letters_table
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
-from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, STEPS, OutputDirectory
+from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, OutputDirectory
 from engine.mapreduce.outputs.output_formats import OutputFormat
-from engine.mapreduce.request import Request
+from engine.mapreduce.request import Request, default_memory
 from engine.mapreduce.scheduling.scheduler_types import RecoveredJob
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any
@@ -38,11 +38,6 @@ if TYPE_CHECKING:
     from engine.mapreduce.job import Job
     from engine.mapreduce.loading.program_state import ProgramState
 
-MEMORY_BYTES = 512 << 20
-"""Memory for the table and sort buffers of a worker: enough for five million distinct words."""
-MEMORY_BYTES_MIN = 1 << 20
-MEMORY_SHARE = 0.6
-"""Default share of the available memory for all workers together."""
 HASH_SEED = 0
 """PYTHONHASHSEED of all workers that run Python jobs, so that `hash` gives the same results."""
 HASH_UNUSED = "unused"
@@ -125,7 +120,7 @@ def make_plan(
     """
     app = absolute_job_name(request.app)
     inputs = splits.find_inputs(request.inputs)
-    _check_inputs_outside_output(inputs, output)
+    splits.check_outside_output(inputs, output.path)
     records = output.read_journal() if resume else ()
     journaled = dict(records[0].extra) if records else {}
     from_e89d710 = bool(records) and "encoding" not in journaled  # version e89d710 started the job
@@ -178,18 +173,6 @@ def make_plan(
     recovered = RecoveredJob(records[1:], resumed=bool(records))
     memory = request.memory or default_memory(workers)
     return Plan(request, job, inputs, planned, recovered, memory, state, copies, options, names)
-
-
-def _check_inputs_outside_output(inputs: list[splits.InputFile], output: OutputDirectory) -> None:
-    inside = os.path.realpath(output.path) + os.sep
-    own = (inside + STEPS + os.sep, inside + ".job" + os.sep)
-    for entry in inputs:
-        path = os.path.realpath(entry.path)
-        if is_local(entry.path) and path.startswith(inside) and not path.startswith(own):
-            raise UsageError(
-                f"{entry.path} is inside --out {output.path}: the job would read its own output; "
-                "name an --out outside the inputs."
-            )
 
 
 def _add_hidden_files(
@@ -288,7 +271,7 @@ def _job_fingerprint(
     """Return the further properties that must be equal when the job is resumed."""
     from engine import __version__
 
-    extra = [("engine", __version__), ("letters", _letters_table(job))]
+    extra = [("engine", __version__), ("letters", letters_table(job))]
     if request.app not in BUILT_IN:
         from engine.mapreduce.loading.job_sources import source_checksums
 
@@ -372,14 +355,6 @@ def _is_program_class(request: Request) -> bool:
     return cls.__module__ == "__main__" or request.app != f"{cls.__module__}:{cls.__qualname__}"
 
 
-def _letters_table(job: Job) -> str:
-    if job.native != "words":
-        return ""
-    from engine.kernels.words import LETTERS, WORDS
-
-    return LETTERS if job.settings.get("words") == "letters" else WORDS
-
-
 # --- resources -----------------------------------------------------------------------------------
 
 
@@ -389,35 +364,12 @@ def _scratch_path(request: Request, output: OutputDirectory, number: int) -> str
     return os.path.join(os.path.abspath(request.scratch), f"{SCRATCH_PREFIX}{number:016x}")
 
 
-def default_memory(workers: int) -> int:
-    """Return 512 MB per worker, or an equal share of the available memory if that is less."""
-    from engine.runtime.limits import available_memory
-
-    share = int(available_memory() * MEMORY_SHARE) // max(workers, 1)
-    return max(MEMORY_BYTES_MIN, min(MEMORY_BYTES, share))
-
-
 # --- the manifest --------------------------------------------------------------------------------
 
 
-def inputs_for_manifest(inputs: list[splits.InputFile]) -> list[dict[str, Any]]:
-    """Return the inputs in the format of the manifest. Streams have no size to compare."""
-    return [{"path": one.path, "bytes": None if one.is_stream else one.size} for one in inputs]
-
-
 def build_manifest(plan: Plan, publish: Publish) -> dict[str, Any]:
-    """Return the manifest without its list of files. It is the same for any order of the tasks."""
-    from engine import __version__
-
+    """Return the manifest without its list of files."""
     form = plan.output_format
-    return {
-        "engine": __version__,
-        "app": plan.planned.app,
-        "options": dict(plan.request.options),
-        "partitions": plan.planned.partitions,
-        "letters": _letters_table(plan.job),
-        **{name: value for name, value in publish.totals if name not in ("tasks", "malformed")},
-        **({"sorted": True} if plan.job.total_order is True else {}),
-        **({"output": form._asdict()} if form != OutputFormat() else {}),
-        "inputs": inputs_for_manifest(plan.inputs),
-    }
+    return describe_output(
+        plan.request, plan.planned.app, plan.job, plan.inputs, form, publish.totals
+    )

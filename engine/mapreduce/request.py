@@ -10,6 +10,13 @@ from engine.static_typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from engine.mapreduce.job import Job
 
+MEMORY_BYTES = 512 << 20
+"""Memory for the table and sort buffers of a worker: enough for five million distinct words."""
+MEMORY_BYTES_MIN = 1 << 20
+MEMORY_SHARE = 0.6
+"""Default share of the available memory for all workers together."""
+ATTEMPT_OUTCOMES = ("committed", "failed", "lost", "stale", "superseded", "copies")
+"""Keys of `Summary.attempts`."""
 WARNINGS_MAX = 10
 """Maximum number of warnings of one kind; further ones are only counted."""
 
@@ -80,6 +87,14 @@ class Summary(Record):
     """Warnings about inputs that the user may not have intended."""
     counters: Mapping[str, int] = {}
     """Sums of `Job.increment`, by name."""
+
+
+def default_memory(workers: int) -> int:
+    """Return 512 MB per worker, or an equal share of the available memory if that is less."""
+    from engine.runtime.limits import available_memory
+
+    share = int(available_memory() * MEMORY_SHARE) // max(workers, 1)
+    return max(MEMORY_BYTES_MIN, min(MEMORY_BYTES, share))
 
 
 def limit_warnings(warnings: list[str], others: str) -> list[str]:

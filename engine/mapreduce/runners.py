@@ -11,15 +11,22 @@ from time import monotonic
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.inputs.splits import find_inputs
+from engine.mapreduce.inputs.input_warnings import input_warnings
+from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES, find_inputs
 from engine.mapreduce.loading.job_loader import JOB_PREFIX, find_job_class, is_native
 from engine.mapreduce.outputs.output_committer import OutputDirectory
-from engine.mapreduce.planner import HASH_SEED, MEMORY_BYTES, Plan, make_job_config, make_plan
-from engine.mapreduce.request import Request, Summary, limit_warnings
+from engine.mapreduce.planner import HASH_SEED, Plan, make_job_config, make_plan
+from engine.mapreduce.request import (
+    ATTEMPT_OUTCOMES,
+    MEMORY_BYTES,
+    Request,
+    Summary,
+)
+from engine.runtime.limits import own_peak_memory, raise_descriptor_limit, usable_cores
 from engine.sansio import SECOND
 from engine.static_typing import TYPE_CHECKING, Any
 from engine.storage.files import remove_tree, unlink_if_exists
-from engine.storage.journal import EmptyJournal, Journal
+from engine.storage.journal import Journal
 
 if TYPE_CHECKING:
     from engine.mapreduce.environments.job_environment import JobEnvironment
@@ -30,7 +37,6 @@ if TYPE_CHECKING:
 Runner = Callable[[Request, OutputDirectory, bool, float], Summary]
 """(request, locked output directory, whether to resume, start time) -> summary"""
 
-INLINE_BYTES_MAX = 16 << 20
 LEASE_SECONDS = 10.0
 """Timeout of a worker whose progress page does not change; the value of MIT's labs."""
 NO_LEASE = 1 << 62
@@ -96,7 +102,7 @@ def choose_runner(request: Request) -> tuple[Runner, Request]:
     cls = request.job or request.loaded or find_job_class(request.app)
     request = request._replace(job=cls)
     if is_native(cls):  # only the cost of a kernel is known from the size of its input
-        return run_small, request
+        return run_inline, request
     from engine.mapreduce.environments.forked_environment import can_fork
 
     if can_fork():
@@ -107,7 +113,7 @@ def choose_runner(request: Request) -> tuple[Runner, Request]:
 
 
 def _is_small(request: Request) -> bool:
-    return sum(entry.size for entry in find_inputs(request.inputs)) < INLINE_BYTES_MAX
+    return sum(entry.size for entry in find_inputs(request.inputs)) < SMALL_INPUT_BYTES
 
 
 def _can_fork_native(request: Request) -> bool:
@@ -127,19 +133,10 @@ def run_inline(request: Request, output: OutputDirectory, resume: bool, start: f
     return _run_plan_inline(make_plan(request, output, resume, workers=1), output, start)
 
 
-def run_small(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run a kernel on a small input in this process. After a crash it starts over, so it journals
-    nothing, unless `--scratch` is given: only the journal has the path of those files."""
-    plan = make_plan(request, output, resume, workers=1)
-    return _run_plan_inline(plan, output, start, journaled=request.scratch is not None)
-
-
-def _run_plan_inline(
-    plan: Plan, output: OutputDirectory, start: float, *, journaled: bool = True
-) -> Summary:
+def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summary:
     from engine.mapreduce.environments.inline_environment import InlineEnvironment
 
-    with _open_journal(plan, output, journaled=journaled) as journal:
+    with _open_journal(plan, output) as journal:
         environment = InlineEnvironment(plan, journal, output)
         result = _run_scheduler(environment, workers=1, lease=NO_LEASE)
     return _summary(environment, result, start, workers=1)
@@ -149,7 +146,6 @@ def run_native(request: Request, output: OutputDirectory, resume: bool, start: f
     """Run a built-in kernel in forked child processes, which start sooner than those of
     `run_local`: they need no sockets, and no interpreter with a fixed hash seed."""
     from engine.mapreduce.execution import native_executor  # noqa: F401  # before the fork
-    from engine.runtime.limits import raise_descriptor_limit, usable_cores
 
     raise_descriptor_limit()
     workers = request.workers or usable_cores()
@@ -163,7 +159,6 @@ def run_forked(request: Request, output: OutputDirectory, resume: bool, start: f
     """
     from engine.mapreduce.environments.forked_environment import can_fork
     from engine.mapreduce.execution import python_executor  # noqa: F401  # before the fork
-    from engine.runtime.limits import usable_cores
 
     workers = request.workers or usable_cores()
     plan = make_plan(request, output, resume, workers)
@@ -195,7 +190,6 @@ def run_local(request: Request, output: OutputDirectory, resume: bool, start: fl
     from engine.mapreduce.execution import native_executor, python_executor, worker  # noqa: F401
     from engine.mapreduce.execution.executor import flush_streams
     from engine.mapreduce.loading.job_loader import preload
-    from engine.runtime.limits import usable_cores
     from engine.runtime.supervisor import Supervisor
 
     workers = usable_cores() if request.workers is None else request.workers
@@ -277,20 +271,16 @@ def _print_join_flags(request: Request, listener: Any, token: str | None) -> Non
 
 
 @contextmanager
-def _open_journal(
-    plan: Plan, output: OutputDirectory, *, journaled: bool = True
-) -> Iterator[Journal]:
+def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
     """Yield the journal, opened or created. The scratch directory exists until the end."""
     scratch = plan.planned.scratch
     if plan.recovered.resumed:
         journal, _ = Journal.open(output.journal_path)
-    elif journaled:
+    else:
         journal = Journal.create(output.journal_path)
         journal.append([plan.planned])
         journal.sync()
         output.sync_path()
-    else:
-        journal = EmptyJournal.create(output.journal_path)
     output.has_plan = True
     try:
         os.makedirs(scratch, mode=0o700, exist_ok=True)
@@ -348,17 +338,10 @@ def _summary_of(
     plan: Plan, output: OutputDirectory, result: JobResult, start: float, workers: int, peak: int
 ) -> Summary:
     """Return the summary of a successful job; `peak` is the largest memory of a worker."""
-    from engine.runtime.limits import peak_memory_of
-
-    # Linux's ru_maxrss includes the memory of the parent process.
-    own_peak = peak_memory_of(os.getpid())
-    if not own_peak:
-        import resource
-
-        own_peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     counters = dict(result.counters)
-    names = ("committed", "failed", "lost", "stale", "superseded", "copies")
-    attempts = {name: counters.get(name, 0) for name in names}
+    attempts = {name: counters.get(name, 0) for name in ATTEMPT_OUTCOMES}
+    encoding = dict(plan.planned.extra).get("encoding", "")
+    warnings = input_warnings(plan.inputs, plan.job, encoding, malformed=counters["malformed"] > 0)
     return Summary(
         monotonic() - start,
         counters["bytes"],
@@ -366,7 +349,7 @@ def _summary_of(
         counters["keys"],
         workers,
         attempts,
-        max(own_peak, peak),
+        max(own_peak_memory(), peak),
         output.path,
         counters["skipped"],
         result.samples,
@@ -378,18 +361,6 @@ def _summary_of(
             "splits": counters["tasks"],
             "memory_bytes": plan.memory,
         },
-        _warnings(plan, counters) + result.warnings,
+        warnings + result.warnings,
         result.job_counters,
     )
-
-
-def _warnings(plan: Plan, counters: dict[str, int]) -> tuple[str, ...]:
-    """Return warnings about inputs that may be unintended, or have malformed text."""
-    warnings = list(dict.fromkeys(entry.warning for entry in plan.inputs if entry.warning))
-    warnings = limit_warnings(warnings, "such inputs")
-    if counters["malformed"]:
-        from engine.mapreduce.inputs.malformed_text import describe_malformed
-
-        encoding = dict(plan.planned.extra).get("encoding", "")
-        warnings += describe_malformed(plan.inputs, plan.job, encoding)
-    return tuple(warnings)

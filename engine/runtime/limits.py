@@ -74,6 +74,15 @@ def peak_memory_of(pid: int) -> int:
     return 0
 
 
+def own_peak_memory() -> int:
+    """Return the largest resident memory of this process so far, in bytes."""
+    if peak := peak_memory_of(os.getpid()):  # Linux's ru_maxrss includes the parent's memory
+        return peak
+    import resource
+
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+
+
 def _used(folder: str) -> int:
     """Return the bytes charged to a cgroup that the kernel cannot reclaim at once."""
     usage = _read(f"{folder}/memory.current") or _read(f"{folder}/memory.usage_in_bytes") or "0"

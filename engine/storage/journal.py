@@ -133,24 +133,6 @@ class Journal(OpenFile):
         self._durable = end
 
 
-class EmptyJournal(Journal):
-    """A journal that keeps no records, for work that is cheaper to repeat than to record.
-
-    Its file has no bytes, and only shows that the work has begun.
-    """
-
-    @classmethod
-    def _begin(cls, path: str, fd: int) -> Journal:
-        return cls(path, fd, b"", 0, 0)
-
-    def append(self, records: Iterable[Any]) -> int:
-        """Discard the records."""
-        return 0
-
-    def sync(self) -> None:
-        """Return at once. The caller syncs the directory if it depends on the name of the file."""
-
-
 def pack_record(salt: int, sequence: int, durable: int, kind: int, body: bytes) -> bytes:
     """Return the bytes of one record; `salt` is the CRC32C of the journal's salt."""
     tail = bytes((kind,)) + body

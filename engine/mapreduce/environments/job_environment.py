@@ -104,9 +104,7 @@ class JobEnvironment(Environment):
         except JobFailed as error:
             self._finish(job, error=str(error))
         except OSError as error:
-            where = error.filename or self.output.path
-            text = f"{where}: the output cannot be put in place ({error.strerror})."
-            self._finish(job, error=f"{text} Correct that, then continue with --resume.")
+            self._finish(job, error=self.output.describe_publish_error(error))
 
     def _finish(self, job: Job, result: Any = None, error: str = "") -> None:
         self._events.append(JobFinished(job.number, result, error))

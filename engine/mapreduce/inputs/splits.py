@@ -32,10 +32,12 @@ from engine.mapreduce.inputs.input_files import (
 from engine.mapreduce.inputs.input_files import InputFile as InputFile
 from engine.mapreduce.inputs.record_types import COMPRESSED_SUFFIXES, record_type
 from engine.mapreduce.job import Job
-from engine.mapreduce.outputs.output_committer import MANIFEST, read_manifest
+from engine.mapreduce.outputs.output_committer import MANIFEST, STEPS, read_manifest
 from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.static_typing import Any
 
+SMALL_INPUT_BYTES = 16 << 20
+"""A kernel reads less than this sooner than workers start."""
 NATIVE_SPLIT_BYTES = 8 << 20
 """The kernel reads 8 MB in about 8 ms: long compared with a message, short compared with a job."""
 SPLITS_PER_WORKER = 4
@@ -225,6 +227,19 @@ def _walk(folder: str, above: set[tuple[int, int]], output: str = "") -> Iterato
             yield path, output
     for path in folders:
         yield from _walk(path, above | {here}, output)
+
+
+def check_outside_output(inputs: list[InputFile], out: str) -> None:
+    """Raise UsageError if an input lies in the output directory, except in the job's own files."""
+    inside = os.path.realpath(out) + os.sep
+    own = (inside + STEPS + os.sep, inside + ".job" + os.sep)
+    for entry in inputs:
+        path = os.path.realpath(entry.path)
+        if is_local(entry.path) and path.startswith(inside) and not path.startswith(own):
+            raise UsageError(
+                f"{entry.path} is inside --out {out}: the job would read its own output; "
+                "name an --out outside the inputs."
+            )
 
 
 def distinct_names(inputs: list[InputFile]) -> dict[str, str]:

@@ -27,9 +27,9 @@ from contextlib import suppress
 
 from engine.errors import EngineError, RefusedError
 from engine.json_text import json_text
-from engine.mapreduce.messages import OutputAccepted, Publish
 from engine.mapreduce.outputs.output_formats import OutputFormat, format_of_manifest, measure_file
-from engine.static_typing import Any, BinaryIO
+from engine.record import Record
+from engine.static_typing import TYPE_CHECKING, Any, BinaryIO
 from engine.storage.files import (
     DirectoryLock,
     remove_tree,
@@ -38,7 +38,9 @@ from engine.storage.files import (
     unlink_if_exists,
     write_atomically,
 )
-from engine.storage.journal import Journal
+
+if TYPE_CHECKING:
+    from engine.mapreduce.messages import Publish
 
 MANIFEST = "manifest.json"
 MANIFESTS = (MANIFEST, f"_{MANIFEST}")
@@ -51,6 +53,17 @@ STEPS = ".steps"
 """Directory with the outputs of the earlier steps of a pipeline, until the last one is complete."""
 _HEAD_BYTES = 4096
 """The format is the first entry of a manifest."""
+
+
+class Part(Record):
+    """A complete output file that is not published yet; the fields of `messages.OutputAccepted`."""
+
+    partition: int
+    path: str
+    size: int
+    digest: int
+    keys: int
+    total: int
 
 
 class OutputDirectory:
@@ -162,6 +175,8 @@ class OutputDirectory:
 
     def read_journal(self) -> tuple[Any, ...]:
         """Return the journal's records. Raises DamagedData, RefusedError, OSError."""
+        from engine.storage.journal import Journal
+
         journal, records = Journal.open(self.journal_path)
         journal.close()
         return tuple(records)
@@ -254,13 +269,22 @@ class OutputDirectory:
     def publish(
         self, work: Publish, manifest: dict[str, Any], crash_point: Callable[[str], None]
     ) -> tuple[int, ...]:
+        """Carry out a `Publish` job of the scheduler; see `publish_parts`."""
+        return self.publish_parts([Part(*part) for part in work.parts], manifest, crash_point)
+
+    def publish_parts(
+        self,
+        parts: list[Part],
+        manifest: dict[str, Any],
+        crash_point: Callable[[str], None] = lambda name: None,
+    ) -> tuple[int, ...]:
         """Put all parts in place, the manifest last; return the partitions whose part is lost."""
         form = format_of_manifest(manifest)
-        paths = [self._find_intact(part, form) for part in work.parts]
+        paths = [self._find_intact(part, form) for part in parts]
         if not all(paths):
-            return tuple(p.partition for p, path in zip(work.parts, paths, strict=True) if not path)
+            return tuple(p.partition for p, path in zip(parts, paths, strict=True) if not path)
         crash_point("publish verified")
-        parts = _align(form, work.parts, paths)
+        parts = _align(form, parts, paths)
         files = [_manifest_entry(part, form) for part in parts]
         next_manifest = os.path.join(self.parts_path, MANIFEST)
         with open(next_manifest, "wb") as new:
@@ -288,7 +312,13 @@ class OutputDirectory:
         crash_point("publish complete")
         return ()
 
-    def _publish_part(self, part: OutputAccepted, form: OutputFormat) -> None:
+    def describe_publish_error(self, error: OSError) -> str:
+        """Return the message for an error of the disk while publishing."""
+        where = error.filename or self.path
+        text = f"{where}: the output cannot be put in place ({error.strerror})."
+        return f"{text} Correct that, then continue with --resume."
+
+    def _publish_part(self, part: Part, form: OutputFormat) -> None:
         path = os.path.join(self.path, _output_name(part, form))
         try:
             os.rename(part.path, path)
@@ -296,7 +326,7 @@ class OutputDirectory:
             if measure_file(path) != (part.size, part.digest):
                 raise
 
-    def _find_intact(self, part: OutputAccepted, form: OutputFormat) -> str:
+    def _find_intact(self, part: Part, form: OutputFormat) -> str:
         """Return the path of a part, in `.job/parts` or already in place; "" if it is damaged."""
         for path in (part.path, os.path.join(self.path, _output_name(part, form))):
             try:
@@ -352,7 +382,7 @@ def _sync_name(path: str) -> None:
         sync_directory(os.path.dirname(path))
 
 
-def _output_name(part: OutputAccepted, form: OutputFormat) -> str:
+def _output_name(part: Part, form: OutputFormat) -> str:
     return f"{OUTPUT_PREFIX}{part.partition}{form.suffix}"
 
 
@@ -360,9 +390,7 @@ def _is_plain_output(name: str) -> bool:
     return name.startswith(OUTPUT_PREFIX) and name.removeprefix(OUTPUT_PREFIX).isdecimal()
 
 
-def _align(
-    form: OutputFormat, accepted: tuple[OutputAccepted, ...], paths: list[str]
-) -> list[OutputAccepted]:
+def _align(form: OutputFormat, accepted: list[Part], paths: list[str]) -> list[Part]:
     """Return the parts in their order, with copies for those that lack the common columns.
 
     The originals stay in `.job/parts`, so a later coordinator makes the same copies again.
@@ -379,7 +407,7 @@ def _align(
 # --- manifests -----------------------------------------------------------------------------------
 
 
-def _manifest_entry(part: OutputAccepted, form: OutputFormat) -> dict[str, Any]:
+def _manifest_entry(part: Part, form: OutputFormat) -> dict[str, Any]:
     return {
         "name": _output_name(part, form),
         "bytes": part.size,
