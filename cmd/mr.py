@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import nullcontext
 
 from engine.static_typing import TYPE_CHECKING
 from engine_cmd.mr_flags import job_arguments, make_request, non_negative_int, run_arguments
@@ -169,11 +168,11 @@ def apps(argv: list[str]) -> int:
 def _run_job(flags: Namespace) -> int:
     """Run a job and print its result."""
     from engine.mapreduce import client
-    from engine_cmd.mr_results import print_summary, stdout_to_stderr
+    from engine_cmd.mr_results import StdoutToStderr, print_summary
 
     request = make_request(flags)
     port = 0 if flags.status and flags.status_port is None else flags.status_port
-    with stdout_to_stderr() if flags.json else nullcontext():
+    with StdoutToStderr(flags.json):
         if port is None and flags.report is None:
             summary = client.run(request)
         else:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, redirect_stdout
 
 from engine.json_text import json_text
 from engine.mapreduce.units import format_bytes, plural
-from engine.runtime.termination import is_main_thread
+from engine.runtime.termination import flush_streams, is_main_thread
 from engine.static_typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -44,34 +42,37 @@ def job_title(request: Request) -> str:
     return os.path.basename(request.app) if request.job else request.app
 
 
-@contextmanager
-def stdout_to_stderr() -> Iterator[None]:
-    """Send the output of a job to stderr, since stdout is for one JSON object.
+class StdoutToStderr:
+    """Context that sends the output of a job to stderr if stdout is `reserved` for a JSON object.
 
     The file descriptors are exchanged too, since worker processes inherit them. In a program with
     other threads, which may be writing, nothing is changed.
     """
-    if not is_main_thread() or sys.stderr is None:
-        yield
-        return
-    try:
-        saved_stdout = os.dup(1)
-    except OSError:  # stdout is closed
-        saved_stdout = -1
-    if sys.stdout is not None:
-        sys.stdout.flush()
-    try:
-        if saved_stdout >= 0:
-            os.dup2(2, 1)
-        with redirect_stdout(sys.stderr):
-            yield
-    finally:
-        if saved_stdout >= 0:
-            from engine.mapreduce.execution.executor import flush_streams
 
+    def __init__(self, reserved: bool) -> None:
+        self._active = reserved and is_main_thread() and sys.stderr is not None
+        self._stream, self._descriptor = sys.stdout, -1
+
+    def __enter__(self) -> None:
+        if not self._active:
+            return
+        if sys.stdout is not None:
+            sys.stdout.flush()
+        try:
+            self._descriptor = os.dup(1)
+        except OSError:
+            pass  # stdout is closed
+        else:
+            os.dup2(2, 1)
+        sys.stdout = sys.stderr
+
+    def __exit__(self, *error: object) -> None:
+        if self._active:
+            sys.stdout = self._stream
+        if self._descriptor >= 0:
             flush_streams()  # a job may have another reference to `sys.stdout`
-            os.dup2(saved_stdout, 1)
-            os.close(saved_stdout)
+            os.dup2(self._descriptor, 1)
+            os.close(self._descriptor)
 
 
 def summary_json(summary: Summary) -> dict[str, Any]:

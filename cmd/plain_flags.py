@@ -7,11 +7,8 @@ line to it: help, errors and unusual forms have one implementation.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator
-from types import SimpleNamespace
-
 from engine.record import Record
-from engine.static_typing import Any
+from engine.static_typing import Any, Callable, Container, Iterator
 
 
 class _Option(Record):
@@ -20,6 +17,13 @@ class _Option(Record):
     dest: str
     convert: Callable[[str], Any]
     choices: Container[str] | None
+
+
+class Flags:
+    """Values of a command line as attributes, like an `argparse.Namespace`."""
+
+    def __init__(self, values: dict[str, Any]) -> None:
+        vars(self).update(values)
 
 
 class PlainParser:
@@ -84,7 +88,7 @@ class PlainParser:
         """Add an option whose values are collected in a list."""
         self.option(name, metavar, default=[], **details)
 
-    def parse(self, argv: list[str]) -> SimpleNamespace | None:
+    def parse(self, argv: list[str]) -> Flags | None:
         """Return the values, or None if the command line needs the full parser."""
         values = dict(self._defaults)
         given: set[str] = set()
@@ -107,7 +111,7 @@ class PlainParser:
             return None
         values.update(zip(self._positionals, positionals, strict=False))
         values[self._list_name] = positionals[single:]
-        return SimpleNamespace(**values)
+        return Flags(values)
 
     def _take_option(self, word: str, rest: Iterator[str], values: dict[str, Any]) -> bool:
         """Store the value of an option; return whether it is known, ordinary and valid."""

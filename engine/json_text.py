@@ -7,9 +7,8 @@ only writes JSON. Strings are quoted by the C functions of that module.
 from __future__ import annotations
 
 from _json import encode_basestring, encode_basestring_ascii
-from collections.abc import Callable
 
-from engine.static_typing import Any
+from engine.static_typing import Any, Callable
 
 _CONSTANTS = {None: "null", True: "true", False: "false"}
 _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}

@@ -26,10 +26,9 @@ Differences from the paper (Dean and Ghemawat, "MapReduce", OSDI 2004)
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 
 from engine.mapreduce.job import Job, Pipeline
-from engine.static_typing import TYPE_CHECKING, Any
+from engine.static_typing import TYPE_CHECKING, Any, Sequence
 
 if TYPE_CHECKING:
     from engine.mapreduce.apps.stream import Stream

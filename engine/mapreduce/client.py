@@ -26,7 +26,7 @@ from engine.mapreduce.outputs.output_committer import (
     read_manifest,
 )
 from engine.mapreduce.request import MEMORY_BYTES_MIN, Request, Summary
-from engine.runtime.termination import Terminated, termination
+from engine.runtime.termination import Terminated, Termination
 
 __all__ = ["Request", "Summary", "Terminated", "run"]
 
@@ -45,7 +45,7 @@ def run(request: Request) -> Summary:
         path = request.out.removeprefix("file://").removeprefix("localhost")
         request = request._replace(out=unquote(path))
     try:
-        with termination():
+        with Termination():
             if not is_url(request.out):
                 return _run_steps(request)
             from engine.mapreduce.sinks.staging import run_staged

@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-from engine.static_typing import Any, ClassVar
+from engine.static_typing import Any, Callable, ClassVar, Iterable, Iterator, Mapping, Sequence
 
 Pair = tuple[Any, Any]
 MapFunction = Callable[[str, Any], Iterable[Pair]]

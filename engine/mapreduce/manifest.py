@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from engine import __version__
 from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import Request
-from engine.static_typing import Any
+from engine.static_typing import Any, Iterable
 
 
 def describe_output(

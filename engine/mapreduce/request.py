@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from engine.record import Record
-from engine.static_typing import TYPE_CHECKING, Any
+from engine.static_typing import TYPE_CHECKING, Any, Mapping
 
 if TYPE_CHECKING:
     from engine.mapreduce.job import Job
@@ -85,7 +83,7 @@ class Summary(Record):
     notes: dict[str, Any]
     warnings: tuple[str, ...] = ()
     """Warnings about inputs that the user may not have intended."""
-    counters: Mapping[str, int] = {}
+    counters: Mapping[str, int] = {}  # noqa: RUF012
     """Sums of `Job.increment`, by name."""
 
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import _thread
 import os
 import sys
-from collections.abc import Callable, Iterator
 from time import monotonic
 
 from engine.errors import JobFailed
@@ -29,7 +28,7 @@ from engine.mapreduce.outputs.output_committer import OutputDirectory, Part
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import ATTEMPT_OUTCOMES, Request, Summary, default_memory
 from engine.runtime.limits import own_peak_memory, usable_cores
-from engine.static_typing import Any
+from engine.static_typing import Any, Callable, Iterator
 from engine.storage.files import unlink_if_exists
 
 THREADS_MAX = 2

@@ -8,7 +8,8 @@ that are missing or unreadable set no limit. `root` precedes every path, for tes
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+
+from engine.static_typing import Iterator
 
 UNLIMITED = 1 << 62
 """Limits of this size or more mean "no limit": v1 then reports about 2**63 bytes."""

@@ -1,12 +1,10 @@
-"""SIGTERM as an exception, so that a terminated job cleans up after itself."""
+"""The end of a process: SIGTERM as an exception, so that a job cleans up, and buffered output."""
 
 from __future__ import annotations
 
 import _thread
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from engine.static_typing import TYPE_CHECKING, Any
 
@@ -28,21 +26,30 @@ def is_main_thread() -> bool:
     return threading is None or threading.current_thread() is threading.main_thread()
 
 
-@contextmanager
-def termination() -> Iterator[None]:
-    """Let SIGTERM unwind the stack instead of ending the process at once.
+def flush_streams() -> None:
+    """Flush stdout and stderr, since `os._exit` and signals discard buffered output."""
+    # The last one is for jobs that have replaced `sys.stdout`.
+    for stream in (sys.stdout, sys.stderr, sys.__stdout__):
+        if stream is not None:
+            try:
+                stream.flush()
+            except (AttributeError, OSError, ValueError):
+                pass  # the pipe's reader has exited, or the job has closed or replaced the stream
+
+
+class Termination:
+    """Context in which SIGTERM unwinds the stack instead of ending the process at once.
 
     Only in this process: one that is forked meanwhile has the handler that was set before.
     """
-    if not is_main_thread():
-        yield
-        return
-    before = signal.signal(signal.SIGTERM, _terminate)
-    _fork.handler = before
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)
+
+    def __enter__(self) -> None:
+        if is_main_thread():
+            self._before = _fork.handler = signal.signal(signal.SIGTERM, _terminate)
+
+    def __exit__(self, *error: object) -> None:
+        if is_main_thread():
+            signal.signal(signal.SIGTERM, self._before)
 
 
 def _terminate(signum: int, frame: object) -> None:
@@ -50,7 +57,7 @@ def _terminate(signum: int, frame: object) -> None:
 
 
 class _Fork:
-    """Gives forked processes the handler of SIGTERM that was set before `termination`.
+    """Gives forked processes the handler of SIGTERM that was set before `Termination`.
 
     The signal is blocked around a fork: until Python has set up the child, it drops signals that
     have handlers, and a parent that has sent one would wait forever.
@@ -61,7 +68,7 @@ class _Fork:
         self._masks = _thread._local()
 
     def prepare(self) -> None:
-        """Block SIGTERM if it has the handler of `termination`."""
+        """Block SIGTERM if it has the handler of `Termination`."""
         self._masks.before = None
         if signal.getsignal(signal.SIGTERM) is _terminate:
             self._masks.before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})

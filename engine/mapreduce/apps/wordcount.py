@@ -12,11 +12,9 @@ they separate words.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-
 from engine.errors import UsageError
 from engine.mapreduce.job import Job, Pair
-from engine.static_typing import Any, ClassVar
+from engine.static_typing import Any, Callable, ClassVar, Iterable, Iterator
 
 Find = Callable[[str], list[str]]
 

@@ -26,7 +26,6 @@ from engine.mapreduce.environments.job_environment import (
     JobEnvironment,
     poll_timeout,
 )
-from engine.mapreduce.execution.executor import flush_streams
 from engine.mapreduce.execution.task_runner import (
     TaskRunner,
     make_executor,
@@ -36,6 +35,7 @@ from engine.mapreduce.execution.task_runner import (
 from engine.runtime import child_setup
 from engine.runtime.interpreter import has_pidfd, pidfd_open
 from engine.runtime.limits import peak_memory_of
+from engine.runtime.termination import flush_streams
 from engine.sansio import Event, Job, Link, Nanos, ProcessExited, ProgressChanged, Received, Send
 from engine.static_typing import Any, NoReturn
 from engine.storage.files import write_all

@@ -25,6 +25,7 @@ from engine.mapreduce.inputs.splits import check_unchanged
 from engine.mapreduce.job import Job, job_counters
 from engine.mapreduce.messages import Committed, JobConfig, Map, Reduce, Reduced
 from engine.mapreduce.outputs.output_formats import OutputFormat
+from engine.runtime.termination import flush_streams
 from engine.static_typing import Any, NoReturn
 from engine.storage.files import is_disk_full, unlink_if_exists
 from engine.storage.sorted_runs import RunWriter, SegmentRange
@@ -311,17 +312,6 @@ def _exit_copy(error: BaseException | None) -> NoReturn:
         flush_streams()
     finally:
         os._exit(code & 0xFF)
-
-
-def flush_streams() -> None:
-    """Flush stdout and stderr, since `os._exit` and signals discard buffered output."""
-    # The last one is for jobs that have replaced `sys.stdout`.
-    for stream in (sys.stdout, sys.stderr, sys.__stdout__):
-        if stream is not None:
-            try:
-                stream.flush()
-            except (AttributeError, OSError, ValueError):
-                pass  # the pipe's reader has exited, or the job has closed or replaced the stream
 
 
 def _raise_os_error(error: OSError, path: str) -> NoReturn:

@@ -108,8 +108,8 @@ def _sample_place(
 
 def _sample_in_child(places: Iterator[Sample], timeout: float | None) -> tuple[list[Sample], bool]:
     """Return the samples that a child process has sent, and whether it was killed from outside."""
-    from engine.mapreduce.execution.executor import flush_streams
     from engine.mapreduce.scheduling.failure_tracker import was_killed
+    from engine.runtime.termination import flush_streams
 
     reader, writer = os.pipe()
     flush_streams()

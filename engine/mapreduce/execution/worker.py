@@ -14,7 +14,6 @@ from typing import Any
 from engine.errors import ConnectionFailed, EngineError
 from engine.kernels.process import set_title
 from engine.mapreduce import messages, progress
-from engine.mapreduce.execution.executor import flush_streams
 from engine.mapreduce.execution.task_runner import (
     TaskRunner,
     make_executor,
@@ -24,6 +23,7 @@ from engine.mapreduce.execution.task_runner import (
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.progress_pages import ProgressPages
 from engine.runtime.supervisor import parent_pipe
+from engine.runtime.termination import flush_streams
 from engine.wire.endpoint import Dialer
 
 CONNECT_SECONDS = 30.0

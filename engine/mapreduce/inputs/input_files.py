@@ -7,11 +7,10 @@ the first through a local copy.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
 
 from engine.mapreduce.store_url import is_store_url
 from engine.record import Record
-from engine.static_typing import Any
+from engine.static_typing import Any, Iterable, Mapping
 
 HEAD_BYTES = 4096
 """Number of bytes that are read to detect a format."""

@@ -13,8 +13,6 @@ from __future__ import annotations
 import os
 import stat
 from codecs import utf_8_decode
-from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 
 from engine.errors import JobFailed, NotFoundError, UsageError
@@ -34,7 +32,7 @@ from engine.mapreduce.inputs.record_types import COMPRESSED_SUFFIXES, record_typ
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs.output_committer import MANIFEST, STEPS, read_manifest
 from engine.mapreduce.store_url import is_store_url, parse_store_url
-from engine.static_typing import Any
+from engine.static_typing import Any, Container, Iterable, Iterator, Mapping, Sequence
 
 SMALL_INPUT_BYTES = 16 << 20
 """A kernel reads less than this sooner than workers start."""
@@ -86,13 +84,13 @@ def find_inputs(inputs: Iterable[str]) -> list[InputFile]:
     Errors name the file. Neither standard input nor the data at a URL is read.
     """
     found: dict[object, InputFile] = {}
-    paths: Counter[str] = Counter()
+    paths: dict[str, int] = {}
     for name in inputs:
         name = _path_of_file_url(name)
         is_file = name != "-" and not is_url(name)
         for key, entry in _find_local(name) if is_file else _find_other(name):
             if key not in found:
-                paths[entry.path] += 1
+                paths[entry.path] = paths.get(entry.path, 0) + 1
                 if paths[entry.path] > 1:  # URLs that differ only in their queries
                     numbered = f"{entry.path}#{paths[entry.path]}"
                     entry = entry._replace(path=numbered, given_path=numbered)
@@ -247,8 +245,9 @@ def distinct_names(inputs: list[InputFile]) -> dict[str, str]:
 
     The names are the paths as given, which `grep -r` prints too.
     """
-    count = Counter(os.path.basename(entry.path) for entry in inputs)
-    return {e.path: e.given_path for e in inputs if count[os.path.basename(e.path)] > 1}
+    names = sorted(os.path.basename(entry.path) for entry in inputs)
+    repeated = {name for name, following in pairwise(names) if name == following}
+    return {e.path: e.given_path for e in inputs if os.path.basename(e.path) in repeated}
 
 
 def _stat_input(path: str) -> tuple[int, InputFile]:

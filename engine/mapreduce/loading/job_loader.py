@@ -10,12 +10,10 @@ from __future__ import annotations
 import os
 import sys
 from _thread import get_ident
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
 from engine.mapreduce.job import Job, Pipeline
-from engine.static_typing import TYPE_CHECKING, Any
+from engine.static_typing import TYPE_CHECKING, Any, Callable, Mapping
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -243,8 +241,7 @@ def _import_module(module: str, app: str) -> ModuleType:
         raise UsageError(f"{app}: __main__ is not imported again; name the job by its file.")
     if os.getcwd() not in sys.path:  # a module in the working directory, as with `python -m`
         sys.path.append(os.getcwd())
-    with _wrap_import_errors(module, app):
-        __import__(module)  # not `importlib`, which a small job would import only for this
+    _run_import(module, app, lambda: __import__(module))
     return sys.modules[module]
 
 
@@ -262,20 +259,19 @@ def _import_file(path: str) -> ModuleType:
     folder = os.path.dirname(os.path.abspath(path))
     if folder not in sys.path:  # for modules beside the job's file
         sys.path.append(folder)
+    loader = spec.loader
     try:
-        with _wrap_import_errors(name, path):
-            spec.loader.exec_module(module)
+        _run_import(name, path, lambda: loader.exec_module(module))
     except _ImportEnded:
         pass
     return module
 
 
-@contextmanager
-def _wrap_import_errors(module: str, app: str) -> Iterator[None]:
-    """Convert exceptions during the import of a job's module to errors with their location."""
+def _run_import(module: str, app: str, load: Callable[[], object]) -> None:
+    """Import a job's module with `load`; convert its exceptions to errors with their location."""
     _importing.append((get_ident(), module))
     try:
-        yield
+        load()
     except EngineError:
         raise
     except ModuleNotFoundError as error:

@@ -22,14 +22,12 @@ journal is durable before the first rename, since it shows that outputs without 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Container
-from contextlib import suppress
 
 from engine.errors import EngineError, RefusedError
 from engine.json_text import json_text
 from engine.mapreduce.outputs.output_formats import OutputFormat, format_of_manifest, measure_file
 from engine.record import Record
-from engine.static_typing import TYPE_CHECKING, Any, BinaryIO
+from engine.static_typing import TYPE_CHECKING, Any, BinaryIO, Callable, Container
 from engine.storage.files import (
     DirectoryLock,
     remove_tree,
@@ -378,8 +376,10 @@ def _make_directory(path: str) -> None:
 
 def _sync_name(path: str) -> None:
     """Sync the directory that contains `path`, if this user may open it."""
-    with suppress(PermissionError):
+    try:
         sync_directory(os.path.dirname(path))
+    except PermissionError:
+        pass
 
 
 def _output_name(part: Part, form: OutputFormat) -> str:

@@ -9,16 +9,17 @@ job the same ones (`align`).
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from sys import version_info
 
 from engine.errors import JobFailed, UsageError
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.job import Job
 from engine.record import Record
-from engine.static_typing import Any, BinaryIO
+from engine.static_typing import TYPE_CHECKING, Any, BinaryIO, Callable, Iterator, Sequence
 from engine.storage.files import unlink_if_exists
+
+if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
 
 FORMATS = ("text", "csv", "jsonl", "parquet", "pairs")
 ZSTD_MODULE = "compression.zstd" if version_info >= (3, 14) else "backports.zstd"
@@ -108,13 +109,13 @@ class OutputFormat(Record):
         needs_rows = bool(job.native) and self.name != "text"
         is_table = self.name in ("csv", "parquet")
         if needs_rows:
-            with _replacing(path) as file:
+            with _Replacement(path) as file:
                 self._write_native_rows(job, path, file)
         if is_table:
-            with _replacing(path) as file, self.stream(file, "wb") as stream:
+            with _Replacement(path) as file, self.stream(file, "wb") as stream:
                 self._table_module().write_table(job, path, stream, self.compression)
         elif self.compression:
-            with _replacing(path) as file, self.stream(file, "wb") as stream:
+            with _Replacement(path) as file, self.stream(file, "wb") as stream:
                 for chunk in _chunks(path):
                     stream.write(chunk)
         return measure_file(path) if needs_rows or is_table or self.compression else None
@@ -148,6 +149,8 @@ class OutputFormat(Record):
 
         Equal data gives equal bytes: headers have neither a time nor a name.
         """
+        from contextlib import closing, nullcontext
+
         if not self._is_compressed_stream:
             return nullcontext(file)
         module = self._compression_module()
@@ -218,13 +221,20 @@ def _chunks(path: str) -> Iterator[bytes]:
             yield chunk
 
 
-@contextmanager
-def _replacing(path: str) -> Iterator[BinaryIO]:
-    """Yield a new file, which replaces `path` at the end, or is deleted after an error."""
-    temporary = f"{path}.new"
-    try:
-        with open(temporary, "wb") as file:
-            yield file
-        os.rename(temporary, path)
-    finally:
-        unlink_if_exists(temporary)
+class _Replacement:
+    """Context of a new file, which replaces `path` at the end, or is deleted after an error."""
+
+    def __init__(self, path: str) -> None:
+        self._path, self._temporary = path, f"{path}.new"
+
+    def __enter__(self) -> BinaryIO:
+        self._file = open(self._temporary, "wb")
+        return self._file
+
+    def __exit__(self, error: type[BaseException] | None, *details: object) -> None:
+        try:
+            self._file.close()
+            if error is None:
+                os.rename(self._temporary, self._path)
+        finally:
+            unlink_if_exists(self._temporary)

@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 
 from engine.errors import EngineError
 from engine.mapreduce import progress
-from engine.mapreduce.execution.executor import AttemptFailed, flush_streams, format_traceback
+from engine.mapreduce.execution.executor import AttemptFailed, format_traceback
 from engine.mapreduce.scheduling import failure_tracker
 from engine.mapreduce.scheduling.failure_tracker import (
     FailureTracker,
@@ -30,6 +30,7 @@ from engine.mapreduce.spark.messages import REDUCE, pack, unpack
 from engine.runtime.child_setup import become_child
 from engine.runtime.limits import peak_memory_of, raise_descriptor_limit
 from engine.runtime.progress_pages import PAGE_BYTES
+from engine.runtime.termination import flush_streams
 
 PAGE_SAMPLE_SECONDS = 0.05
 
