@@ -1,5 +1,8 @@
 """Fixed costs of a job, as counts: where it runs, which modules it imports, how often it syncs."""
 
+import errno
+import gzip
+import itertools
 import json
 import os
 import sys
@@ -11,7 +14,9 @@ import support
 
 import engine
 import engine_cmd.main
-from engine.mapreduce import client, runners
+from engine.mapreduce import client, runners, small_word_count
+from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES
+from engine.mapreduce.outputs import output_committer
 from engine.runtime.limits import usable_cores
 
 LIST_MODULES = """
@@ -23,7 +28,7 @@ assert main(sys.argv[1:]) == 0
 print(*set(sys.modules) - before)
 """
 SLOW = {"argparse", "json", "psutil", "shutil", "socket", "threading", "zmq"}
-OWN_MODULES_MAX = 75
+OWN_MODULES_MAX = 48
 """Each module adds about 0.3 ms to the start."""
 
 PID_JOB = """
@@ -69,7 +74,7 @@ def imported_by(folder, *arguments):
 @pytest.mark.parametrize("flags", [(), ("--json", "--fold-case", "--reducers=3")], ids=" ".join)
 def test_small_word_count_imports_no_slow_module(texts, tmp_path, flags):
     modules = imported_by(tmp_path, "mr", "run", "wordcount", texts, "--out", "out", *flags)
-    assert not modules & SLOW
+    assert not modules & {*SLOW, "contextlib", "enum", "msgpack", "random", "re", "typing"}
     own = {name for name in modules if name.startswith("engine")}
     assert "engine.kernels.words" in own
     assert len(own) <= OWN_MODULES_MAX, sorted(own)
@@ -81,18 +86,71 @@ def test_word_count_on_workers_imports_no_slow_module(texts, tmp_path):
     assert not imported_by(tmp_path, *command) & SLOW
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems have other calls")
-def test_small_word_count_syncs_only_its_output(texts, tmp_path, monkeypatch):
-    synced = []
+def test_small_word_count_waits_for_the_disk_three_times(texts, tmp_path, monkeypatch):
+    rounds = []
 
-    def record(fd):
-        synced.append(os.path.relpath(os.readlink(f"/proc/self/fd/{fd}"), tmp_path.resolve()))
+    def record(*paths):
+        rounds.append([os.path.relpath(path, tmp_path) for path in paths])
 
-    monkeypatch.setattr(os, "fsync", record)
-    monkeypatch.setattr(os, "fdatasync", record)
+    monkeypatch.setattr(output_committer, "sync_together", lambda paths: record(*paths))
+    monkeypatch.setattr(output_committer, "sync_directory", record)
+    for name in ("fsync", "fdatasync"):
+        monkeypatch.setattr(os, name, lambda fd: pytest.fail("another sync"), raising=False)
     client.run(client.Request("wordcount", (str(texts),), str(tmp_path / "out")))
-    assert all(path.startswith("out/.job/parts/part-") for path in synced[:10])
-    assert synced[10:] == ["out/.job/parts/manifest.json", "out/.job", "out", ".", "out", "out"]
+    files = [f"out/.job/parts/part-{number}" for number in range(10)]
+    first = [*files, "out/.job/parts/manifest.json", "out/.job", "out", "."]
+    assert rounds == [first, ["out"], ["out"]]
+
+
+def count_in_process(texts, out, **fields):
+    """Return the summary without its measurements, and the files."""
+    summary = client.run(client.Request("wordcount", (str(texts),), str(out), **fields))
+    summary.notes.pop("memory_bytes")
+    files = {path.name: path.read_bytes() for path in out.iterdir()}
+    return summary._replace(seconds=0, rss_max_bytes=0, output=""), files
+
+
+MANY_WORDS = " ".join(map("".join, itertools.product("abcdefghijklmnop", repeat=4))).encode()
+CONTENTS = {
+    "empty": b"",
+    "no words": b"1 2 3",
+    "marks": "nai\u0308ve \u0939\u093f\u0928\u094d\u0926\u0940 ÉCOLE école".encode(),
+    "malformed": b"word " * 1000 + b"caf\xe9 au lait " + b"word " * 1000,
+    "several splits": MANY_WORDS,
+}
+
+
+@pytest.mark.parametrize(
+    "options", [(), (("fold_case", "yes"), ("words", "letters"))], ids=["default", "options"]
+)
+@pytest.mark.parametrize("content", CONTENTS)
+def test_result_is_that_of_the_scheduler(tmp_path, monkeypatch, content, options):
+    text = tmp_path / "text"
+    text.write_bytes(CONTENTS[content])
+    expected = count_in_process(text, tmp_path / "inline", options=options, on="inline")
+    monkeypatch.setattr(runners, "choose_runner", lambda _: pytest.fail("the scheduler ran"))
+    assert count_in_process(text, tmp_path / "small", options=options) == expected
+
+
+@pytest.mark.parametrize("obstacle", ["full table", "full disk", "lost part", "compressed"])
+def test_scheduler_takes_over_an_unusual_job(tmp_path, monkeypatch, obstacle):
+    text = tmp_path / "text"
+    text.write_bytes(gzip.compress(MANY_WORDS) if obstacle == "compressed" else MANY_WORDS)
+    expected = count_in_process(text, tmp_path / "inline", on="inline")
+    write_parts = small_word_count._write_parts
+
+    def write_and_fail(*arguments):
+        parts = write_parts(*arguments)
+        if obstacle == "full disk":
+            raise OSError(errno.ENOSPC, "No space left on device")
+        assert obstacle == "lost part"
+        os.unlink(parts[3].path)
+        return parts
+
+    monkeypatch.setattr(small_word_count, "_write_parts", write_and_fail)
+    if obstacle == "full table":
+        monkeypatch.setattr(small_word_count, "default_memory", lambda workers: 1 << 20)
+    assert count_in_process(text, tmp_path / "small") == expected
 
 
 def test_output_and_result_do_not_depend_on_where_a_job_runs(texts, tmp_path):
@@ -106,12 +164,9 @@ def test_output_and_result_do_not_depend_on_where_a_job_runs(texts, tmp_path):
 
 
 def test_input_at_the_limit_gets_workers(tmp_path):
-    with open(tmp_path / "text", "wb") as file:
-        request = client.Request("wordcount", (file.name,), "out")
-        file.truncate(runners.INLINE_BYTES_MAX - 1)
-        assert runners.choose_runner(request)[0] is runners.run_small
-        file.truncate(runners.INLINE_BYTES_MAX)
-        assert runners.choose_runner(request)[0] in (runners.run_native, runners.run_local)
+    (tmp_path / "text").write_bytes(b"seven b\n" * (SMALL_INPUT_BYTES // 8))
+    result, _ = count_words(tmp_path / "text", tmp_path / "out")
+    assert result["workers"] == usable_cores()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="workers are forked on Linux")

@@ -115,4 +115,4 @@ def test_job_survives_a_crash_at_every_point(tmp_path, case):
         chosen = ci_or_full([pairs[point % len(pairs)]], pairs)
         if any(bench.crash(*CASES[case], point, fault, recovery) for recovery, fault in chosen):
             break
-    assert point > 15
+    assert point > 10

@@ -28,11 +28,11 @@ from engine.json_text import json_text
 from engine.mapreduce.outputs.output_formats import OutputFormat, format_of_manifest, measure_file
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any, BinaryIO, Callable, Container
+from engine.storage.concurrent_sync import sync_together
 from engine.storage.files import (
     DirectoryLock,
     remove_tree,
     sync_directory,
-    sync_file,
     unlink_if_exists,
     write_atomically,
 )
@@ -81,7 +81,6 @@ class OutputDirectory:
         self.has_plan = False
         """The job has started, and its plan is in the journal."""
         self._lock: DirectoryLock | None = None
-        self._path_synced = False
 
     # --- acquire and release ---
 
@@ -162,14 +161,12 @@ class OutputDirectory:
             self._lock = None
 
     def sync_path(self) -> None:
-        """Make the names of this directory and of `.job` durable, unless they are already.
+        """Make the name of the journal durable, with those of the directories that lead to it."""
+        sync_together(self._directories())
 
-        A killed job may have created them, so it does not matter whether this one has.
-        """
-        if not self._path_synced:
-            sync_directory(self.path)
-            _sync_name(self.path)
-            self._path_synced = True
+    def _directories(self) -> list[str]:
+        # A killed job may have created them, so it does not matter whether this one has.
+        return [self.job_path, self.path, *_readable_parent(self.path)]
 
     def read_journal(self) -> tuple[Any, ...]:
         """Return the journal's records. Raises DamagedData, RefusedError, OSError."""
@@ -287,12 +284,8 @@ class OutputDirectory:
         next_manifest = os.path.join(self.parts_path, MANIFEST)
         with open(next_manifest, "wb") as new:
             new.write(_manifest_bytes({"format": FORMAT, **manifest, "files": files}))
-        for path in (*(part.path for part in parts), next_manifest):
-            if os.path.exists(path):
-                with open(path, "rb", buffering=0) as file:
-                    sync_file(file.fileno())
-        sync_directory(self.job_path)
-        self.sync_path()
+        unplaced = [part.path for part in parts if os.path.exists(part.path)]
+        sync_together([*unplaced, next_manifest, *self._directories()])
         names = {_output_name(part, form) for part in parts}
         self._record_names(names)
         crash_point("publish synced")
@@ -371,15 +364,13 @@ def _make_directory(path: str) -> None:
     if not os.path.lexists(path):
         _make_directory(os.path.dirname(path))
         os.makedirs(path, exist_ok=True)
-        _sync_name(path)
+        sync_together(_readable_parent(path))
 
 
-def _sync_name(path: str) -> None:
-    """Sync the directory that contains `path`, if this user may open it."""
-    try:
-        sync_directory(os.path.dirname(path))
-    except PermissionError:
-        pass
+def _readable_parent(path: str) -> list[str]:
+    """Return the directory that contains `path`, unless this user may not open it for a sync."""
+    parent = os.path.dirname(path)
+    return [parent] if os.access(parent, os.R_OK) else []
 
 
 def _output_name(part: Part, form: OutputFormat) -> str:
