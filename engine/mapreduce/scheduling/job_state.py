@@ -6,10 +6,9 @@ journal. So a resumed job has exactly the state that the earlier coordinator had
 
 from __future__ import annotations
 
-from typing import Any
-
 from engine.mapreduce import messages
 from engine.mapreduce.messages import Counters, KeysSkipped, OutputAccepted, RunAccepted, RunDropped
+from engine.static_typing import Any
 
 
 class JobState:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from engine.mapreduce.messages import DeleteFiles
 from engine.mapreduce.scheduling.attempts import WorkerState
 from engine.sansio import Job, Nanos, Ready, Send, Write
+from engine.static_typing import Any
 
 
 class Outbox:

@@ -46,8 +46,6 @@ page, which name the current record. It fills in the `pages_path` and `slot` of 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from random import Random
-from typing import Any
 
 from engine import sansio
 from engine.mapreduce import messages
@@ -65,6 +63,10 @@ from engine.mapreduce.scheduling.scheduler_types import (
 )
 from engine.mapreduce.scheduling.worker_pool import WorkerPool
 from engine.sansio import Event, Link, Nanos, Ready
+from engine.static_typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from random import Random
 
 __all__ = ["JobProgress", "JobResult", "RecoveredJob", "Scheduler", "SchedulerConfig"]
 
@@ -79,7 +81,9 @@ class Scheduler:
     simulation checks the invariants of a whole cluster.
     """
 
-    def __init__(self, recovered: RecoveredJob, config: SchedulerConfig, rng: Random) -> None:
+    def __init__(
+        self, recovered: RecoveredJob, config: SchedulerConfig, rng: Random | None = None
+    ) -> None:
         # The scheduler uses no random numbers; `rng` is part of the common interface.
         self.config = config
         self.outcome: JobResult | None = None

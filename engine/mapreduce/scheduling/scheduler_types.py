@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from engine.mapreduce.messages import JobConfig
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
+from engine.static_typing import Any
 
 
 class SchedulerConfig(Record):
