@@ -11,7 +11,7 @@
 
 /* Pages of 2 MB save a third of the time on large tables, but their first touch is slow and
  * erratic, so small buffers do without. */
-#define MEMORY_HUGE_BYTES ((size_t)16 << 20)
+#define MEMORY_HUGE_BYTES ((size_t)4 << 20)
 #define MEMORY_PAGE_BYTES ((size_t)16 << 10) /* a multiple of every platform's page */
 
 static inline size_t memory_round(size_t bytes) {

@@ -1,10 +1,10 @@
 /* Finding, hashing and counting the words of a text, for one instruction set.
  *
  * Included once per level by simd_dispatch.h, which defines LEVEL(name) to give each level its own
- * names, and LEVEL_* for the instructions that it may use. simd_scan.h lists the edges of words; here
- * batches of words are loaded as keys and split by length without a jump per word (lengths are
- * unpredictable), room is reserved, and the counts are added.
+ * names, and LEVEL_* for the instructions that it may use. simd_scan.h lists the edges of words, and
+ * simd_keys.h loads a batch of them as keys; here room is reserved, and the counts are added.
  */
+#include "simd_keys.h"
 #include "simd_scan.h"
 
 /* --- hashing -------------------------------------------------------------------------------- */
@@ -62,18 +62,24 @@ static void LEVEL(rehash_longs)(long_slot *to, size_t slots, const long_slot *fr
     }
 }
 
-/* Count a word that is not in the slot it hashes to. */
+/* Count a word that is not in `home`, the slot it hashes to. The more frequent of the two words gets
+ * that slot, which saves mispredicted jumps. The other one can still be found: all slots between
+ * them are in use. */
 static __attribute__((noinline)) void
-LEVEL(probe_short)(word_table *table, uint64_t key, uint64_t hash) {
-    for (size_t at = hash;; at++) {
-        short_slot *slot = &table->shorts[at & (table->short_slots - 1)];
-        if (slot->key != key) {
-            if (slot->key) continue;
-            slot->key = key;
+LEVEL(probe_short)(word_table *table, uint64_t key, short_slot *home) {
+    short_slot *slot = home, *const end = table->shorts + table->short_slots;
+    while (slot->key != key) {
+        if (!slot->key) {
+            *slot = (short_slot){key, 1};
             table->short_keys++;
+            return;
         }
-        slot->count++;
-        return;
+        if (++slot == end) slot = table->shorts;
+    }
+    if (rarely(++slot->count > 2 * home->count)) {
+        short_slot frequent = *slot;
+        *slot = *home;
+        *home = frequent;
     }
 }
 
@@ -125,13 +131,12 @@ static inline uint64_t LEVEL(second_key)(const uint8_t *text, size_t length) {
 }
 
 /* Count words of more than 8 bytes: the first `count` of counter->longer. */
-static void LEVEL(count_longer)(word_counter *counter, const uint8_t *text, const uint32_t *edges,
-                                size_t count) {
+static void LEVEL(count_longer)(word_counter *counter, const uint8_t *text, size_t count) {
     word_table *table = &counter->table;
     uint64_t *first = counter->keys, *second = counter->seconds, *hashes = counter->hashes;
     size_t pairs = 0;
     for (size_t i = 0; i < count; i++) {
-        const uint32_t *edge = edges + 2 * counter->longer[i];
+        const uint32_t *edge = counter->longer + 2 * i;
         size_t length = edge[1] - edge[0];
         if (rarely(length > 16)) {
             LEVEL(count_text)(table, text + edge[0], length);
@@ -140,47 +145,38 @@ static void LEVEL(count_longer)(word_counter *counter, const uint8_t *text, cons
         memcpy(first + pairs, text + edge[0], 8);
         second[pairs] = LEVEL(second_key)(text + edge[0], length);
         hashes[pairs] = LEVEL(hash_pair)(first[pairs], second[pairs]);
+        __builtin_prefetch(&table->longs[hashes[pairs] & (table->long_slots - 1)], 1);
         pairs++;
     }
-    int prefetch = table->long_slots >= PREFETCH_BYTES / sizeof(long_slot);
-    for (size_t from = 0; from < pairs; from += PREFETCH_WORDS) {
-        size_t to = from + PREFETCH_WORDS < pairs ? from + PREFETCH_WORDS : pairs;
-        for (size_t i = from; prefetch && i < to; i++)
-            __builtin_prefetch(&table->longs[hashes[i] & (table->long_slots - 1)], 1);
-        for (size_t i = from; i < to; i++)
-            LEVEL(count_pair)(table, first[i], second[i], hashes[i]);
-    }
+    for (size_t i = 0; i < pairs; i++) LEVEL(count_pair)(table, first[i], second[i], hashes[i]);
 }
 
-/* Count words of up to 8 bytes: the first `count` of counter->keys. */
-static void LEVEL(count_shorts)(word_counter *counter, size_t count) {
+/* Count words of up to 8 bytes: the first `count` of counter->keys. Each slot is prefetched
+ * PREFETCH_AHEAD words before it is used. The keys behind the last one are old ones, or zero. */
+static __attribute__((noinline)) void LEVEL(count_shorts)(word_counter *counter, size_t count) {
     word_table *table = &counter->table;
     const uint64_t *keys = counter->keys;
     short_slot *const slots = table->shorts; /* stays where it is: room has been reserved */
+    short_slot **homes = counter->homes;
     const size_t mask = table->short_slots - 1;
-    uint64_t hashes[PREFETCH_WORDS];
-    int prefetch = mask >= PREFETCH_BYTES / sizeof(short_slot);
-    for (size_t here; count; keys += here, count -= here) {
-        here = count < PREFETCH_WORDS ? count : PREFETCH_WORDS;
-        for (size_t i = 0; i < here; i++) hashes[i] = LEVEL(hash_key)(keys[i]);
-        for (size_t i = 0; prefetch && i < here; i++)
-            __builtin_prefetch(&slots[hashes[i] & mask], 1);
-        for (size_t i = 0; i < here; i++) {
-            short_slot *slot = &slots[hashes[i] & mask];
-            if (usually(slot->key == keys[i]))
-                slot->count++;
-            else
-                LEVEL(probe_short)(table, keys[i], hashes[i]);
-        }
+    for (size_t i = 0; i < PREFETCH_AHEAD; i++)
+        __builtin_prefetch(homes[i] = &slots[LEVEL(hash_key)(keys[i]) & mask], 1);
+#pragma GCC unroll 4
+    for (size_t i = 0; i < count; i++) {
+        size_t next = i + PREFETCH_AHEAD;
+        __builtin_prefetch(homes[next] = &slots[LEVEL(hash_key)(keys[next]) & mask], 1);
+        if (usually(homes[i]->key == keys[i]))
+            homes[i]->count++;
+        else
+            LEVEL(probe_short)(table, keys[i], homes[i]);
     }
 }
 
 /* Bytes of arena that the words of more than 16 bytes among counter->longer need, at most. */
-static count_result LEVEL(measure_longer)(word_counter *counter, const uint32_t *edges,
-                                          size_t count, size_t *bytes) {
+static count_result LEVEL(measure_longer)(word_counter *counter, size_t count, size_t *bytes) {
     *bytes = 0;
     for (size_t i = 0; i < count; i++) {
-        const uint32_t *edge = edges + 2 * counter->longer[i];
+        const uint32_t *edge = counter->longer + 2 * i;
         size_t length = edge[1] - edge[0];
         if (rarely(length > WORD_BYTES_MAX)) {
             counter->stop = edge[0];
@@ -194,17 +190,8 @@ static count_result LEVEL(measure_longer)(word_counter *counter, const uint32_t 
 /* Count `count` words, all or (when there is no room) none. */
 static count_result LEVEL(count_batch)(word_counter *counter, const uint8_t *text,
                                        const uint32_t *edges, size_t count, int force) {
-    size_t shorts = 0, longer = 0, bytes;
-    for (size_t i = 0; i < count; i++) {
-        uint32_t from = edges[2 * i], length = edges[2 * i + 1] - from;
-        uint64_t key;
-        memcpy(&key, text + from, 8);
-        counter->keys[shorts] = key & (~(uint64_t)0 >> ((64 - 8 * length) & 63));
-        shorts += length <= 8;
-        counter->longer[longer] = (uint32_t)i;
-        longer += length > 8;
-    }
-    count_result result = LEVEL(measure_longer)(counter, edges, longer, &bytes);
+    size_t shorts = LEVEL(split_words)(counter, text, edges, count), longer = count - shorts, bytes;
+    count_result result = LEVEL(measure_longer)(counter, longer, &bytes);
     if (result != COUNT_DONE) return result;
     switch (word_table_reserve(&counter->table, shorts, longer, bytes, force, LEVEL(rehash_shorts),
                                LEVEL(rehash_longs))) {
@@ -213,7 +200,7 @@ static count_result LEVEL(count_batch)(word_counter *counter, const uint8_t *tex
     case RESERVE_DONE: break;
     }
     LEVEL(count_shorts)(counter, shorts);
-    LEVEL(count_longer)(counter, text, edges, longer);
+    LEVEL(count_longer)(counter, text, longer);
     counter->words += count;
     return COUNT_DONE;
 }

@@ -24,60 +24,65 @@ static const uint8_t word_places[64] __attribute__((aligned(64))) = {
     22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43,
     44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63};
 
+/* For each byte, the positions of its ones, one to a byte. */
+static uint64_t ones_of[256];
+/* For each mask of four lanes of 64 bits, the permutation that moves its lanes to the front. */
+static uint32_t lanes_to_front[16][8] __attribute__((aligned(32)));
+
+__attribute__((constructor)) static void words_prepare_tables(void) {
+    for (unsigned byte = 0; byte < 256; byte++)
+        for (unsigned bit = 8; bit--;)
+            if (byte >> bit & 1) ones_of[byte] = ones_of[byte] << 8 | bit;
+    for (unsigned mask = 0; mask < 16; mask++)
+        for (unsigned half = 0; half < 8; half++)
+            lanes_to_front[mask][half] = 2 * (ones_of[mask] >> 8 * (half / 2) & 255) + half % 2;
+}
+
+/* Enable more instructions for the code between the two; Clang and GCC have different pragmas. */
+#define PRAGMA(text) _Pragma(#text)
+#if defined(__clang__)
+#define TARGET_BEGIN(features) \
+    PRAGMA(clang attribute push(__attribute__((target(features))), apply_to = function))
+#define TARGET_END PRAGMA(clang attribute pop)
+#else
+#define TARGET_BEGIN(features) PRAGMA(GCC push_options) PRAGMA(GCC target(features))
+#define TARGET_END PRAGMA(GCC pop_options)
+#endif
+
 #define LEVEL_IS sse2
 #define LEVEL_SSE2 1
 #include "simd_count.h"
 #undef LEVEL_IS
 
-/* Enable more instructions for the code below; Clang and GCC have different pragmas. */
+/* Each level keeps the LEVEL_* of those before it; the code tests for the highest one first. */
+TARGET_BEGIN("sse4.2,popcnt")
+#define LEVEL_IS sse42
 #define LEVEL_CRC 1
 #define LEVEL_POPCOUNT 1
-#if defined(__clang__)
-#pragma clang attribute push(__attribute__((target("sse4.2,popcnt"))), apply_to = function)
-#else
-#pragma GCC push_options
-#pragma GCC target("sse4.2,popcnt")
-#endif
-#define LEVEL_IS sse42
 #include "simd_count.h"
 #undef LEVEL_IS
-#undef LEVEL_SSE2
-#if defined(__clang__)
-#pragma clang attribute pop
-#pragma clang attribute push(__attribute__((target("sse4.2,popcnt,avx2,bmi,bmi2,lzcnt"))), \
-                             apply_to = function)
-#else
-#pragma GCC pop_options
-#pragma GCC push_options
-#pragma GCC target("sse4.2,popcnt,avx2,bmi,bmi2,lzcnt")
-#endif
+TARGET_END
+
+TARGET_BEGIN("sse4.2,popcnt,avx2,bmi,bmi2")
 #define LEVEL_IS avx2
 #define LEVEL_AVX2 1
 #include "simd_count.h"
 #undef LEVEL_IS
-#undef LEVEL_AVX2
-#if defined(__clang__)
-#pragma clang attribute pop
-#pragma clang attribute push(                                                                      \
-    __attribute__((target(                                                                         \
-        "sse4.2,popcnt,avx2,bmi,bmi2,lzcnt,avx512f,avx512bw,avx512vl,avx512vbmi,avx512vbmi2"))), \
-    apply_to = function)
-#else
-#pragma GCC pop_options
-#pragma GCC push_options
-#pragma GCC target( \
-    "sse4.2,popcnt,avx2,bmi,bmi2,lzcnt,avx512f,avx512bw,avx512vl,avx512vbmi,avx512vbmi2")
-#endif
+TARGET_END
+
+TARGET_BEGIN("sse4.2,popcnt,avx2,bmi,bmi2,avx512f,avx512bw,avx512vl")
 #define LEVEL_IS avx512
 #define LEVEL_AVX512 1
 #include "simd_count.h"
 #undef LEVEL_IS
-#undef LEVEL_AVX512
-#if defined(__clang__)
-#pragma clang attribute pop
-#else
-#pragma GCC pop_options
-#endif
+TARGET_END
+
+TARGET_BEGIN("sse4.2,popcnt,avx2,bmi,bmi2,avx512f,avx512bw,avx512vl,avx512vbmi2")
+#define LEVEL_IS avx512vbmi2
+#define LEVEL_VBMI2 1
+#include "simd_count.h"
+#undef LEVEL_IS
+TARGET_END
 
 static int words_have_sse42(void) {
     return __builtin_cpu_supports("sse4.2") && __builtin_cpu_supports("popcnt");
@@ -90,8 +95,11 @@ static int words_have_avx2(void) {
 
 static int words_have_avx512(void) {
     return words_have_avx2() && __builtin_cpu_supports("avx512bw") &&
-           __builtin_cpu_supports("avx512vl") && __builtin_cpu_supports("avx512vbmi") &&
-           __builtin_cpu_supports("avx512vbmi2");
+           __builtin_cpu_supports("avx512vl");
+}
+
+static int words_have_avx512vbmi2(void) {
+    return words_have_avx512() && __builtin_cpu_supports("avx512vbmi2");
 }
 
 #elif defined(__aarch64__)
@@ -119,6 +127,7 @@ static const words_level words_levels[] = {
     {"sse4.2", words_have_sse42, count_text_words_sse42},
     {"avx2", words_have_avx2, count_text_words_avx2},
     {"avx512", words_have_avx512, count_text_words_avx512},
+    {"avx512vbmi2", words_have_avx512vbmi2, count_text_words_avx512vbmi2},
 #elif defined(__aarch64__)
     {"neon", words_have_always, count_text_words_neon},
 #endif

@@ -194,7 +194,7 @@ static inline int LEVEL(ones)(uint64_t mask) {
  * 64 entries, more than there are: EDGES_SLACK. */
 static inline uint32_t *LEVEL(list_edges)(uint32_t *edge, uint64_t changes, uint32_t base) {
     int count = LEVEL(ones)(changes);
-#if LEVEL_AVX512
+#if LEVEL_VBMI2
     const __m512i places = _mm512_load_si512(word_places);
     __m512i packed = _mm512_maskz_compress_epi8(changes, places);
     __m512i bases = _mm512_set1_epi32((int)base);
@@ -202,6 +202,24 @@ static inline uint32_t *LEVEL(list_edges)(uint32_t *edge, uint64_t changes, uint
         __m512i wide = _mm512_cvtepu8_epi32(_mm512_castsi512_si128(packed));
         _mm512_storeu_si512(edge + 16 * part, _mm512_add_epi32(bases, wide));
         packed = _mm512_shuffle_i64x2(packed, packed, 0x39); /* the next 16 bytes to the front */
+    }
+#elif LEVEL_AVX512
+    __m512i places = _mm512_cvtepu8_epi32(_mm_load_si128((const void *)word_places));
+    places = _mm512_add_epi32(places, _mm512_set1_epi32((int)base));
+    uint32_t *to = edge;
+    for (int part = 0; part < 4; part++, changes >>= 16) {
+        _mm512_storeu_si512(to, _mm512_mask_compress_epi32(places, (__mmask16)changes, places));
+        to += __builtin_popcount((uint16_t)changes);
+        places = _mm512_add_epi32(places, _mm512_set1_epi32(16));
+    }
+#elif LEVEL_AVX2
+    __m256i bases = _mm256_set1_epi32((int)base);
+    uint32_t *to = edge;
+    for (int part = 0; part < 8; part++, changes >>= 8) {
+        __m256i places = _mm256_cvtepu8_epi32(_mm_loadl_epi64((const void *)&ones_of[changes & 255]));
+        _mm256_storeu_si256((void *)to, _mm256_add_epi32(bases, places));
+        to += __builtin_popcount(changes & 255);
+        bases = _mm256_add_epi32(bases, _mm256_set1_epi32(8));
     }
 #else
     /* Words end after about five letters: 16 edges a block are usual, so the jumps here are on

@@ -9,8 +9,7 @@
 #define EDGES 2048u     /* listed before their words are counted: fits the first-level cache */
 #define EDGES_SLACK 128 /* what one block of 64 bytes may add, and write beyond */
 #define WORDS_LEAST 128 /* fewer at a time are not worth their while: then the table is full */
-#define PREFETCH_WORDS 64
-#define PREFETCH_BYTES ((size_t)1 << 20) /* of a table: larger ones miss the second-level cache */
+#define PREFETCH_AHEAD 32 /* words; at most EDGES_SLACK / 2 */
 
 #define CHUNK_BYTES ((size_t)256 << 10) /* read at a time: in cache when its words are counted */
 #define BUFFER_BYTES ((size_t)1 << 20)  /* for reading, and for writing sections ... */
@@ -45,8 +44,9 @@ struct word_counter {
     size_t buffer_bytes; /* mapped */
     misfit_list misfits;
     uint32_t edges[EDGES + EDGES_SLACK];
-    uint32_t longer[EDGES / 2 + EDGES_SLACK];
+    uint32_t longer[EDGES + EDGES_SLACK]; /* edges of the words of more than 8 bytes */
     uint64_t keys[EDGES / 2 + EDGES_SLACK];
+    short_slot *homes[EDGES / 2 + EDGES_SLACK];
     uint64_t seconds[EDGES / 2 + EDGES_SLACK];
     uint64_t hashes[EDGES / 2 + EDGES_SLACK];
 };
