@@ -1,16 +1,19 @@
-/* Merge of sorted segments of counted words: direct comparison for two, a loser tree for more.
+/* Merge of sorted segments of counted words: direct comparison for two, a loser tree or a scan for
+ * more.
  *
  * In a loser tree every inner node stores the loser of the match played there. When the winner
  * advances, only the matches on its path to the root are repeated: log2(k) comparisons a record, each
- * with one stored opponent.
+ * of which waits for the one before.
  *
- * A plain hash table that is sorted once at the end was measured with 17 to 130 segments and 5 to 30
- * records a key. It was slower than a branch-free loser tree in all four cases, and needs more memory.
- * A table with prefetching was not tried.
+ * A scan looks at all k segments once for each distinct key. That is cheaper if many of them have the
+ * key, as the runs of many workers do. The merge chooses between the two after every MERGE_ROUND keys.
  */
 #ifndef ENGINE_LOSER_TREE_H
 #define ENGINE_LOSER_TREE_H
 #include "count_merge.h"
+
+#define MERGE_ROUND 1024
+#define MERGE_SCAN_SHARE 8 /* scan if a key is in at least one of so many segments, on average */
 
 /* Both cursors may be at their end. */
 static int merge_two(counts_cursor *a, counts_cursor *b, counts_merge *merge) {
@@ -64,9 +67,12 @@ static inline size_t merge_replay(const counts_cursor *cursors, size_t *losers, 
     return winner;
 }
 
-static int merge_many(counts_cursor *cursors, size_t *losers, size_t count, counts_merge *merge) {
+/* Merge the next MERGE_ROUND keys. Returns the number of records read: 0 at the end, -1 on failure. */
+static int64_t merge_by_tree(counts_cursor *cursors, size_t *losers, size_t count,
+                             counts_merge *merge) {
+    int64_t records = 0;
     size_t winner = merge_play(cursors, losers, count, 1);
-    while (cursors[winner].key.length != COUNTS_END) {
+    for (int keys = 0; keys < MERGE_ROUND && cursors[winner].key.length != COUNTS_END; keys++) {
         counts_key key;
         uint64_t sum = 0;
         if (counts_begin_record(merge, &cursors[winner].key, &key) < 0) return -1;
@@ -75,10 +81,61 @@ static int merge_many(counts_cursor *cursors, size_t *losers, size_t count, coun
                 return counts_overflow(merge);
             if (counts_advance(cursors + winner, merge) < 0) return -1;
             winner = merge_replay(cursors, losers, count, winner);
+            records++;
         } while (counts_equal(&cursors[winner].key, &key));
         if (counts_end_record(merge, sum) < 0) return -1;
     }
-    return 0;
+    return records;
+}
+
+/* List the indexes of the smallest of `heads` in `found`; returns how many there are. */
+static inline size_t merge_find_least(const uint64_t *heads, size_t count, size_t *found) {
+    uint64_t least = UINT64_MAX;
+    size_t ties = 0;
+    for (size_t i = 0; i < count; i++) least = heads[i] < least ? heads[i] : least;
+    for (size_t i = 0; i < count; i++) {
+        found[ties] = i;
+        ties += heads[i] == least;
+    }
+    return ties;
+}
+
+/* Like `merge_by_tree`. `heads` gets the first 8 bytes of each cursor's key, side by side. */
+static int64_t merge_by_scan(counts_cursor *cursors, size_t *found, uint64_t *heads, size_t count,
+                             counts_merge *merge) {
+    int64_t records = 0;
+    for (size_t i = 0; i < count; i++) heads[i] = cursors[i].key.high;
+    for (int keys = 0; keys < MERGE_ROUND; keys++) {
+        size_t ties = merge_find_least(heads, count, found);
+        const counts_key *least = &cursors[found[0]].key;
+        for (size_t i = 1; i < ties; i++)
+            if (counts_before(&cursors[found[i]].key, least)) least = &cursors[found[i]].key;
+        if (least->length == COUNTS_END) break;
+        counts_key key;
+        uint64_t sum = 0;
+        if (counts_begin_record(merge, least, &key) < 0) return -1;
+        for (size_t i = 0; i < ties; i++) {
+            counts_cursor *cursor = cursors + found[i];
+            if (!counts_equal(&cursor->key, &key)) continue;
+            if (COUNTS_UNLIKELY(__builtin_add_overflow(sum, cursor->count, &sum)))
+                return counts_overflow(merge);
+            if (counts_advance(cursor, merge) < 0) return -1;
+            heads[found[i]] = cursor->key.high;
+            records++;
+        }
+        if (counts_end_record(merge, sum) < 0) return -1;
+    }
+    return records;
+}
+
+static int merge_many(counts_cursor *cursors, size_t *indexes, uint64_t *heads, size_t count,
+                      counts_merge *merge) {
+    int64_t records = MERGE_ROUND; /* of the last round; at first, assume that no key is repeated */
+    while (records > 0)
+        records = (uint64_t)records * MERGE_SCAN_SHARE >= MERGE_ROUND * (uint64_t)count
+                      ? merge_by_scan(cursors, indexes, heads, count, merge)
+                      : merge_by_tree(cursors, indexes, count, merge);
+    return (int)records;
 }
 
 /* Return the window size with which `count` windows and the output fit in `memory`, if possible. */
@@ -105,20 +162,22 @@ static int merge_stream(const merge_segment *segments, size_t count, uint64_t me
                         counts_merge *merge) {
     size_t places = count < 2 ? 2 : count;
     counts_cursor *cursors = calloc(places, sizeof *cursors);
-    size_t *losers = calloc(places, sizeof *losers);
-    int result = cursors && losers ? 0 : blocks_failed(&merge->failure, ENOMEM);
+    size_t *indexes = calloc(places, sizeof *indexes);
+    uint64_t *heads = calloc(places, sizeof *heads);
+    int result = cursors && indexes && heads ? 0 : blocks_failed(&merge->failure, ENOMEM);
     for (size_t i = 0; i < count && !result; i++) {
         result = merge_open(cursors + i, segments, i, merge_window(count, memory), merge);
         if (!result) result = counts_advance(cursors + i, merge);
     }
-    if (!result && count > 2) result = merge_many(cursors, losers, count, merge);
+    if (!result && count > 2) result = merge_many(cursors, indexes, heads, count, merge);
     if (!result && count <= 2) {
         for (size_t i = count; i < 2; i++) cursors[i].key = counts_end;
         result = merge_two(cursors, cursors + 1, merge);
     }
     for (size_t i = 0; cursors && i < count; i++) counts_close_cursor(cursors + i);
     free(cursors);
-    free(losers);
+    free(indexes);
+    free(heads);
     return result;
 }
 

@@ -205,6 +205,17 @@ def test_many_segments(folder: Path, runs: list[Records], per_block: int, memory
     check(folder, runs, per_block, memory)
 
 
+@pytest.mark.parametrize("stem", [b"", b"8 bytes ", b"\xff" * 8, b"more than 16 bytes "])
+def test_shared_and_separate_keys_in_turns(folder: Path, stem: bytes) -> None:
+    """The merge changes between its loser tree and its scan, in both directions."""
+    runs: list[Records] = [[] for _ in range(12)]
+    for number in range(9000):
+        shared = number // 2250 % 2
+        for index in range(number % 5, 12, 2) if shared else [number % 12]:
+            runs[index].append((b"%s%04d" % (stem, number), index + 1))
+    assert to_text(folder, [segment_of(run) for run in runs]) == text_of(expected_of(runs))
+
+
 def words(first: int, last: int, step: int = 1, width: int = 7) -> Records:
     return [(b"%0*d" % (width, i), i % 300 + 1) for i in range(first, last, step)]
 
