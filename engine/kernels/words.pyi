@@ -15,7 +15,7 @@ class WordTooLong(ValueError):
     offset: int
 
 def isa_levels() -> tuple[str, ...]:
-    """Return the usable instruction sets, slowest first: "portable", ..., "avx2"."""
+    """Return the usable instruction sets, slowest first: "portable", ..., "avx512vbmi2"."""
 
 class WordTable:
     """Table of word counts, bounded by `memory` bytes including scratch space for sorting."""

@@ -1,11 +1,13 @@
-"""Native executor: options for the kernel, and the number of reads with malformed text."""
+"""Native executor: options for the kernel, reads with malformed text, and memory."""
 
 from __future__ import annotations
 
+import json
 import shutil
 from pathlib import Path
 
 import pytest
+from support import ci_or_full, engine
 
 from engine.mapreduce import messages as m
 from engine.mapreduce import progress
@@ -59,3 +61,20 @@ def test_run_that_is_replaced_by_another_is_not_reduced(tmp_path: Path) -> None:
     with pytest.raises(AttemptFailed, match="not the run that was reported") as raised:
         executor.reduce(m.Reduce(4, 1, tuple(runs)))
     assert (raised.value.reason, raised.value.run) == ("run", 1)
+
+
+def test_memory_of_a_worker_does_not_grow_with_the_input(tmp_path: Path) -> None:
+    words = [bytes(b"abcdefghij"[int(digit)] for digit in str(n)) for n in range(2000)]
+    block = b" ".join(word * repeats for word in words for repeats in (1, 3, 6)) + b"\n"
+    text, peaks = tmp_path / "text", []
+    for megabytes in (8, ci_or_full(ci=80, full=2000)):
+        blocks = (megabytes << 20) // len(block)
+        with open(text, "wb") as file:
+            file.writelines([block] * blocks)
+        out = str(tmp_path / f"out-{megabytes}")
+        ran = engine("mr", "run", "wordcount", str(text), "--workers", "1", "--json", "--out", out)
+        summary = json.loads(ran.out)
+        assert summary["words"] == blocks * 3 * len(words)
+        peaks.append(summary["rss_max_bytes"])
+    text.unlink()
+    assert 0 < peaks[1] < peaks[0] + (4 << 20)
