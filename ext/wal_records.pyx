@@ -37,7 +37,6 @@ cdef enum:
     STATE = 2
     BASE = 3
     LOST = 4
-    COMMAND = 1  # entry kind of commands
     CONFIG = 2  # entry kind of configuration changes, whose indexes are reported separately
 
 
@@ -58,14 +57,6 @@ def record_size(tuple entries not None):
     for entry in entries:
         total += HEAD + records_padded(PyBytes_GET_SIZE(_body(entry)))
     return total
-
-
-def command_size(tuple entries not None):
-    """Return `record_size` if any of these entries is a command with a body, otherwise 0."""
-    for entry in entries:
-        if PyBytes_GET_SIZE(_body(entry)) and <object>PyTuple_GET_ITEM(entry, 1) == COMMAND:
-            return record_size(entries)
-    return 0
 
 
 cdef bytes _body(object entry):

@@ -13,9 +13,6 @@ PackedColumns = tuple[
 def record_size(entries: tuple[Entry, ...]) -> int:
     """Return the size of the records of these entries. TypeError if a body is not bytes."""
 
-def command_size(entries: tuple[Entry, ...]) -> int:
-    """Return `record_size` if any of these entries is a command with a body, otherwise 0."""
-
 class RecordBatch:
     """Consecutive log records in a buffer of fixed size.
 

@@ -15,13 +15,13 @@ from engine.raft.membership import decode_configuration
 from engine.raft.messages import MESSAGES, AppendEntries, AppendReply, InstallSnapshot
 from engine.raft.node import Raft
 from engine.sansio import Link
-from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry
+from engine.storage.entries import COMMAND, CONFIG, NOOP
 from engine.wire.codec import DecodeError
 
 __all__ = ["MESSAGES", "NUMBER_MAX", "ValidatingRaft", "is_valid"]
 
 NUMBER_MAX = 1 << 62
-ENTRY_KINDS = (NOOP, COMMAND, CONFIG)
+PLAIN_KINDS = (COMMAND, NOOP)
 
 
 class ValidatingRaft(Raft):
@@ -72,14 +72,12 @@ def _entries_are_valid(raft: Raft, request: AppendEntries) -> bool:
     """Return whether terms do not decrease, checksums match, and no committed entry would
     change."""
     term = request.previous_term
-    for entry in request.entries:
-        if not term <= entry.term <= request.term or entry.kind not in ENTRY_KINDS:
+    for entry_term, kind, crc, body in request.entries:
+        if not term <= entry_term <= request.term or crc32c(body) != crc:
             return False
-        if crc32c(entry.body) != entry.crc:
+        if kind not in PLAIN_KINDS and not (kind == CONFIG and _configuration_is_valid(body)):
             return False
-        if entry.kind == CONFIG and not _configuration_is_valid(entry):
-            return False
-        term = entry.term
+        term = entry_term
     if request.previous >= raft.commit_index:
         return True
     decided = request.entries[: raft.commit_index - request.previous]
@@ -89,8 +87,8 @@ def _entries_are_valid(raft: Raft, request: AppendEntries) -> bool:
     return True
 
 
-def _configuration_is_valid(entry: Entry) -> bool:
+def _configuration_is_valid(body: bytes) -> bool:
     try:
-        return bool(decode_configuration(entry.body).voters)
+        return bool(decode_configuration(body).voters)
     except DecodeError:
         return False

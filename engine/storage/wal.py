@@ -16,8 +16,8 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Self
 
-from engine.kernels.wal_records import RecordBatch, command_size, record_size
-from engine.storage.entries import Append, Entry, HardState, LogEnd, SnapshotMarker
+from engine.kernels.wal_records import RecordBatch, record_size
+from engine.storage.entries import COMMAND, Append, Entry, HardState, LogEnd, SnapshotMarker
 from engine.storage.filesystem import Directory, File
 from engine.storage.log_format import (
     HEAD_BYTES,
@@ -49,6 +49,10 @@ __all__ = ["DiskFull", "WalConfig", "WriteAheadLog"]
 
 RESERVE_MAX = 64 << 10  # bytes kept for hard states and bases when appends are refused
 LogWrite = Append | HardState | SnapshotMarker
+
+
+def _has_commands(write: LogWrite) -> bool:
+    return isinstance(write, Append) and any(e.kind == COMMAND and e.body for e in write.entries)
 
 
 class WriteAheadLog:
@@ -158,29 +162,46 @@ class WriteAheadLog:
 
         Raises DiskFull without any effect; OSError.
         """
-        groups: tuple[int, ...] = ()
-        size = command_bytes = 0
-        for write in writes:
-            if write.group not in groups:
-                groups += (write.group,)
-            if type(write) is Append:
-                size += record_size(write.entries)
-                # No-op entries and configurations may use the reserve, as votes do.
-                command_bytes += command_size(write.entries)
-            else:
-                size += encoded_size(write)
-        state_groups = groups if groups == self._last_groups else self._with_last_groups(groups)
         with self._lock:
-            plain, self._reserved_bytes = command_bytes > self._reserved_bytes, 0
-            batch = self._new_batch(size + STATE_BYTES * len(state_groups), plain)
-            for write in writes:
-                self._add_write(batch, write)
-            for number in state_groups:
-                self._groups[number].write_state(batch)
-            self._add_batch(batch, groups, state_groups)
+            if len(writes) != 1 or not self._continue_group(writes[0]):
+                self._append_batch(writes)
             if not deferred:
                 self.flush()
         return self._end
+
+    def _continue_group(self, write: LogWrite) -> bool:
+        """Append as `_append_batch` does, in the most common case: entries of the only group that
+        the last batches wrote to, with space in the active segment. Return False in any other."""
+        if type(write) is not Append or self._deferred_write or self._failed:
+            return False
+        number, first, entries = write
+        size = record_size(entries)
+        fits = self._end + size + STATE_BYTES + self._reserve <= self._active.limit
+        if not (fits and self._last_groups == self._state_groups == (number,)):
+            return False
+        group, self._reserved_bytes = self._groups[number], 0
+        seed = self._active.seed
+        batch = RecordBatch(size + STATE_BYTES, seed, self._end, self._chain, self._durable)
+        group.write_entries(batch, first, entries)
+        self._cache.add(group, batch.position, size)
+        group.write_state(batch)
+        self._add_records(batch)
+        group.pin(self._end)
+        return True
+
+    def _append_batch(self, writes: Sequence[LogWrite]) -> None:
+        groups = tuple(dict.fromkeys([write.group for write in writes]))
+        state_groups = self._with_last_groups(groups)
+        size = sum(map(encoded_size, writes)) + STATE_BYTES * len(state_groups)
+        # No-op entries and configurations may use the reserve, as votes do.
+        command_bytes = sum([encoded_size(write) for write in writes if _has_commands(write)])
+        plain, self._reserved_bytes = command_bytes > self._reserved_bytes, 0
+        batch = self._new_batch(size, plain)
+        for write in writes:
+            self._add_write(batch, write)
+        for number in state_groups:
+            self._groups[number].write_state(batch)
+        self._add_batch(batch, groups, state_groups)
 
     def _with_last_groups(self, groups: tuple[int, ...]) -> tuple[int, ...]:
         return tuple(dict.fromkeys(groups + self._last_groups))
@@ -267,8 +288,7 @@ class WriteAheadLog:
         """
         if self._failed is not None:
             raise self._failed
-        if self._deferred_write is not None:
-            self.flush()
+        self.flush()
         rest = self._active.limit - self._end - size
         if rest < 0 or (plain and rest < self._reserve):
             self._provide_segment(size, plain, rest)

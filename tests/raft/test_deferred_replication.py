@@ -45,3 +45,16 @@ def test_deferred_bytes_add_up(cluster: Cluster) -> None:
         for line in ("deliver 1>2", "deliver 2>1"):
             cluster.run(line)
     assert entry_receivers(cluster.run("propose 1 " + "x" * (LARGE_BYTES // 4))) == [2, 3]
+
+
+def test_deferred_follower_gets_no_commit_notice() -> None:
+    """A lone writer causes one message per delay, even if commit notices are due sooner."""
+    cluster = Cluster()
+    for line in ("set replication_delay=10000000", "cluster 3", "elect 1", "settle"):
+        cluster.run(line)
+    start = len(cluster.messages)
+    for _ in range(35):
+        for line in ("propose 1 a", "flow", "tick 1 1", "flow"):
+            cluster.run(line)
+    sent = [message for _, address, message in cluster.messages[start:] if address == "m3"]
+    assert [len(message.entries) for message in sent] == [10, 10, 10]

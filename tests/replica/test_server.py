@@ -11,7 +11,7 @@ from engine.kernels.checksum import crc32c
 from engine.raft.config import LAB_TIMEOUTS, MILLISECOND
 from engine.raft.messages import DiskSpace, Propose
 from engine.replica.apply_loop import Applier
-from engine.replica.server import RaftServer
+from engine.replica.server import WRITES_PER_MAINTENANCE, RaftServer
 from engine.sansio import SECOND
 from engine.testing.simulations.raft.simulated_node import SimulatedNode
 from engine.testing.simulations.raft.simulation import RaftCluster
@@ -214,3 +214,14 @@ def test_paused_snapshot_ends_when_the_state_is_replaced(monkeypatch: pytest.Mon
     server._chunk_due_at = 0  # the pause ends
     wait(cluster, SECOND)
     assert (server.failed_snapshots, list(chunks)) == (1, [b"outdated"])
+
+
+def test_maintenance_starts_no_job_without_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = staged_group(1, LAB_TIMEOUTS, uncommitted_max=1 << 20, segment_bytes=1 << 18)
+    wait(cluster, 3 * SECOND)
+    node, jobs = leader(cluster), []
+    monkeypatch.setattr(node, "start", jobs.append)
+    first = node.raft.commit_index
+    propose(cluster, 100)
+    assert node.raft.commit_index > first + 2 * WRITES_PER_MAINTENANCE
+    assert jobs == []

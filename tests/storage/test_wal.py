@@ -74,6 +74,28 @@ def test_read_is_limited_by_bytes(cache: int) -> None:
                 reread.entries(1, first, last, 100)
 
 
+def files_after_random_appends(seed: int) -> dict[str, bytes]:
+    folder, rng, last = MemoryDirectory(), random.Random(seed), {1: 0, 2: 0}
+    log = opened(folder)
+    for _ in range(100):
+        group = 1 if rng.random() < 0.8 else 2
+        first = max(1, last[group] + rng.choice((1, 1, 1, 0, -1)))
+        entries = (entry(1, bytes(rng.randrange(100))),) * rng.randint(1, 3)
+        last[group] = first + len(entries) - 1
+        log.append([Append(group, first, entries)], deferred=rng.random() < 0.5)
+        if rng.random() < 0.5:
+            log.mark_synced(log.sync())
+    log.flush()
+    return {name: folder.open(name).read(0, 1 << 20) for name in folder.names()}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_short_path_of_append_writes_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    short = files_after_random_appends(seed)
+    monkeypatch.setattr(WriteAheadLog, "_continue_group", lambda *_: False)
+    assert short == files_after_random_appends(seed)
+
+
 def test_cached_entries_need_no_disk_read_and_cache_is_bounded() -> None:
     folder = MemoryDirectory()
     log = opened(folder, WalConfig(4096, 1, 400))

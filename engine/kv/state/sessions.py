@@ -65,8 +65,7 @@ class SessionTable:
         """Advance the horizon for a new entry: sessions that are older than `retention` expire."""
         if time - retention > self.horizon:
             self.horizon = time - retention
-        if self.sweep_order:
-            self._sweep(SWEEP_ROWS)
+        self.bytes -= remove_expired_rows(self.sweep_order, self.rows, self.horizon, SWEEP_ROWS)
 
     def classify(self, session: bytes, sequence: int, time: Nanos, sessions_max: int) -> str:
         """Classify a request as `NEW`, `REPEATED` (a duplicate request), `STALE` (older than the
@@ -75,7 +74,8 @@ class SessionTable:
         if row is None:
             if not self.horizon <= session_birth(session) <= time + BIRTH_AHEAD_MAX:
                 return EXPIRED
-            self._sweep(SWEEP_ROWS_NEW_SESSION)
+            count = SWEEP_ROWS_NEW_SESSION
+            self.bytes -= remove_expired_rows(self.sweep_order, self.rows, self.horizon, count)
             return NEW if len(self.rows) < sessions_max else FULL
         last_sequence, last_used = ROW_HEAD.unpack_from(row)
         if last_used < self.horizon:
@@ -106,9 +106,6 @@ class SessionTable:
         row = ROW_HEAD.pack(sequence, max(time, birth)) + answer
         self.rows[session] = row
         self.bytes += len(row)
-
-    def _sweep(self, count: int) -> None:
-        self.bytes -= remove_expired_rows(self.sweep_order, self.rows, self.horizon, count)
 
     def restore(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
         """Replace the rows, in the order of the sweep. The caller sets the horizon."""

@@ -102,7 +102,7 @@ class StoreState:
     @property
     def size(self) -> int:
         """Return the size that `Limits.state_bytes` limits."""
-        return self.key_table.size + self.sessions.bytes
+        return self.key_table.records.total_bytes + self.sessions.bytes
 
     def growth(self, key: bytes, value_bytes: int, lease: int) -> int:
         """Return by how many bytes the state would grow with a value of this size."""
