@@ -24,6 +24,7 @@ from engine.mapreduce.scheduling.failure_tracker import (
 from engine.mapreduce.scheduling.job_state import JobState
 from engine.mapreduce.scheduling.scheduler import RecoveredJob, Scheduler, SchedulerConfig
 from engine.mapreduce.scheduling.split_queue import SplitQueue
+from engine.mapreduce.scheduling.worker_pool import SPAWNS_PER_STEP
 from engine.sansio import (
     SECOND,
     Link,
@@ -443,3 +444,15 @@ def test_progress_before_disconnect_does_not_revive_worker() -> None:
     other = LINK._replace(node=LINK.node + 1)
     sent = deliver(scheduler, m.Join(2), now=3, link=other)
     assert any(isinstance(message, m.Map) for message in sent)
+
+
+def test_first_workers_get_tasks_before_the_last_are_started() -> None:
+    workers = 2 * SPAWNS_PER_STEP + 2
+    scheduler = start_scheduler(splits=100, workers=workers)
+    scheduler.step(1, [Received(LINK, m.Join(1))])
+    ready = scheduler.ready()
+    assert any(isinstance(send.message, m.Map) for send in ready.sends)
+    assert [job.work.node for job in ready.jobs] == [*range(SPAWNS_PER_STEP, workers - 2)]
+    # A process that the environment started in advance has died: it is replaced, not restarted.
+    scheduler.step(2, [ProcessExited(workers - 1, -9)])
+    assert [job.work for job in scheduler.ready().jobs] == [m.Spawn(workers - 2), m.Spawn(workers)]

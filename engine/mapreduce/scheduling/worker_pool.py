@@ -28,6 +28,9 @@ from engine.sansio import SECOND, Link, Nanos, earliest
 
 JOIN_TIMEOUT: Nanos = 30 * SECOND
 """Time for a new process to join. Usually it takes 0.1 s, on an overloaded computer 5 s."""
+SPAWNS_PER_STEP = 8
+"""Starting a process blocks the coordinator, so the first workers get tasks before more are started.
+The end of a `Spawn` job causes the next step."""
 
 
 class WorkerPool:
@@ -41,6 +44,7 @@ class WorkerPool:
         self._attempts = attempts
         self._outbox = outbox
         self._spawn_jobs: dict[int, int] = {}
+        self._to_spawn: list[WorkerState] = []
         self._next_node = 0
         self._failed_starts = 0
 
@@ -99,12 +103,20 @@ class WorkerPool:
     # --- processes -------------------------------------------------------------------------------
 
     def start_missing(self, now: Nanos) -> None:
-        """Start processes until the configured number of workers is running."""
+        """Start processes until the configured number of workers is running.
+
+        All are registered at once, since the environment may have started them in advance.
+        """
         alive = sum(w.supervised and not w.dead for w in self.workers.values())
         for _ in range(self._config.workers - alive):
             node, self._next_node = self._next_node, self._next_node + 1
             self.workers[node] = WorkerState(node, True, now)
-            self._spawn_jobs[self._outbox.start(Spawn(node))] = node
+            self._to_spawn.append(self.workers[node])
+        waiting = [worker for worker in self._to_spawn if not worker.dead]
+        self._to_spawn = waiting[SPAWNS_PER_STEP:]
+        for worker in waiting[:SPAWNS_PER_STEP]:
+            worker.started_at = now
+            self._spawn_jobs[self._outbox.start(Spawn(worker.node))] = worker.node
 
     def kill_losers(self) -> None:
         """Kill supervised workers that would not read `Stop` soon, at the end of the job."""
