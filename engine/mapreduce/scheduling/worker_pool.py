@@ -29,7 +29,7 @@ from engine.sansio import SECOND, Link, Nanos, earliest
 JOIN_TIMEOUT: Nanos = 30 * SECOND
 """Time for a new process to join. Usually it takes 0.1 s, on an overloaded computer 5 s."""
 SPAWNS_PER_STEP = 8
-"""Starting a process blocks the coordinator, so the first workers get tasks before more are started.
+"""Starting a process blocks the coordinator, so the first workers get tasks before more start.
 The end of a `Spawn` job causes the next step."""
 
 
