@@ -1,11 +1,12 @@
 """The benchmarks of `make bench`, one after the other, with all targets and the README's picture.
 
-    python benchmarks/run_all.py [--run wordcount,store,checker] [--quick] [--baseline CHECKOUT]
-                                 [--porcupine PROGRAM] [OPTION OF wordcount.py …]
+    python benchmarks/run_all.py [--run wordcount,store,checker,cores] [--quick]
+                                 [--baseline CHECKOUT] [--porcupine PROGRAM] [OPTION …]
 
-Each benchmark is a process of its own, and saves its results below `--folder`; a quick run uses
-the subfolder `quick`. Only a full run replaces the picture of the README. The exit code is 1 if a
-benchmark failed or an output was wrong; a missed target is only reported.
+Other options go to `wordcount.py`. Each benchmark is a process of its own, and saves its results
+below `--folder`; a quick run uses the subfolder `quick`. Only a full run replaces the picture of
+the README. The exit code is 1 if a benchmark failed or an output was wrong; a missed target is only
+reported.
 """
 
 from __future__ import annotations
@@ -24,20 +25,21 @@ from report import Target, read_targets, target_lines
 from targets import BASELINE, checker_targets
 from trees import parse_checkout
 
-NAMES = ("wordcount", "store", "checker")
+NAMES = ("wordcount", "store", "checker", "cores")
 
 
 class Benchmark(NamedTuple):
-    """A script of this folder, its arguments, and the file in which it saves its results."""
+    """A script of this folder, its arguments, and the file of its results if it saves one."""
 
     name: str
     arguments: list[str | Path]
-    results: Path
+    results: Path | None = None
 
     def run(self) -> bool:
         """Run it. Returns whether it succeeded."""
         print(f"\n## {self.name}\n", flush=True)
-        self.results.unlink(missing_ok=True)  # old results must not pass for those of this run
+        if self.results:  # old results must not pass for those of this run
+            self.results.unlink(missing_ok=True)
         begin = time.monotonic()
         code = subprocess.call([sys.executable, HERE / f"{self.name}.py", *self.arguments])
         outcome = f"failed with exit code {code} after" if code else "took"
@@ -45,7 +47,7 @@ class Benchmark(NamedTuple):
         return code == 0
 
     def targets(self) -> list[Target]:
-        saved = read_results(self.results)
+        saved = read_results(self.results) if self.results else {}
         if self.name == "checker":
             return list(checker_targets(saved.get("rows", ())))
         return read_targets(saved.get("goals", ()))
@@ -82,6 +84,7 @@ def plan(options: argparse.Namespace, word_count_arguments: list[str]) -> list[B
         Benchmark("wordcount", words, folder / "results.json"),
         Benchmark("store", ["--folder", folder, *quick], folder / "store.json"),
         Benchmark("checker", ["--json", checked, *quick, *porcupine], checked),
+        Benchmark("cores", ["--folder", folder, *quick]),
     ]
     selected = [benchmark for benchmark in known if benchmark.name in options.run]
     if options.baseline:
