@@ -18,7 +18,8 @@ from time import monotonic
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.inputs.input_files import is_url, public_name
+from engine.mapreduce.inputs.input_files import InputFile, is_url, public_name
+from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES, find_inputs
 from engine.mapreduce.job import Pipeline
 from engine.mapreduce.loading.job_loader import find_job_class
 from engine.mapreduce.outputs.output_committer import (
@@ -87,14 +88,15 @@ def _run_job(request: Request) -> Summary:
         return finished_summary(output.path, manifest)
     keep = state == "resume"  # a correct command can still resume it, unless the job itself fails
     try:
-        if state == "fresh" and request.app == "wordcount" and _leaves_place_open(request):
+        small = _small_inputs(request)
+        if small and state == "fresh" and request.app == "wordcount":
             from engine.mapreduce.small_word_count import run_small_word_count
 
-            if summary := run_small_word_count(request, output, started_at):
+            if summary := run_small_word_count(request, small, output, started_at):
                 return summary
         from engine.mapreduce.runners import choose_runner
 
-        runner, request = choose_runner(request)
+        runner, request = choose_runner(request, small=bool(small))
         summary = runner(request, output, state == "resume", started_at)
         keep = False
         return summary
@@ -108,9 +110,12 @@ def _run_job(request: Request) -> Summary:
         output.release(keep=keep or output.interrupted)
 
 
-def _leaves_place_open(request: Request) -> bool:
-    """Return whether the engine chooses where the job runs."""
-    return not (request.on or request.fork) and request.workers is None and request.listen is None
+def _small_inputs(request: Request) -> list[InputFile]:
+    """Return the inputs if they are small and the engine chooses where the job runs; else none."""
+    if request.on or request.fork or request.workers is not None or request.listen is not None:
+        return []
+    inputs = find_inputs(request.inputs)
+    return inputs if sum(entry.size for entry in inputs) < SMALL_INPUT_BYTES else []
 
 
 def _validate(request: Request) -> None:

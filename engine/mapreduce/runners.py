@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import random
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -12,7 +11,6 @@ from time import monotonic
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.inputs.input_warnings import input_warnings
-from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES, find_inputs
 from engine.mapreduce.loading.job_loader import JOB_PREFIX, find_job_class, is_native
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import HASH_SEED, Plan, make_job_config, make_plan
@@ -83,8 +81,11 @@ def _capture_state(request: Request) -> ProgramState | None:
 # --- choice of the runner ------------------------------------------------------------------------
 
 
-def choose_runner(request: Request) -> tuple[Runner, Request]:
-    """Return the function that runs the job, and the request with the job's class if loaded."""
+def choose_runner(request: Request, *, small: bool) -> tuple[Runner, Request]:
+    """Return the function that runs the job, and the request with the job's class if loaded.
+
+    `small`: the request does not say where the job runs, and its inputs are small.
+    """
     if request.on.startswith("spark://"):
         return run_spark, request
     if request.spark_settings:
@@ -97,7 +98,7 @@ def choose_runner(request: Request) -> tuple[Runner, Request]:
         return (run_forked if sys.platform == "linux" and has_pidfd() else run_inline), request
     if request.on or request.listen is not None:
         return run_local, request
-    if request.workers is not None or not _is_small(request):
+    if not small:
         return (run_native if _can_fork_native(request) else run_local), request
     cls = request.job or request.loaded or find_job_class(request.app)
     request = request._replace(job=cls)
@@ -110,10 +111,6 @@ def choose_runner(request: Request) -> tuple[Runner, Request]:
     if import_obstacle(cls):
         return run_inline, request
     return run_local, request._replace(workers=1)
-
-
-def _is_small(request: Request) -> bool:
-    return sum(entry.size for entry in find_inputs(request.inputs)) < SMALL_INPUT_BYTES
 
 
 def _can_fork_native(request: Request) -> bool:
@@ -315,7 +312,7 @@ def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> Job
         decoded_copies={path: copy for path, (copy, _) in plan.decoded_copies.items()},
         display_names=plan.display_names,
     )
-    scheduler = Scheduler(plan.recovered, scheduler_config, random.Random(planned.job))
+    scheduler = Scheduler(plan.recovered, scheduler_config)
     return run_to_end(scheduler, environment)
 
 

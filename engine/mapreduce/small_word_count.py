@@ -34,13 +34,11 @@ _JOB = 1
 _NEW_FILE = os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC
 
 
-def run_small_word_count(request: Request, output: OutputDirectory, start: float) -> Summary | None:
+def run_small_word_count(
+    request: Request, inputs: list[InputFile], output: OutputDirectory, start: float
+) -> Summary | None:
     """Run a new job; return None, with nothing changed, if it needs the scheduler."""
-    if not _has_usual_flags(request):
-        return None
-    inputs = splits.find_inputs(request.inputs)
-    size = sum(entry.size for entry in inputs)
-    if size >= splits.SMALL_INPUT_BYTES or not all(map(_is_plain_file, inputs)):
+    if not _has_usual_flags(request) or not all(map(_is_plain_file, inputs)):
         return None
     splits.check_outside_output(inputs, output.path)
     job = create_job(WordCount, request.app, request.options)
@@ -57,6 +55,7 @@ def run_small_word_count(request: Request, output: OutputDirectory, start: float
     except (OSError, MemoryError, JobFailed, DamagedBlock):
         _remove(paths)
         return None
+    size = sum(entry.size for entry in inputs)
     words, keys = sum(part.total for part in parts), sum(part.keys for part in parts)
     totals = {"bytes": size, "records": words, "skipped": 0, "keys": keys, "total": words}
     manifest = describe_output(request, request.app, job, inputs, OutputFormat(), totals.items())

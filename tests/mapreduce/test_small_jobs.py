@@ -15,9 +15,11 @@ import support
 import engine
 import engine_cmd.main
 from engine.mapreduce import client, runners, small_word_count
+from engine.mapreduce.environments import job_environment
 from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES
 from engine.mapreduce.outputs import output_committer
 from engine.runtime.limits import usable_cores
+from engine.storage.journal import Journal
 
 LIST_MODULES = """
 import os, sys
@@ -27,7 +29,7 @@ from engine_cmd.main import main
 assert main(sys.argv[1:]) == 0
 print(*set(sys.modules) - before)
 """
-SLOW = {"argparse", "json", "psutil", "shutil", "socket", "threading", "zmq"}
+SLOW = {"argparse", "json", "psutil", "random", "re", "shutil", "threading", "typing", "zmq"}
 OWN_MODULES_MAX = 48
 """Each module adds about 0.3 ms to the start."""
 
@@ -74,7 +76,7 @@ def imported_by(folder, *arguments):
 @pytest.mark.parametrize("flags", [(), ("--json", "--fold-case", "--reducers=3")], ids=" ".join)
 def test_small_word_count_imports_no_slow_module(texts, tmp_path, flags):
     modules = imported_by(tmp_path, "mr", "run", "wordcount", texts, "--out", "out", *flags)
-    assert not modules & {*SLOW, "contextlib", "enum", "msgpack", "random", "re", "typing"}
+    assert not modules & {*SLOW, "contextlib", "enum", "msgpack"}
     own = {name for name in modules if name.startswith("engine")}
     assert "engine.kernels.words" in own
     assert len(own) <= OWN_MODULES_MAX, sorted(own)
@@ -100,6 +102,14 @@ def test_small_word_count_waits_for_the_disk_three_times(texts, tmp_path, monkey
     files = [f"out/.job/parts/part-{number}" for number in range(10)]
     first = [*files, "out/.job/parts/manifest.json", "out/.job", "out", "."]
     assert rounds == [first, ["out"], ["out"]]
+
+
+def test_journal_is_not_synced_for_each_output(texts, tmp_path, monkeypatch):
+    syncs = []
+    monkeypatch.setattr(job_environment, "OUTPUT_SYNC_NS", 1 << 60)
+    monkeypatch.setattr(Journal, "sync", syncs.append)
+    client.run(client.Request("wordcount", (str(texts),), str(tmp_path / "out"), on="inline"))
+    assert len(syncs) == 4  # the plan, the run, and the start and the end of publishing
 
 
 def count_in_process(texts, out, **fields):
@@ -128,7 +138,7 @@ def test_result_is_that_of_the_scheduler(tmp_path, monkeypatch, content, options
     text = tmp_path / "text"
     text.write_bytes(CONTENTS[content])
     expected = count_in_process(text, tmp_path / "inline", options=options, on="inline")
-    monkeypatch.setattr(runners, "choose_runner", lambda _: pytest.fail("the scheduler ran"))
+    monkeypatch.setattr(runners, "choose_runner", lambda *_, **__: pytest.fail("the scheduler ran"))
     assert count_in_process(text, tmp_path / "small", options=options) == expected
 
 

@@ -246,3 +246,12 @@ def test_kill_at_any_time_loses_no_durable_record(
     found = read(path)
     assert found == records[: len(found)]
     assert len(found) >= durable
+
+
+def test_header_that_never_reached_the_disk_gives_an_empty_journal(tmp_path):
+    path = tmp_path / "journal"
+    path.write_bytes(bytes(512) + b"a later sector of the first write")
+    journal, records = Journal.open(str(path))
+    journal.close()
+    assert records == []
+    assert b"later" not in path.read_bytes()

@@ -24,6 +24,9 @@ PAGE_SAMPLE_NS = 50_000_000
 """Interval between reads of the progress pages: leases last seconds, and the progress bar is drawn
 five times a second."""
 REMOVE_TRIES = 100
+OUTPUT_SYNC_NS = 500_000_000
+"""Minimum interval between syncs of journal records about outputs, for which no task waits."""
+_OUTPUT_RECORDS = (messages.OutputAccepted, messages.KeysSkipped, messages.JobCounted)
 
 
 class JobEnvironment(Environment):
@@ -37,6 +40,7 @@ class JobEnvironment(Environment):
         """Largest resident memory of any worker process, in bytes; known once the job has ended."""
         self._events: deque[Event] = deque()
         self._ticket = self._synced_ticket = 0
+        self._sync_at = 0
         self._sampled_at = self._bytes_of_exited = 0
 
     def now(self) -> Nanos:
@@ -52,12 +56,15 @@ class JobEnvironment(Environment):
                 raise
             advice = "free some, or name another disk with --out"
             raise JobFailed(f"{self.journal.path}: no space left; {advice}.") from error
+        if not all(isinstance(write.record, _OUTPUT_RECORDS) for write in writes):
+            self._sync_at = 0
         self._ticket += 1
         return self._ticket
 
     def _sync_journal(self) -> None:
-        if self._synced_ticket < self._ticket:
+        if self._synced_ticket < self._ticket and monotonic_ns() >= self._sync_at:
             self.journal.sync()
+            self._sync_at = monotonic_ns() + OUTPUT_SYNC_NS
             self._synced_ticket = self._ticket
             self._events.append(Synced(self._ticket))
 
