@@ -107,15 +107,15 @@ def test_small_word_count_waits_for_the_disk_three_times(texts, tmp_path, monkey
 def test_journal_is_not_synced_for_each_output(texts, tmp_path, monkeypatch):
     syncs = []
     monkeypatch.setattr(job_environment, "OUTPUT_SYNC_NS", 1 << 60)
-    monkeypatch.setattr(Journal, "sync", syncs.append)
-    client.run(client.Request("wordcount", (str(texts),), str(tmp_path / "out"), on="inline"))
+    monkeypatch.setattr(Journal, "sync", lambda journal: syncs.append(journal))
+    count_in_process(texts / "0.txt", tmp_path / "out", on="inline")
     assert len(syncs) == 4  # the plan, the run, and the start and the end of publishing
 
 
 def count_in_process(texts, out, **fields):
     """Return the summary without its measurements, and the files."""
     summary = client.run(client.Request("wordcount", (str(texts),), str(out), **fields))
-    summary.notes.pop("memory_bytes")
+    summary.notes.update(memory_bytes=0, runs=0)  # these depend on the load of the machine
     files = {path.name: path.read_bytes() for path in out.iterdir()}
     return summary._replace(seconds=0, rss_max_bytes=0, output=""), files
 
