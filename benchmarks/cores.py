@@ -178,6 +178,7 @@ def estimate(
         "merge": kernels.merge / min(cores, PARTITIONS),
     }
     figures = {
+        "merge, ms with one reducer per core": f"{kernels.merge / cores * 1e3:.0f}",
         "coordinator, µs per task": f"{cpu / each / cores * 1e6:.0f}",
         "coordinator, µs per heartbeat": f"{heartbeat_seconds(cores) * 1e6:.1f}",
         "coordinator, share of a core": f"{cpu / started_at_once:.0%}",
