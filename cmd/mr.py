@@ -36,18 +36,19 @@ def main(argv: list[str]) -> int:
         run_arguments(parser)
         if (flags := parser.parse(argv[1:])) is not None:
             return _run_job(flags)
-    code: int = _verbs().main(argv)
+    code: int = verb_group().main(argv)
     return code
 
 
-def _verbs() -> CommandGroup:
+def verb_group() -> CommandGroup:
+    """Return the verbs; their parsers import `argparse`."""
     from engine_cmd.flags import CommandGroup
 
     return CommandGroup("mr", EXAMPLES, (run, sequential, coordinator, worker, apps))
 
 
 def _parser(verb: str, description: str) -> Parser:
-    return _verbs().parser(verb, description)
+    return verb_group().parser(verb, description)
 
 
 # --- verbs ---------------------------------------------------------------------------------------

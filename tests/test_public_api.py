@@ -20,6 +20,7 @@ import pytest
 from raft_group import RaftGroup
 from support import engine
 
+from engine_cmd import mr
 from engine_cmd.main import VERBS, verb_main
 
 PYTHON = """\
@@ -745,7 +746,7 @@ def commands() -> dict[str, Callable[[list[str]], int]]:
     found: dict[str, Callable[[list[str]], int]] = {}
     for name in VERBS:
         main = verb_main(name)
-        group = getattr(main, "__self__", None)
+        group = mr.verb_group() if name == "mr" else getattr(main, "__self__", None)
         for verb, call in group.verbs.items() if group is not None else [("", main)]:
             if f"{name} {verb}".strip() not in ("sim", "keys user"):
                 found[f"{name} {verb}".strip()] = call

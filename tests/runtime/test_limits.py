@@ -168,7 +168,12 @@ def test_this_machine_has_limits_and_no_slow_import_reads_them() -> None:
         "import sys; before = set(sys.modules)\n"
         "from engine.runtime.limits import available_memory, usable_cores\n"
         "assert usable_cores() >= 1 and available_memory() > 1 << 20\n"
-        "print(*sorted(set(sys.modules) - before - {'collections.abc'}))"
+        "print(*sorted(set(sys.modules) - before))"
     )
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert ran.stdout.split() == ["engine", "engine.runtime", "engine.runtime.limits"]
+    assert ran.stdout.split() == [
+        "engine",
+        "engine.runtime",
+        "engine.runtime.limits",
+        "engine.static_typing",
+    ]
