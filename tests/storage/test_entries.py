@@ -32,5 +32,11 @@ def test_importing_entries_loads_no_io_modules() -> None:
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
     assert ran.stdout.strip() == str(
-        ["engine", "engine.record", "engine.storage", "engine.storage.entries"]
+        [
+            "engine",
+            "engine.record",
+            "engine.static_typing",
+            "engine.storage",
+            "engine.storage.entries",
+        ]
     )
