@@ -28,6 +28,19 @@ static inline void *memory_map(size_t bytes) {
     return region;
 }
 
+/* Like memory_map, for a hash table. Its pages are read before they are written, which costs two
+ * faults each, so those of a small table are allocated at once. */
+static inline void *memory_map_table(size_t bytes) {
+#ifdef MAP_POPULATE
+    if (bytes < MEMORY_HUGE_BYTES) {
+        int flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE;
+        void *region = mmap(NULL, bytes, PROT_READ | PROT_WRITE, flags, -1, 0);
+        return region == MAP_FAILED ? NULL : region;
+    }
+#endif
+    return memory_map(bytes);
+}
+
 static inline void memory_unmap(void *region, size_t bytes) {
     if (region) munmap(region, bytes);
 }

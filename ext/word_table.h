@@ -92,8 +92,8 @@ static int word_table_open(word_table *table, size_t budget) {
     table->budget = budget;
     table->short_slots = SHORT_SLOTS_MIN;
     table->long_slots = LONG_SLOTS_MIN;
-    table->shorts = memory_map(table->short_slots * sizeof(short_slot));
-    table->longs = memory_map(table->long_slots * sizeof(long_slot));
+    table->shorts = memory_map_table(table->short_slots * sizeof(short_slot));
+    table->longs = memory_map_table(table->long_slots * sizeof(long_slot));
     table->mapped = SHORT_SLOTS_MIN * sizeof(short_slot) + LONG_SLOTS_MIN * sizeof(long_slot);
     return table->shorts && table->longs;
 }
@@ -129,7 +129,7 @@ static size_t slots_for(size_t slots, size_t keys) {
 
 static reserve_result
 word_table_grow_shorts(word_table *table, size_t slots, word_rehash_shorts *rehash) {
-    short_slot *grown = memory_map(slots * sizeof(short_slot));
+    short_slot *grown = memory_map_table(slots * sizeof(short_slot));
     if (!grown) return RESERVE_NO_MEMORY;
     rehash(grown, slots, table->shorts, table->short_slots);
     memory_unmap(table->shorts, table->short_slots * sizeof(short_slot));
@@ -141,7 +141,7 @@ word_table_grow_shorts(word_table *table, size_t slots, word_rehash_shorts *reha
 
 static reserve_result
 word_table_grow_longs(word_table *table, size_t slots, word_rehash_longs *rehash) {
-    long_slot *grown = memory_map(slots * sizeof(long_slot));
+    long_slot *grown = memory_map_table(slots * sizeof(long_slot));
     if (!grown) return RESERVE_NO_MEMORY;
     rehash(grown, slots, table->longs, table->long_slots);
     memory_unmap(table->longs, table->long_slots * sizeof(long_slot));

@@ -10,10 +10,10 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-from collections.abc import Callable
 
 from engine.closeable import Closeable
 from engine.errors import RefusedError
+from engine.static_typing import Callable
 
 _PRIVATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 _READ_BYTES = 1 << 20
