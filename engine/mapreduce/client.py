@@ -4,9 +4,8 @@ Where a job runs (`engine.mapreduce.runners`):
 
 * `--on inline`: in this process.
 * small inputs: kernels such as word count in this process, since starting workers takes longer
-  than counting 16 MB (`small_word_count`).
-  Python jobs, whose cost is not known, in forked child processes.
-* else in worker processes on this computer, one per core. Those of built-in kernels are forked.
+  than counting 16 MB (`small_word_count`); Python jobs in one supervised child process.
+* else in worker processes on this computer, one per core.
 
 An output for a store or a URL is written to a local directory first (`sinks.staging`).
 """

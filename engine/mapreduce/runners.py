@@ -1,4 +1,4 @@
-"""Runs a job in this process, in forked child processes, on worker processes or on Spark."""
+"""Runs a job in this process, in supervised child processes, on worker processes or on Spark."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from engine.mapreduce.request import (
     Request,
     Summary,
 )
-from engine.runtime.limits import own_peak_memory, raise_descriptor_limit, usable_cores
+from engine.runtime.limits import own_peak_memory, usable_cores
 from engine.sansio import SECOND
 from engine.static_typing import TYPE_CHECKING, Any
 from engine.storage.files import remove_tree, unlink_if_exists
@@ -96,10 +96,8 @@ def choose_runner(request: Request, *, small: bool) -> tuple[Runner, Request]:
         from engine.runtime.interpreter import has_pidfd
 
         return (run_forked if sys.platform == "linux" and has_pidfd() else run_inline), request
-    if request.on or request.listen is not None:
-        return run_local, request
     if not small:
-        return (run_native if _can_fork_native(request) else run_local), request
+        return run_local, request
     cls = request.job or request.loaded or find_job_class(request.app)
     request = request._replace(job=cls)
     if is_native(cls):  # only the cost of a kernel is known from the size of its input
@@ -111,15 +109,6 @@ def choose_runner(request: Request, *, small: bool) -> tuple[Runner, Request]:
     if import_obstacle(cls):
         return run_inline, request
     return run_local, request._replace(workers=1)
-
-
-def _can_fork_native(request: Request) -> bool:
-    """Return whether the job is a built-in kernel, and this process can fork its workers."""
-    if request.app not in BUILT_IN or not is_native(find_job_class(request.app)):
-        return False
-    from engine.mapreduce.environments.forked_environment import can_fork
-
-    return can_fork()
 
 
 # --- runners -------------------------------------------------------------------------------------
@@ -139,36 +128,15 @@ def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summa
     return _summary(environment, result, start, workers=1)
 
 
-def run_native(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run a built-in kernel in forked child processes, which start sooner than those of
-    `run_local`: they need no sockets, and no interpreter with a fixed hash seed."""
-    from engine.mapreduce.execution import native_executor  # noqa: F401  # before the fork
-
-    raise_descriptor_limit()
-    workers = request.workers or usable_cores()
-    return _run_plan_forked(make_plan(request, output, resume, workers), output, start, workers)
-
-
 def run_forked(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run the job in child processes that are forked from this one.
-
-    Without `fork` the job has a small input, and gets no more processes than it has splits.
-    """
-    from engine.mapreduce.environments.forked_environment import can_fork
+    """Run the job in child processes that are forked from this one; without `fork`, in one."""
+    from engine.mapreduce.environments.forked_environment import ForkedEnvironment, can_fork
     from engine.mapreduce.execution import python_executor  # noqa: F401  # before the fork
 
-    workers = request.workers or usable_cores()
+    workers = (request.workers or usable_cores()) if request.fork else 1
     plan = make_plan(request, output, resume, workers)
-    if not request.fork:
-        if not can_fork():  # a child would lack the threads of the job's __init__
-            return _run_plan_inline(plan, output, start)
-        workers = min(workers, max(len(plan.planned.splits), 1))
-    return _run_plan_forked(plan, output, start, workers)
-
-
-def _run_plan_forked(plan: Plan, output: OutputDirectory, start: float, workers: int) -> Summary:
-    from engine.mapreduce.environments.forked_environment import ForkedEnvironment
-
+    if not request.fork and not can_fork():  # a child would lack the threads of the job's __init__
+        return _run_plan_inline(plan, output, start)
     with _open_journal(plan, output) as journal:
         environment = ForkedEnvironment(plan, journal, output)
         try:

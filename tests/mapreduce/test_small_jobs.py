@@ -33,18 +33,6 @@ SLOW = {"argparse", "json", "psutil", "random", "re", "shutil", "threading", "ty
 OWN_MODULES_MAX = 48
 """Each module adds about 0.3 ms to the start."""
 
-PID_JOB = """
-import os
-from engine.mapreduce import Job
-
-class Pids(Job):
-    def map(self, document, record):
-        yield os.getpid(), os.getppid()
-
-    def reduce(self, key, values):
-        yield key, values[0]
-"""
-
 
 @pytest.fixture
 def texts(tmp_path):
@@ -80,12 +68,6 @@ def test_small_word_count_imports_no_slow_module(texts, tmp_path, flags):
     own = {name for name in modules if name.startswith("engine")}
     assert "engine.kernels.words" in own
     assert len(own) <= OWN_MODULES_MAX, sorted(own)
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="workers are forked on Linux")
-def test_word_count_on_workers_imports_no_slow_module(texts, tmp_path):
-    command = ("mr", "run", "wordcount", texts, "--out", "out", "--workers", "2")
-    assert not imported_by(tmp_path, *command) & SLOW
 
 
 def test_small_word_count_waits_for_the_disk_three_times(texts, tmp_path, monkeypatch):
@@ -166,24 +148,13 @@ def test_scheduler_takes_over_an_unusual_job(tmp_path, monkeypatch, obstacle):
 def test_output_and_result_do_not_depend_on_where_a_job_runs(texts, tmp_path):
     result, files = count_words(texts, tmp_path / "small")
     assert result["workers"] == 1
-    for number, flags in enumerate([("--workers", "2"), ("--on", "local", "--workers", "2")]):
-        other, its_files = count_words(texts, tmp_path / str(number), *flags)
-        assert its_files == files
-        assert other["workers"] == 2
-        assert (other.keys(), other["notes"].keys()) == (result.keys(), result["notes"].keys())
+    other, its_files = count_words(texts, tmp_path / "workers", "--workers", "2")
+    assert its_files == files
+    assert other["workers"] == 2
+    assert (other.keys(), other["notes"].keys()) == (result.keys(), result["notes"].keys())
 
 
 def test_input_at_the_limit_gets_workers(tmp_path):
     (tmp_path / "text").write_bytes(b"seven b\n" * (SMALL_INPUT_BYTES // 8))
     result, _ = count_words(tmp_path / "text", tmp_path / "out")
     assert result["workers"] == usable_cores()
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="workers are forked on Linux")
-def test_small_python_job_gets_a_process_for_each_core_and_split(texts, tmp_path):
-    (tmp_path / "job.py").write_text(PID_JOB)
-    ran = support.engine("mr", "run", "job.py", str(texts), "--out", "out", "--json", cwd=tmp_path)
-    assert json.loads(ran.out)["workers"] == min(usable_cores(), 3)
-    lines = "".join(path.read_text() for path in tmp_path.glob("out/mr-out-*")).splitlines()
-    assert lines
-    assert all(int(line.split()[1]) != os.getpid() for line in lines), "map ran in the coordinator"

@@ -161,7 +161,7 @@ def test_killed_workers_keep_value_order(world):
 
 POINTS = """
 import os, signal
-import engine.mapreduce.environments.job_environment as server
+import engine.mapreduce.environments.coordinator as server
 count = 0
 def crash_point(self, name):
     global count
@@ -169,7 +169,7 @@ def crash_point(self, name):
         count += 1
         if count == {count}:
             os.kill(os.getpid(), signal.SIGKILL)
-server.JobEnvironment.crash_point = crash_point
+server.CoordinatorEnvironment.crash_point = crash_point
 """
 
 
@@ -451,9 +451,9 @@ def test_changed_input_fails_job(world):
 
 DAMAGE = """
 import os
-import engine.mapreduce.environments.job_environment as server
+import engine.mapreduce.environments.coordinator as server
 from engine.mapreduce.messages import {record}
-original = server.JobEnvironment.write
+original = server.CoordinatorEnvironment.write
 done = False
 def write(self, group):
     global done
@@ -462,7 +462,7 @@ def write(self, group):
             done = True
             {damage}
     return original(self, group)
-server.JobEnvironment.write = write
+server.CoordinatorEnvironment.write = write
 """
 FLIP = """f = open(item.record.path, "r+b"); f.seek(60); c = f.read(1); f.seek(60); \
 f.write(bytes([c[0] ^ 4])); f.close()"""

@@ -1,5 +1,5 @@
-"""Environment that runs a job in forked, supervised child processes: built-in kernels, Python jobs
-with a small input, and those of `engine.mapreduce.run`.
+"""Environment that runs a job in forked, supervised child processes: one for a small job, and one
+per core for `engine.mapreduce.run`.
 
 A child is forked from the program, so it has the job's class and all values that the program has
 set, and starts in about a millisecond. Messages go through a pair of pipes, without ZeroMQ. As with
@@ -36,7 +36,7 @@ from engine.runtime import child_setup
 from engine.runtime.interpreter import has_pidfd, pidfd_open
 from engine.runtime.limits import peak_memory_of
 from engine.runtime.termination import flush_streams
-from engine.sansio import Event, Job, Link, Nanos, ProcessExited, ProgressChanged, Received, Send
+from engine.sansio import Event, Link, Nanos, ProcessExited, ProgressChanged, Received, Send
 from engine.static_typing import Any, NoReturn
 from engine.storage.files import write_all
 from engine.wire.codec import decode, encode
@@ -106,6 +106,10 @@ class _Child:
             os.close(self.tasks)
             self.tasks = -1
 
+    def has_exited(self) -> bool:
+        """Return whether the process has ended."""
+        return _readable(0, self.pidfd) != []
+
     def reap(self) -> int:
         """Wait for the process to exit; return its exit code, or minus the signal."""
         try:
@@ -140,18 +144,13 @@ class ForkedEnvironment(JobEnvironment):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._children: dict[int, _Child] = {}
-        self._poller = select.poll()
 
     def poll(self, frames: int, size: int) -> list[Event]:
         """Return messages, then progress, then exits: the last messages of a child still count."""
         due = self._is_sample_due(False)
-        readable = {source for source, _ in self._poller.poll(0)}
         for process in list(self._children.values()):
-            if process.unsent:
-                process.send_unsent()
-            ended = process.pidfd in readable
-            if not (due or ended or process.reports in readable):
-                continue
+            process.send_unsent()
+            ended = process.has_exited()
             received = [Received(process.link, message) for message in process.receive()]
             self._events.extend(received)
             if due or ended or received:
@@ -172,8 +171,6 @@ class ForkedEnvironment(JobEnvironment):
     def _reap(self, process: _Child) -> int:
         self._bytes_of_exited += process.page[progress.BYTES]
         del self._children[process.link.node]
-        self._poller.unregister(process.reports)
-        self._poller.unregister(process.pidfd)
         return process.reap()
 
     def bytes_read(self) -> int:
@@ -196,12 +193,13 @@ class ForkedEnvironment(JobEnvironment):
         self._sync_journal()
         if self._events or not self._children:
             return
-        full = [process.tasks for process in self._children.values() if process.unsent]
-        for pipe in full:
-            self._poller.register(pipe, select.POLLOUT)
-        self._poller.poll(poll_timeout(deadline, PAGE_SAMPLE_NS // 1_000_000))
-        for pipe in full:
-            self._poller.unregister(pipe)
+        poll = select.poll()
+        for process in self._children.values():
+            poll.register(process.reports, select.POLLIN)
+            poll.register(process.pidfd, select.POLLIN)
+            if process.unsent:
+                poll.register(process.tasks, select.POLLOUT)
+        poll.poll(poll_timeout(deadline, PAGE_SAMPLE_NS // 1_000_000))
 
     def spawn(self, node: int) -> None:
         """Fork a child, which waits for tasks."""
@@ -220,15 +218,12 @@ class ForkedEnvironment(JobEnvironment):
                 os.close(reports)
                 for sibling in self._children.values():
                     sibling.close()
-                title = f"engine: worker {node} of {os.path.basename(self.plan.request.app)}"
-                _run_child(tasks_read, reports_write, page, self.plan.job, title, parent)
+                _run_child(tasks_read, reports_write, page, self.plan.job, node, parent)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         os.close(tasks_read)
         os.close(reports_write)
         process = self._children[node] = _Child(node, pid, tasks, reports, page)
-        self._poller.register(process.reports, select.POLLIN)
-        self._poller.register(process.pidfd, select.POLLIN)
         self._events.append(Received(process.link, messages.Join(pid)))
 
     def kill(self, node: int) -> None:
@@ -236,18 +231,11 @@ class ForkedEnvironment(JobEnvironment):
         if process := self._children.get(node):
             os.kill(process.pid, signal.SIGKILL)
 
-    def publish(self, job: Job) -> None:
-        """Carry out a `Publish` job; the children exit after it, so measure their memory first."""
-        peaks = [peak_memory_of(process.pid) for process in self._children.values()]
-        self.peak_memory = max([self.peak_memory, *peaks])
-        super().publish(job)
-
     def close(self) -> None:
-        """End all children. Those of a kernel have no buffered output, and are killed at once."""
+        """End all children."""
         for process in self._children.values():
+            self.peak_memory = max(self.peak_memory, peak_memory_of(process.pid))
             process.close_tasks()
-            if self.plan.job.native:
-                os.kill(process.pid, signal.SIGKILL)
         for process in list(self._children.values()):
             idle = process.page[progress.PHASE] == progress.IDLE
             if not idle or not _readable(EXIT_TIMEOUT_MS, process.pidfd):
@@ -256,12 +244,12 @@ class ForkedEnvironment(JobEnvironment):
 
 
 def _run_child(
-    tasks: int, reports: int, page: memoryview, job: Any, title: str, parent: int
+    tasks: int, reports: int, page: memoryview, job: Any, node: int, parent: int
 ) -> NoReturn:
     """Run tasks in the child until its pipe closes, then exit."""
     code = 1
     try:
-        child_setup.become_child(title, parent, None)
+        child_setup.become_child(f"engine: worker {node}", parent, None)
         start_heartbeat(page)
         tune_gc()
         received = os.fdopen(tasks, "rb")
