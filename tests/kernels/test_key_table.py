@@ -399,7 +399,8 @@ def test_failed_allocation_changes_nothing() -> None:
     finally:
         tracemalloc.stop()
     left = sum(trace.size for trace in ours.traces)
-    assert left < 1000  # there are no leaks except for the interpreter's caches
+    if "t" not in sys.abiflags:  # what free-threaded Python keeps depends on earlier tests
+        assert left < 1000  # there are no leaks except for the interpreter's caches
 
 
 def _play_without_memory(testing: Any) -> None:
