@@ -40,7 +40,6 @@ cdef enum:
     PREFIX = 24
     HEADER = 28
     MILLISECOND = 1_000_000
-    SHORT_WAIT = MILLISECOND        # after a wait shorter than this the next one may busy-poll
     PAUSE_MIN = 100 * MILLISECOND
 
 cdef long long PAUSE_MAX = 3200 * <long long> MILLISECOND  # too large for an enum
@@ -266,15 +265,15 @@ cpdef long long next_pause(long long pause, bint contended) noexcept:
 cdef class Poller:
     cdef list _sources
     cdef pollfd *_fds
-    cdef long long _spin
+    cdef long long _spin, _short_wait
     cdef bint _busy
     cdef long long _spin_allowed_at, _pause  # no busy-polling before; next pause under contention
     cdef readonly long spin_count
     cdef public bint may_spin
 
-    def __init__(self, long long spin_us=0):
+    def __init__(self, long long spin_us=0, long long short_wait_us=1000):
         self._sources = []
-        self._spin = spin_us * 1000
+        self._spin, self._short_wait = spin_us * 1000, short_wait_us * 1000
         self._pause = PAUSE_MIN
         self.may_spin = True
 
@@ -323,7 +322,7 @@ cdef class Poller:
             if excluded:
                 self._include()
         if milliseconds:
-            self._busy = self._spin and frames_now() - since < SHORT_WAIT
+            self._busy = self._spin and len(ready) > 0 and frames_now() - since < self._short_wait
         return ready
 
     cdef int _wait(self, list ready, long long until, long long spin) except -1:

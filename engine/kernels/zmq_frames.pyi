@@ -72,14 +72,15 @@ class Poller:
 
     Waking a sleeping process takes about as long as handling a few messages. So a poller with
     `spin_us` polls in a loop for that many microseconds before it sleeps. It does this only if the
-    last wait took less than a millisecond, and pauses when other processes need the processor.
+    last wait found input within `short_wait_us`, and pauses when other processes need the
+    processor.
     """
 
     spin_count: int
     """Number of waits that began with busy polling."""
     may_spin: bool
 
-    def __init__(self, spin_us: int = 0) -> None: ...
+    def __init__(self, spin_us: int = 0, short_wait_us: int = 1000) -> None: ...
     def __len__(self) -> int: ...
     def add(self, source: FrameSocket | int) -> None: ...
     def remove(self, source: FrameSocket | int) -> None:

@@ -193,7 +193,7 @@ class PolledPair:
     def __init__(self, pair: SocketPair, spin: int) -> None:
         self.pair = pair
         self.read, self.write = os.pipe()
-        self.poller = Poller(spin)
+        self.poller = Poller(spin, short_wait_us=3_600_000_000)
         for source in (pair.here, self.read, pair.there):
             self.poller.add(source)
 
