@@ -20,7 +20,7 @@ from engine.raft.progress import STREAM, Progress
 if TYPE_CHECKING:
     from engine.raft.leader import Leader
 
-LARGE_BYTES = 8 << 10
+LARGE_BYTES = 128 << 10
 """Entries with this many bytes in total are sent to all members at once."""
 
 

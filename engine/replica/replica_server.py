@@ -3,7 +3,8 @@
 Most of the cost of a lone request is that of the loop iterations that it needs. A *short iteration*
 skips the Raft node and all timers. There are two kinds:
 
-* Only reads, read probes and their replies have arrived (`engine.raft.read_probes`).
+* Only requests, read probes and their replies have arrived (`engine.raft.read_probes`), and no
+  entry is due.
 * Only a disk sync has finished, and it cannot commit an entry. The replies that waited for it are
   sent. The node gets the event with the next ones, as if the sync had taken a little longer.
 """
@@ -83,9 +84,10 @@ class ReplicaServer(RaftServer):
             for batch in others:
                 handler.on_requests(batch.requests, now)
             others = []
-            if handler.has_only_reads and (wake_at := self._start_reads(now)) is not None:
+            writes_due_at = handler.writes_due_at(now)
+            if writes_due_at > now and (wake_at := self._start_reads(now)) is not None:
                 self.short_iterations += 1
-                return wake_at
+                return min(wake_at, writes_due_at)
         if self._postponed:
             others, self._postponed = self._postponed + others, []
         wake_at = self.iterate(others)
@@ -150,8 +152,10 @@ class ReplicaServer(RaftServer):
 
     def _start_reads(self, now: Nanos) -> Nanos | None:
         """Start a round of probes if one is due. Return the time of the next iteration, or None if
-        the waiting reads need a full one."""
+        a full one is needed now."""
         handler, probes = self.request_handler, self.probes
+        if handler.has_responses:
+            return None
         due_at = handler.reads_due_at(now)
         if due_at > now:
             return min(due_at, self._idle_until, probes.deadline)
@@ -160,7 +164,7 @@ class ReplicaServer(RaftServer):
         self.environment.send(probes.start(handler.start_read_round(), now))
         if (read := probes.result()) is not None:
             handler.on_reads_probed(read, now)
-        return min(self._idle_until, probes.deadline) if handler.has_only_reads else None
+        return None if handler.has_responses else min(self._idle_until, probes.deadline)
 
     def filter_events(self, events: list[Event]) -> list[Event]:
         now = self.environment.now()

@@ -236,9 +236,15 @@ class RequestHandler(StateMachine):
         self.add_requests(batch)
 
     @property
-    def has_only_reads(self) -> bool:
-        """Return whether all waiting work consists of reads that are not confirmed yet."""
-        return False
+    def has_responses(self) -> bool:
+        """Return whether responses wait for a full iteration."""
+        return bool(self._sends)
+
+    def writes_due_at(self, now: Nanos) -> Nanos:
+        """Return the time at which to build the next entry, unless another event comes first."""
+        if not self._queued_requests or not self.can_propose:
+            return NEVER
+        return now if self.batch_ready(now) else self.batching.deadline
 
     def reads_due_at(self, now: Nanos) -> Nanos:
         """Return the time at which to start the next round of reads."""

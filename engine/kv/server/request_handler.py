@@ -213,8 +213,8 @@ class KvRequestHandler(RequestHandler):
         """Ignore the result: the change is requested again until it is done."""
 
     @property
-    def has_only_reads(self) -> bool:
-        return not (self._queued_requests or self._sends or self._confirmed_reads)
+    def has_responses(self) -> bool:
+        return bool(self._sends or self._confirmed_reads)
 
     def reads_due_at(self, now: Nanos) -> Nanos:
         if not self._pending_reads or self._read_round_active:
