@@ -36,8 +36,12 @@ cdef class Layout:
     cdef tuple parts  # layouts of the fields of a record, or the one of an array's items
 
     def __init__(self, type python_type not None, tuple parts not None=()):
-        if python_type is int or python_type is bool or python_type is bytes:
-            self.shape = INTEGER if python_type is int else BYTES if python_type is bytes else BOOLEAN
+        if python_type is int:
+            self.shape = INTEGER
+        elif python_type is bool:
+            self.shape = BOOLEAN
+        elif python_type is bytes:
+            self.shape = BYTES
         elif python_type is tuple and len(parts) == 1:
             self.shape = ARRAY
         elif python_type is not tuple and issubclass(python_type, tuple):

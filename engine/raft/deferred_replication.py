@@ -5,7 +5,7 @@ A follower that is not needed for the quorum receives all entries since then in 
 syncs its disk once for all of them. With few clients this saves a third of the processor time per
 entry. If a member of the quorum does not reply, the others receive the entries long before an
 election timeout; from then on they receive entries at once, since the messages to the silent member
-remain in flight. With many clients entries are large and are sent to all members at once: then the
+remain in flight. With hundreds of clients entries are large and go to all members at once: then the
 fastest followers form the quorum. (Moraru et al., "There is more consensus in egalitarian
 parliaments", SOSP 2013, section 6.2: thrifty.)
 """

@@ -116,7 +116,7 @@ SHARDS = {
     "deleted_before_stored": 5001,
     "duplicate_requests_lost_in_move": 5003,
     "frozen_shard_answers_reads": 5012,
-    "groups_wait_for_each_other": 5022,
+    "groups_wait_for_each_other": 5003,
     "keys_of_other_groups_missing": 5003,
     "last_entries_not_copied": 5008,
     "late_install": 5000,
