@@ -16,7 +16,9 @@ from engine.kv.messages import CLIENT_REQUEST
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.sessions import SessionTable
 from engine.kv.state.state_machine import KvStateMachine
+from engine.raft.messages import AppendEntries, AppendReply
 from engine.raft.node import Raft
+from engine.raft.read_probes import FIRST_ROUND
 from engine.raft.validation import MESSAGES
 from engine.replica.apply_loop import ReadSnapshot
 from engine.replica.client_messages import Reconfigure, RequestTransfer
@@ -88,6 +90,7 @@ class CheckedRequestHandler(KvRequestHandler):
     """Request handler of one run of a replica, with invariant checks."""
 
     digest_interval = DIGEST_INTERVAL
+    _replies_needed = 0
 
     def __init__(self, node: KvNode) -> None:
         super().__init__(KvStateMachine(GROUP), node.on_quarantine)
@@ -106,8 +109,17 @@ class CheckedRequestHandler(KvRequestHandler):
         super().restore(state)
         self._node.cluster.counters["failed by a snapshot"] += pending
 
+    def start_read_round(self) -> int:
+        self._node.probe_replies.clear()
+        self._replies_needed = len(self.replica.raft.membership.voters) // 2
+        return super().start_read_round()
+
     def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
-        self._node.cluster.counters["reads probed"] += 1
+        """Check the quorum itself: a deposed leader rarely probes, so stale reads are too rare."""
+        node = self._node
+        if len(node.probe_replies) < self._replies_needed:
+            raise InvariantViolation(f"{node.name} confirms reads without a quorum of replies")
+        node.cluster.counters["reads probed"] += 1
         super().on_reads_probed(read, now)
 
     def _reject_watches(self, link: Link, numbers: Sequence[int]) -> None:
@@ -141,9 +153,12 @@ class KvNode(SimulatedNode):
 
     cluster: CheckedCluster
     handler: CheckedRequestHandler
+    probe_replies: set[int]
+    """Members that have replied to the last read probe."""
+    _last_probe = (0, 0)
 
     def make_server(self, raft: Raft, store: SnapshotStore, limits: ServerLimits) -> RaftServer:
-        self.handler = CheckedRequestHandler(self)
+        self.handler, self.probe_replies = CheckedRequestHandler(self), set()
         server = SimulatedReplica(raft, self, self.log, store, self.handler, limits)
         server.node = self
         return server
@@ -152,6 +167,9 @@ class KvNode(SimulatedNode):
         batch, others = [], []
         for event in super().poll(frames, size):
             if type(event) is Received:
+                reply = event.message
+                if type(reply) is AppendReply and (reply.term, reply.round) == self._last_probe:
+                    self.probe_replies.add(reply.sender)
                 kind, body = encode(event.message)
                 if kind == CLIENT_REQUEST:
                     batch.append((event.link, body))
@@ -161,6 +179,8 @@ class KvNode(SimulatedNode):
 
     def send(self, sends: Iterable[Send]) -> None:
         for send in sends:
+            if type(send.message) is AppendEntries and send.message.round >= FIRST_ROUND:
+                self._last_probe = send.message.term, send.message.round
             if type(getattr(send.message, "message", send.message)) in MESSAGES:
                 super().send((send,))
             else:
