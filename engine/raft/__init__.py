@@ -35,7 +35,8 @@ network path and more on a long one. A follower acknowledges entries when they a
 answers heartbeats at once, because a slow disk does not mean a dead member.
 
 **Reads** (`read_index`) are served at the commit index after a round of heartbeats that started
-later than the reads has shown that there is no newer leader.
+later than the reads has shown that there is no newer leader. A server can run such a round beside
+the node (`read_probes`).
 
 **Snapshots** (`snapshots`) replace the beginning of a log: locally when the state machine has
 written one, and on a follower that is too far behind when its leader sends one.

@@ -6,7 +6,6 @@ from engine.record import Record
 from engine.sansio import SECOND, Nanos
 
 MILLISECOND: Nanos = SECOND // 1000
-NEVER: Nanos = 1 << 62
 
 
 class Timeouts(Record):

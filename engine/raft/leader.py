@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 
 from engine.kernels.checksum import crc32c
 from engine.raft import membership
-from engine.raft.config import NEVER
 from engine.raft.deferred_replication import DeferredReplication
 from engine.raft.membership_change import MembershipChange
 from engine.raft.messages import (
@@ -35,7 +34,7 @@ from engine.raft.messages import (
 from engine.raft.progress import PROBE, SNAPSHOT, STREAM, Progress
 from engine.raft.read_index import ReadIndexQueue
 from engine.raft.role import Role
-from engine.sansio import Link, Nanos
+from engine.sansio import NEVER, Link, Nanos
 from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry
 
 if TYPE_CHECKING:

@@ -11,10 +11,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from engine.raft import membership
-from engine.raft.config import NEVER
 from engine.raft.membership import Configuration
 from engine.raft.messages import NO_QUORUM, Appended, ChangeMembers
-from engine.sansio import Nanos
+from engine.sansio import NEVER, Nanos
 
 if TYPE_CHECKING:
     from engine.raft.leader import Leader

@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from engine.raft.config import NEVER
-from engine.sansio import Nanos
+from engine.sansio import NEVER, Nanos
 
 if TYPE_CHECKING:
     from engine.raft.leader import Leader

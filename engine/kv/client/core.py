@@ -17,7 +17,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import EngineError, RefusedError
 from engine.kv import commands
-from engine.kv.client.pending_requests import NEVER, InFlightFrame, PendingRequest
+from engine.kv.client.pending_requests import InFlightFrame, PendingRequest
 from engine.kv.client.watch_registry import WatchRegistry
 from engine.kv.messages import (
     FRAME_BYTES_MAX,
@@ -34,7 +34,18 @@ from engine.kv.messages import (
 from engine.raft.role import NOT_LEADER
 from engine.replica.client import LeaderCache
 from engine.replica.client_messages import Rejected
-from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Received, Send, peer
+from engine.sansio import (
+    NEVER,
+    SECOND,
+    Event,
+    Link,
+    LinkChanged,
+    Nanos,
+    Ready,
+    Received,
+    Send,
+    peer,
+)
 
 RETRY_AFTER: Nanos = SECOND // 10
 """First timeout of a request, after which it is sent to the next server."""

@@ -8,9 +8,8 @@ from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
 from engine.kv import commands
 from engine.kv.commands import Command
 from engine.kv.messages import WRITE
-from engine.sansio import SECOND, Nanos
+from engine.sansio import NEVER, SECOND, Nanos
 
-NEVER: Nanos = 1 << 62
 LARGE_RESPONSE_OPS = {commands.RANGE, commands.LEASES, commands.TXN}
 
 

@@ -10,9 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from engine.kv.client.pending_requests import NEVER
 from engine.kv.messages import GetWatchStatus, Watch, WatchEvents, WatchStatus, watch_checksum
-from engine.sansio import SECOND, Nanos
+from engine.sansio import NEVER, SECOND, Nanos
 
 CHECK_INTERVAL: Nanos = SECOND
 """Interval of the status checks. A server that has not responded by the next one is considered
