@@ -66,7 +66,7 @@ KV = {
     "lease_expires_only_with_next_entry": 2,
     "new_leader_advances_time": 5,
     "old_sessions_kept_after_snapshot": 3,
-    "overtaken_snapshot_continued": 146,
+    "overtaken_snapshot_continued": 260,
     "probe_without_quorum": 0,
     "read_confirmed_by_old_round": 16,
     "read_on_any_replica": 1,
