@@ -95,9 +95,8 @@ def test_sdist_holds_what_a_build_needs(built: Built) -> None:
             assert f"ext/{path.name}" in names
     assert {"setup.py", "pyproject.toml", "LICENSE", "README.md", "cmd/main.py"} <= names
     assert not [name for name in names if name.endswith((".so", ".pyc"))]
-    assert [name for name in names if name.endswith(".c")] == [
-        "ext/power_loss.c"
-    ]  # no generated C file is included
+    written_by_hand = {"ext/power_loss.c", "tests/kernels/word_count_driver.c"}
+    assert {name for name in names if name.endswith(".c")} == written_by_hand
 
 
 def test_wheel_holds_the_program_and_no_source(built: Built) -> None:

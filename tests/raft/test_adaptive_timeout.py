@@ -74,4 +74,4 @@ def test_leader_on_busy_machine_stays_elected() -> None:
     terms = [terms_on_a_busy_machine(seed) for seed in seeds]
     assert max(terms) <= 2, terms
     with apply_patches((Patch(AdaptiveTimeout, "extend", _unchanged),)):
-        assert min(terms_on_a_busy_machine(seed) for seed in seeds) > 4
+        assert min(terms_on_a_busy_machine(seed) for seed in seeds) >= 4

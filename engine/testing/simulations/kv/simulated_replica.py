@@ -110,7 +110,7 @@ class CheckedRequestHandler(KvRequestHandler):
         self._node.cluster.counters["failed by a snapshot"] += pending
 
     def start_read_round(self) -> int:
-        self._node.probe_replies.clear()
+        self._node.probe_replies = frozenset()
         self._replies_needed = len(self.replica.raft.membership.voters) // 2
         return super().start_read_round()
 
@@ -153,12 +153,12 @@ class KvNode(SimulatedNode):
 
     cluster: CheckedCluster
     handler: CheckedRequestHandler
-    probe_replies: set[int]
+    probe_replies: frozenset[int] = frozenset()
     """Members that have replied to the last read probe."""
     _last_probe = (0, 0)
 
     def make_server(self, raft: Raft, store: SnapshotStore, limits: ServerLimits) -> RaftServer:
-        self.handler, self.probe_replies = CheckedRequestHandler(self), set()
+        self.handler = CheckedRequestHandler(self)
         server = SimulatedReplica(raft, self, self.log, store, self.handler, limits)
         server.node = self
         return server
@@ -169,7 +169,7 @@ class KvNode(SimulatedNode):
             if type(event) is Received:
                 reply = event.message
                 if type(reply) is AppendReply and (reply.term, reply.round) == self._last_probe:
-                    self.probe_replies.add(reply.sender)
+                    self.probe_replies |= {reply.sender}
                 kind, body = encode(event.message)
                 if kind == CLIENT_REQUEST:
                     batch.append((event.link, body))
