@@ -210,7 +210,10 @@ class Servers(Store):
     def spawn(self, number: int) -> subprocess.Popen[Any]:
         environment = {**os.environ, "PATH": search_path()}
         with open(self.folder / f"{number}.log", "ab") as log:
-            return subprocess.Popen(self.server(number), stdout=log, stderr=log, env=environment)
+            # Linux shares CPU time by session, and engine's store has its own too.
+            return subprocess.Popen(
+                self.server(number), stdout=log, stderr=log, env=environment, start_new_session=True
+            )
 
     def find_leader(self) -> None:
         def found() -> bool:
