@@ -50,9 +50,9 @@ class DurableEnvironment(SocketEnvironment):
         (self._fsync_signal,) = self._fsync_thread.pollables()
         (self._job_signal,) = self._background_thread.pollables()
 
-    def _poll_threads(self, ready: set[FrameSocket | int], events: list[Event]) -> None:
+    def _poll_threads(self, ready: set[FrameSocket | int] | None, events: list[Event]) -> None:
         """Add `Synced` and the results of jobs. They come first: most other work waits for them."""
-        if self._fsync_signal in ready:
+        if ready is None or self._fsync_signal in ready:
             durable = self._fsync_thread.durable()
             if durable > self._synced_ticket:
                 self._synced_ticket, mark = durable, 0
@@ -60,7 +60,7 @@ class DurableEnvironment(SocketEnvironment):
                     mark = self._marks.popleft()[1]
                 self.log.mark_synced(mark, write_watermark=False)
                 events.append(Synced(durable))
-        if self._job_signal in ready:
+        if ready is None or self._job_signal in ready:
             events += self._background_thread.results()
 
     def write(self, writes: Sequence[Write]) -> int:

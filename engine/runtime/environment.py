@@ -96,9 +96,9 @@ class SocketEnvironment:
         """Return events of clients, listener by listener, then those of peers."""
         events, self._events = self._events, []
         ready, self._ready = self._ready, None
+        self._poll_threads(ready, events)
         if ready is None:
             ready = set(self._poller.poll(0))
-        self._poll_threads(ready, events)
         is_quiet = ready.isdisjoint
         for listener in self.listeners:
             if not is_quiet(listener.pollables()) or listener.needs_polling:
@@ -114,8 +114,8 @@ class SocketEnvironment:
                     self.connection_errors.pop(address, None)
         return events
 
-    def _poll_threads(self, ready: set[FrameSocket | int], events: list[Event]) -> None:
-        """Add the events of the sources that a subclass watches."""
+    def _poll_threads(self, ready: set[FrameSocket | int] | None, events: list[Event]) -> None:
+        """Add the events of the sources that a subclass watches; `ready` is None if unknown."""
 
     def send(self, sends: Iterable[Send]) -> None:
         """Send messages. They are lost unless the peer is connected and its queue has space."""
