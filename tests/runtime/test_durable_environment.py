@@ -15,7 +15,7 @@ from support import eventually
 from engine.kernels.checksum import crc32c
 from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import SocketEnvironment
-from engine.sansio import Event, Job, JobFinished, Synced, Write
+from engine.sansio import Event, Job, JobFinished, Link, Send, Synced, Write
 from engine.storage.entries import COMMAND, Append, Entry, HardState, SnapshotMarker
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.wal import WalConfig, WriteAheadLog
@@ -112,9 +112,9 @@ def test_sends_leave_before_sync_starts(
     monkeypatch.setattr(environment, "_fsync_thread", syncer)
     assert environment.write([Write(SnapshotMarker(1, 0, 0, b""))]) == 1
     assert done == []
-    environment.send(())
+    environment.send([Send(Link("client"), "a message")])
     assert done == ["sent", "written", "begun"]
-    environment.send(())
+    environment.send([Send(Link("client"), "a message")])
     assert done == ["sent", "written", "begun", "sent"]
     assert poll_until(environment, Synced) == [Synced(1)]
 
