@@ -158,3 +158,10 @@ def test_input_at_the_limit_gets_workers(tmp_path):
     (tmp_path / "text").write_bytes(b"seven b\n" * (SMALL_INPUT_BYTES // 8))
     result, _ = count_words(tmp_path / "text", tmp_path / "out")
     assert result["workers"] == usable_cores()
+
+
+def test_workers_that_start_after_the_end_of_a_job_print_nothing(texts, tmp_path):
+    command = ("mr", "run", "wordcount", str(texts), "--out", "out", "--workers", "48")
+    ran = support.engine(*command, cwd=tmp_path)
+    assert ran.code == 0, ran.err
+    assert "has exited" not in ran.err

@@ -20,6 +20,7 @@ from engine.mapreduce.execution.task_runner import (
     start_heartbeat,
     tune_gc,
 )
+from engine.runtime.interpreter import has_exited
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.progress_pages import ProgressPages
 from engine.runtime.supervisor import parent_pipe
@@ -36,8 +37,13 @@ def main(node: int, address: str, arguments: tuple[Any, ...]) -> None:
     pipe = parent_pipe()
     watch = () if pipe is None else (pipe,)
     with Dialer(address, role="worker", node=node, token=token, watched_fds=watch) as dialer:
-        # The coordinator may plan for a long time before it listens. The pipe closes if it dies.
-        _serve(dialer, None if watch else CONNECT_SECONDS)
+        try:
+            # The coordinator may plan for long before it listens. The pipe closes when it ends.
+            _serve(dialer, None if watch else CONNECT_SECONDS)
+        except ConnectionFailed:
+            # A short job can end before all of its workers have joined, which is not an error.
+            if pipe is None or not has_exited(pipe):
+                raise
 
 
 def join(address: str, token: str | None = None) -> None:
