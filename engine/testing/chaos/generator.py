@@ -147,8 +147,8 @@ def read_whole_set(key_set: KeySet) -> GeneratedOperation:
     def result(response: tuple[Any, ...]) -> Any:
         values: list[Any] = []
         for key, value, _, revision, version, _ in response[4]:
-            name = key[len(key_set.prefix) :].decode()
-            values += (name, value.decode(), revision, version)
+            name = stored_text(key[len(key_set.prefix) :])
+            values += (name, stored_text(value), revision, version)
         return tuple(values)
 
     request = operations.page(key_set.prefix, commands.prefix_end(key_set.prefix))
@@ -181,7 +181,7 @@ def _get_result(response: tuple[Any, ...]) -> Any:
     if response[0] == NOT_FOUND:
         return None
     _, _, value, _, revision, version, _ = response
-    return value.decode(), revision, version
+    return stored_text(value), revision, version
 
 
 def _write_result(response: tuple[Any, ...]) -> Any:
@@ -194,3 +194,9 @@ def _compare_result(response: tuple[Any, ...]) -> Any:
     if response[0] == COMPARE_FAILED:
         return False, response[2], response[3]
     return False, 0, 0  # no such key
+
+
+def stored_text(data: bytes) -> str:
+    """Return a key or value from the store as text. Damaged bytes are escaped, so that the checks
+    report them."""
+    return data.decode(errors="backslashreplace")

@@ -30,7 +30,7 @@ from engine.replica.client_messages import Status
 from engine.testing.chaos.checker import Checker
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.generator import OPERATION_KINDS as OPERATIONS
-from engine.testing.chaos.generator import READS
+from engine.testing.chaos.generator import READS, stored_text
 from engine.testing.chaos.invariants import MinimumTraffic, Undecided, Violation, WatchChecker
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.power_loss.controller import check_folder
@@ -287,7 +287,7 @@ class ChaosRun:
                 f"After {last_fault}, no write and read were acknowledged within "
                 f"{self._recovery_timeout():.0f} s: {error} ({self._describe_replicas()})"
             ) from error
-        if entry is None or entry.value.decode() != value:
+        if entry is None or stored_text(entry.value) != value:
             raise Violation(f"The key `{key}` was set to {value}, and is {entry}.")
 
     def _check_crashes(self) -> None:

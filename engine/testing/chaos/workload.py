@@ -25,6 +25,7 @@ from engine.testing.chaos.generator import (
     KeySet,
     choose_operation,
     read_whole_set,
+    stored_text,
     with_raw_response,
 )
 from engine.testing.chaos.invariants import Undecided, Violation, WatchChecker
@@ -357,10 +358,10 @@ class Watcher(StoreThread):
         while not self.stop_event.is_set():
             event = stream.wait(POLL_SECONDS)
             if event is not None:
-                value = None if event.deleted else event.value.decode()
+                value = None if event.deleted else stored_text(event.value)
                 checker = self.checkers[shard_of(event.key, shard_count)]
                 with lock:
-                    checker.on_event(event.revision, event.key.decode(), value)
+                    checker.on_event(event.revision, stored_text(event.key), value)
 
 
 def client_group_count(clients: int) -> int:
