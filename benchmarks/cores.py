@@ -41,11 +41,11 @@ class Kernels(NamedTuple):
     """CPU seconds of the kernels, in a job with a given number of workers."""
 
     count: float
-    """To count the words of one worker's share of the input."""
+    """Time to count the words of one worker's share of the input."""
     commit: float
-    """To sort and write them."""
+    """Time to sort and write those words."""
     merge: float
-    """To merge all partitions of the runs of all workers."""
+    """Time to merge all partitions of the runs of all workers."""
 
 
 # --- memory --------------------------------------------------------------------------------------

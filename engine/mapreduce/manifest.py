@@ -1,4 +1,4 @@
-"""Content of a job's manifest, which is the same wherever and in whatever order its tasks run."""
+"""Content of a job's manifest; it does not depend on the place or order of the job's tasks."""
 
 from __future__ import annotations
 
