@@ -196,7 +196,7 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
 
 
 def _other_members(flags: Namespace) -> Callable[[], Mapping[int, str]]:
-    from engine.replica.process import parse_members
+    from engine.replica.config import parse_members
     from engine.storage.member_dir import relative_to_cwd
 
     if flags.redis_others:

@@ -180,7 +180,7 @@ def members(argv: list[str]) -> int:
     parser.repeatable("--remove", "MEMBER", type=non_negative_int)
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
     from engine.raft.membership import LEARNER
-    from engine.replica.process import parse_members
+    from engine.replica.config import parse_members
 
     def change_members(leader: AdminClient, status: Status) -> None:
         votes_by_member = {seat.id: (seat.address, seat.role != LEARNER) for seat in status.seats}

@@ -9,7 +9,7 @@ from engine.errors import UsageError
 from engine_cmd.flags import Parser, ensure_token_file, non_negative_int
 
 if TYPE_CHECKING:
-    from engine.replica.process import ReplicaConfig
+    from engine.replica.config import ReplicaConfig
     from engine.replica.server import ServerLimits
 
 SEGMENT_BYTES_MIN = 4096
@@ -49,7 +49,7 @@ def replica_config(
     `cache_bytes` limits how much of the log's end stays in memory.
     """
     from engine.raft.config import LAB_TIMEOUTS, LAN_TIMEOUTS
-    from engine.replica.process import ReplicaConfig, parse_members
+    from engine.replica.config import ReplicaConfig, parse_members
     from engine.storage.wal import WalConfig
 
     endpoints = (flags.listen, flags.clients, flags.admin)

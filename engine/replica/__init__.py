@@ -9,7 +9,7 @@ clients and status. Read the modules in this order:
 * `request_handler`: `RequestHandler` turns client requests into entries, and applied entries into
   replies; `batching` decides how long to wait for more requests (group commit).
 * `process`: `ReplicaProcess` with its data directory, its endpoints for peers, clients and
-  administrators, and its status.
+  administrators, and its status; `config` has its start parameters, and `bootstrap` opens its log.
 * `client` and `client_messages`: `CommandClient`, `AdminClient` and their messages.
 * `command_log`: the simplest state machine, which only counts commands (`engine raft`). The
   key/value store (`engine.kv`) is the other one.

@@ -8,39 +8,35 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Callable, Iterable, Mapping
-from datetime import UTC, datetime
+from collections.abc import Callable
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any, Protocol
 
-from engine.errors import EngineError, RefusedError, UsageError
-from engine.raft.config import LAN_TIMEOUTS, MILLISECOND, RaftConfig, Timeouts
+from engine.errors import EngineError
+from engine.raft.config import MILLISECOND, RaftConfig
 from engine.raft.leader import Leader
-from engine.raft.membership import decode_configuration, encode_configuration, initial_configuration
 from engine.raft.validation import ValidatingRaft
-from engine.record import Record
 from engine.replica.apply_loop import snapshot_chunks
 from engine.replica.batching import ALL_ACKS, BUSY_BATCH, deferrable_acks
+from engine.replica.bootstrap import check_members, open_log
 from engine.replica.client_messages import MemberStatus, Status
 from engine.replica.command_log import CommandLogHandler
+from engine.replica.config import GROUP, ReplicaConfig
 from engine.replica.replica_server import ReplicaServer
 from engine.replica.request_handler import RequestHandler
-from engine.replica.server import ServerLimits, recover
+from engine.replica.server import recover
 from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
 from engine.runtime.server_loop import new_incarnation, run
-from engine.runtime.stderr_log import log_line
+from engine.runtime.stderr_log import log_event
 from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
-from engine.storage.entries import HardState, RecoveredLog, SnapshotMarker
 from engine.storage.member_dir import MemberDirectory
 from engine.storage.snapshots import SnapshotStore
-from engine.storage.wal import DiskFull, WalConfig, WriteAheadLog
 from engine.wire.endpoint import Listener
 
 if TYPE_CHECKING:
     from engine.replica.event_trace import Trace
 
-GROUP = 1
 REPLICATION_DELAY: Nanos = 10 * MILLISECOND
 """Delay for members that are not needed for a quorum, see `RaftConfig`: a few entries of a single
 client, and almost nothing with many clients."""
@@ -51,31 +47,6 @@ SLOW_ITERATION: Nanos = 10 * MILLISECOND
 """Longer iterations of the event loop are counted and logged."""
 ENDPOINTS = {"peers": "replica", "clients": "client", "admin": "admin"}
 """Role of those who connect to each endpoint; `ReplicaConfig` has the addresses."""
-
-
-class ReplicaConfig(Record):
-    """Start parameters of a replica. An empty endpoint is a socket in the data directory.
-
-    `initial_members` are the founding members by ID; they are only used at the first start. `via`
-    maps addresses to other ones that reach the same server. `token` is the path of the token file
-    or of the key directory, for TCP. `advertised` are the addresses given to peers, clients and
-    administrators, if they differ from the addresses that the replica listens on.
-    """
-
-    folder: str
-    peers: str = ""
-    clients: str = ""
-    admin: str = ""
-    initial_members: Mapping[int, str] = {}
-    timeouts: Timeouts = LAN_TIMEOUTS
-    limits: ServerLimits = ServerLimits()
-    log: WalConfig = WalConfig()
-    token: str | None = None
-    via: Mapping[str, str] = {}
-    trace: str = ""
-    as_json: bool = False
-    advertised: tuple[str, str, str] = ("", "", "")
-    snapshots_kept: int = 2
 
 
 class Gateway(ClientListener, Protocol):
@@ -263,10 +234,10 @@ def serve(
     environment: DurableEnvironment | None = None
     trace: Trace | None = None
     try:
-        log = _open_log(member_dir, config)
+        log = open_log(member_dir, config)
         snapshots = SnapshotStore(member_dir.log, GROUP)
         recovered, retained = recover(GROUP, log, snapshots)
-        _check_members(member_dir, config, recovered)
+        check_members(member_dir, config, recovered)
         member, incarnation = member_dir.member, new_incarnation()
         settings = RaftConfig(member, GROUP, config.timeouts, replication_delay=REPLICATION_DELAY)
         settings = settings._replace(snapshots_kept=config.snapshots_kept)
@@ -327,52 +298,6 @@ def serve(
         member_dir.close()
 
 
-def _open_log(member_dir: MemberDirectory, config: ReplicaConfig) -> WriteAheadLog:
-    """Open the log; a new one starts with the founding members, if this member is one of them."""
-    random_bits = random.SystemRandom().getrandbits
-    try:
-        log = WriteAheadLog.open(member_dir.log, config.log, lambda: random_bits(64))
-        if config.initial_members and GROUP not in log.recovered:
-            if member_dir.member not in config.initial_members:
-                raise RefusedError(
-                    f"{member_dir.path} is of member {member_dir.member}, which is not a founding "
-                    "member: the leader must add it to the group."
-                )
-            first = encode_configuration(initial_configuration(dict(config.initial_members)))
-            log.append((SnapshotMarker(GROUP, 0, 0, first), HardState(GROUP, 0, 0)))
-            log.mark_synced(log.sync())
-            log.close()  # reopen it, as after a restart
-            log = WriteAheadLog.open(member_dir.log, config.log, lambda: random_bits(64))
-    except DiskFull as error:
-        raise EngineError(f"{member_dir.path}: {error}.") from None
-    return log
-
-
-def _check_members(
-    member_dir: MemberDirectory, config: ReplicaConfig, recovered: RecoveredLog
-) -> None:
-    """Refuse to start if entries are missing and no other member can supply them. Warn if addresses
-    in `--initial` differ from those in the log.
-
-    The log takes precedence; without a route to its members no leader can be elected.
-    """
-    bodies = [recovered.base.config, *(body for _, body in recovered.configs)]
-    configuration = decode_configuration(bodies[-1])
-    if recovered.missing_until is not None and configuration.voters == (member_dir.member,):
-        raise RefusedError(
-            f"{member_dir.path}: a part of the log that was durable is damaged, and its member is "
-            "the only voter: no other member has the missing entries up to "
-            f"{recovered.missing_until.last}. Restore a backup into a new folder."
-        )
-    for number, address in config.initial_members.items():
-        member = configuration.member(number)
-        if member is not None and member.address not in (address, *config.via):
-            log_event(
-                f"member {number} is known at {member.address}, since --initial only counts when a "
-                f"group is created: if it has moved, add --via {member.address}={address}"
-            )
-
-
 def _open_listener(
     name: str, member_dir: MemberDirectory, config: ReplicaConfig, bulk_kind: int
 ) -> Listener:
@@ -383,20 +308,3 @@ def _open_listener(
         roles=(ENDPOINTS[name],),
         batched_kind=bulk_kind if name == "clients" else None,
     )
-
-
-def log_event(text: str) -> None:
-    """Write a line with a timestamp to stderr; errors are ignored, for example on a full disk."""
-    now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    log_line(f"{now} {text}")
-
-
-def parse_members(texts: Iterable[str]) -> dict[int, str]:
-    """Parse `MEMBER=ENDPOINT` texts. Raises UsageError."""
-    members: dict[int, str] = {}
-    for text in texts:
-        number, _, address = text.partition("=")
-        if not number.isdecimal() or not address:
-            raise UsageError(f"{text!a} is not MEMBER=ENDPOINT.")
-        members[int(number)] = address
-    return members

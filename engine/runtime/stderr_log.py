@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from datetime import UTC, datetime
 
 STDERR = 2
 
@@ -17,3 +18,9 @@ def log_line(text: str) -> None:
         os.write(STDERR, line)
     except OSError:
         pass
+
+
+def log_event(text: str) -> None:
+    """Write a line with a timestamp to stderr; errors are ignored, for example on a full disk."""
+    now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    log_line(f"{now} {text}")

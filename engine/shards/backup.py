@@ -42,7 +42,7 @@ from engine.kv.sharding import ShardConfiguration, decode_sharding, encode_shard
 from engine.kv.state.snapshot_codec import HEAD as STORE_HEAD
 from engine.kv.state.snapshot_codec import pack_chunk, unpack_chunk
 from engine.record import Record
-from engine.replica.process import GROUP
+from engine.replica.config import GROUP
 from engine.shards.controller import ShardController
 from engine.shards.group_client import GroupClient
 from engine.shards.group_snapshot import read_served_shards, store_chunks

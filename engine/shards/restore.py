@@ -22,7 +22,7 @@ from engine.kv.sharding import (
     encode_sharding,
 )
 from engine.kv.state.state_machine import KvStateMachine
-from engine.replica.process import GROUP
+from engine.replica.config import GROUP
 from engine.sansio import Nanos
 from engine.shards import group_snapshot
 from engine.shards.backup import read_configuration, read_shards

@@ -37,7 +37,7 @@ from engine.kv.socket_directory import remove_socket_directory
 from engine.kv.state.snapshot_codec import HEAD
 from engine.raft.membership import encode_configuration, initial_configuration
 from engine.replica.client import AdminClient
-from engine.replica.process import GROUP
+from engine.replica.config import GROUP
 from engine.storage.entries import HardState, SnapshotMarker
 from engine.storage.files import sync_directory, sync_file
 from engine.storage.filesystem import LocalDirectory, LocalFile

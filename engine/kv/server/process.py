@@ -8,7 +8,8 @@ from collections.abc import Callable
 from engine.errors import RefusedError
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.state_machine import KvStateMachine
-from engine.replica.process import GROUP, Gateway, ReplicaConfig
+from engine.replica.config import GROUP, ReplicaConfig
+from engine.replica.process import Gateway
 from engine.replica.process import serve as serve_member
 from engine.storage.files import write_atomically
 from engine.storage.member_dir import relative_to_cwd

@@ -1,0 +1,54 @@
+"""Start parameters of a replica process."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine.raft.config import LAN_TIMEOUTS, Timeouts
+from engine.record import Record
+from engine.replica.server import ServerLimits
+from engine.storage.wal import WalConfig
+
+if TYPE_CHECKING:
+    pass
+
+
+GROUP = 1
+
+
+class ReplicaConfig(Record):
+    """Start parameters of a replica. An empty endpoint is a socket in the data directory.
+
+    `initial_members` are the founding members by ID; they are only used at the first start. `via`
+    maps addresses to other ones that reach the same server. `token` is the path of the token file
+    or of the key directory, for TCP. `advertised` are the addresses given to peers, clients and
+    administrators, if they differ from the addresses that the replica listens on.
+    """
+
+    folder: str
+    peers: str = ""
+    clients: str = ""
+    admin: str = ""
+    initial_members: Mapping[int, str] = {}
+    timeouts: Timeouts = LAN_TIMEOUTS
+    limits: ServerLimits = ServerLimits()
+    log: WalConfig = WalConfig()
+    token: str | None = None
+    via: Mapping[str, str] = {}
+    trace: str = ""
+    as_json: bool = False
+    advertised: tuple[str, str, str] = ("", "", "")
+    snapshots_kept: int = 2
+
+
+def parse_members(texts: Iterable[str]) -> dict[int, str]:
+    """Parse `MEMBER=ENDPOINT` texts. Raises UsageError."""
+    members: dict[int, str] = {}
+    for text in texts:
+        number, _, address = text.partition("=")
+        if not number.isdecimal() or not address:
+            raise UsageError(f"{text!a} is not MEMBER=ENDPOINT.")
+        members[int(number)] = address
+    return members
