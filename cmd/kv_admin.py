@@ -1,4 +1,4 @@
-"""Admin verbs of `engine kv`: up, down, serve, status, member, snapshot, restore and hash."""
+"""Verbs of `engine kv` that start, stop and inspect a cluster."""
 
 from __future__ import annotations
 
@@ -8,35 +8,24 @@ from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import ConnectionFailed, EngineError, UsageError
+from engine.errors import ConnectionFailed, EngineError
 from engine_cmd import kv_redis
 from engine_cmd.flags import (
     Parser,
-    connection_flags,
     kv_parser,
     non_negative_int,
-    parse_client_flags,
     print_json,
     print_result,
-    require_cluster,
 )
-from engine_cmd.replica_flags import add_replica_flags, replica_config, timing_flag
+from engine_cmd.kv_operator import parse_flags, replica_json, resolve_endpoints
+from engine_cmd.kv_serve import exit_with_parent, parent_flag, store_flags
+from engine_cmd.replica_flags import timing_flag
 
 if TYPE_CHECKING:
-    from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints
+    from engine.kv.admin.endpoints import AdminEndpoint
     from engine.kv.admin.supervisor import ReplicaSupervisor
     from engine.kv.cluster_config import ReplicaInfo
     from engine.replica.client_messages import SlowRequest
-
-SNAPSHOT_BYTES = 64 << 20
-MEMBER_SECONDS = 60.0
-"""Default timeout for a change of members: a new replica has to load all data first."""
-SNAPSHOT_PAUSE = 3
-"""Pause between the parts of a snapshot, relative to the time that a part takes."""
-CACHE_BYTES = 16 << 20
-"""Log cache, for followers that lag a little; for others the log is read from disk."""
-
-# --- clusters -------------------------------------------------------------------------------------
 
 
 def up(argv: list[str]) -> int:
@@ -46,7 +35,7 @@ def up(argv: list[str]) -> int:
     _up_flags(parser)
     flags = parser.parse_args(argv)
     if flags.parent:
-        _exit_with_parent(flags.parent)
+        exit_with_parent(flags.parent)
     if flags.detach:
         from engine_cmd.kv_detach import start_detached
 
@@ -74,16 +63,11 @@ def _up_flags(parser: Parser) -> None:
     parser.option("--replicas", "N", "1 to 9 (default: 3)", type=non_negative_int, default=0)
     parser.flag("--detach", "return once a leader is elected")
     parser.flag("--no-restart", "do not restart replicas that exit")
-    _parent_flag(parser)
+    parent_flag(parser)
     parser.flag("--json", "print one JSON object once the cluster serves")
-    _store_flags(parser)
+    store_flags(parser)
     timing_flag(parser)
     kv_redis.up_flags(parser)
-
-
-def _store_flags(parser: Parser) -> None:
-    help_text = "log size at which a snapshot is taken (default: 64 MiB); 0 for never"
-    parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=SNAPSHOT_BYTES)
 
 
 def _print_started(flags: Namespace, folder: str, supervisor: ReplicaSupervisor) -> None:
@@ -117,61 +101,11 @@ def down(argv: list[str]) -> int:
     return 0
 
 
-def serve(argv: list[str]) -> int:
-    """run one replica until it is stopped"""
-    parser = kv_parser("serve", "Run the replica in this folder until it is stopped.")
-    add_replica_flags(parser)
-    _store_flags(parser)
-    _parent_flag(parser)
-    parser.flag("--json", "one JSON object when it serves")
-    connection_flags(parser, "; created if missing")
-    kv_redis.serve_flags(parser)
-    flags = parser.parse_args(argv)
-    gateway_factory = kv_redis.gateway_factory(flags)
-    if flags.parent:
-        _exit_with_parent(flags.parent)
-    from engine.kv.server.process import serve as serve_replica
-    from engine.replica.server import ServerLimits
-    from engine.shards.request_handler import ShardRequestHandler
-
-    limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
-    config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)
-    serve_replica(config, gateway_factory, ShardRequestHandler)
-    return 0
-
-
-def _parent_flag(parser: Parser) -> None:
-    help_text = "stop when this parent process exits"
-    parser.option("--parent", "PID", help_text, type=non_negative_int, default=0)
-
-
-def _exit_with_parent(parent: int) -> None:
-    import signal
-
-    from engine.kernels.process import parent_death_signal
-
-    parent_death_signal(signal.SIGTERM)
-    if os.getppid() != parent:
-        raise ConnectionFailed(f"Process {parent} is not the parent of this process.")
-
-
-CLUSTER = "the folder of `engine kv up`, or the replicas' --admin endpoints: A,B,C"
-_parse = partial(parse_client_flags, cluster=CLUSTER)
-"""Parse a command line with the flags of all admin verbs."""
-
-
-def _resolve_endpoints(flags: Namespace) -> ClusterEndpoints:
-    from engine.kv.admin.endpoints import resolve_cluster
-
-    cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
-    return resolve_cluster(cluster, flags.token, dict(flags.via))
-
-
 def status(argv: list[str]) -> int:
     """print the status of all replicas"""
     parser = kv_parser("status", "Print the status of each replica of a cluster.")
-    flags = _parse(parser, argv)
-    endpoints = _resolve_endpoints(flags)
+    flags = parse_flags(parser, argv)
+    endpoints = resolve_endpoints(flags)
     members, statuses = endpoints.replicas, endpoints.statuses(min(flags.timeout or 2.0, 2.0))
     reachable = f"{len(statuses)} of {len(members)} replicas reachable"
     leaders = [
@@ -194,7 +128,7 @@ def status(argv: list[str]) -> int:
 
 
 def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str, Any]:
-    known = {**_replica_json(replica, status), "reachable": status is not None}
+    known = {**replica_json(replica, status), "reachable": status is not None}
     if status is None:
         return known
     return {
@@ -224,15 +158,6 @@ def _slow_request_json(request: SlowRequest) -> dict[str, Any]:
     return {**request._asdict(), "key": format_key(request.key, request.cut)}
 
 
-def _replica_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str, Any]:
-    """Return the ids and the client endpoint of a replica; null if unknown."""
-    return {
-        "id": replica.id,
-        "member": getattr(replica, "member", status and status.member),
-        "client": getattr(replica, "client", status and status.clients),
-    }
-
-
 def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Any) -> str:
     if status is None:
         return f"replica {replica.id}: no answer at {replica.admin}"
@@ -243,105 +168,14 @@ def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Any) -> str:
     )
 
 
-def member(argv: list[str]) -> int:
-    """add, remove and replace replicas, or transfer leadership"""
-    parser = kv_parser("member", "Change the members of a cluster while it serves.")
-    parser.add_argument("what", choices=("list", "add", "remove", "replace", "lead"))
-    help_text = "replica id as shown by `engine kv status`"
-    parser.add_argument(
-        "id", metavar="ID", type=non_negative_int, nargs="?", default=0, help=help_text
-    )
-    flags = _parse(parser, argv, timeout=MEMBER_SECONDS)
-    from engine.kv.admin import members
-
-    endpoints = _resolve_endpoints(flags)
-    folder = endpoints.folder
-    if flags.what in ("remove", "replace") and not flags.id:
-        raise UsageError(f"`engine kv member {flags.what}` needs the ID of a replica.")
-    if flags.what in ("add", "remove", "replace") and not folder:
-        raise UsageError(
-            f"`engine kv member {flags.what}` needs the folder of `engine kv up`, in which it "
-            "creates and starts replicas; for other clusters use `engine raft members`."
-        )
-    if flags.what == "lead":
-        members.transfer_leadership(endpoints, flags.id, flags.timeout)
-    elif flags.what != "list" and (new := _change_replicas(folder, flags)) is not None:
-        print_result(flags, {"id": new.id, "member": new.member}, str(new.id))
-        return 0
-    statuses = {} if folder else endpoints.statuses()
-    replicas = [
-        _replica_json(replica, statuses.get(replica.id))
-        for replica in _resolve_endpoints(flags).replicas
-    ]
-    lines = [f"{replica['id']}\t{replica['client'] or 'no answer'}" for replica in replicas]
-    print_result(flags, {"replicas": replicas}, "\n".join(lines) if flags.what == "list" else "")
-    return 0
-
-
-def _change_replicas(folder: str, flags: Namespace) -> ReplicaInfo | None:
-    """Add, remove or replace a replica, and return the new one. In a sharded store, clients and
-    other groups learn of the change from the shard controller."""
-    from engine.kv.admin import members
-    from engine.shards import local_store
-
-    whole_store, new = local_store.whole_store_folder(folder), None
-
-    def publish() -> None:
-        if whole_store is not None:
-            local_store.publish_endpoints(whole_store)
-
-    if whole_store is not None:
-        local_store.check_running(whole_store)
-    if flags.what == "add":
-        new = members.add(folder, flags.timeout)
-    elif flags.what == "replace":
-        new = members.replace(folder, flags.id, flags.timeout, publish)
-    else:
-        members.remove(folder, flags.id, flags.timeout)
-    publish()
-    return new
-
-
-def snapshot(argv: list[str]) -> int:
-    """write a backup of a running cluster to a file"""
-    description = "Write a backup, which contains all writes that are acknowledged by now."
-    parser = kv_parser("snapshot", description)
-    parser.add_argument("file", metavar="FILE")
-    flags = _parse(parser, argv)
-    from engine.kv.admin.backup import save
-
-    snapshot = save(_resolve_endpoints(flags), flags.file, timeout=flags.timeout)
-    result = {"file": flags.file, "revision": snapshot.revision, "bytes": snapshot.size}
-    print_result(flags, result, f"revision {snapshot.revision}, {snapshot.size} bytes")
-    return 0
-
-
-def restore(argv: list[str]) -> int:
-    """create a new cluster from a backup"""
-    description = "Create a new cluster in a folder from a backup; `kv up` starts it."
-    parser = kv_parser("restore", description)
-    parser.add_argument("file", metavar="FILE")
-    parser.option("--dir", "DIR", "a new folder", required=True)
-    parser.option("--replicas", "N", "default: 3", type=non_negative_int, default=3)
-    parser.flag("--json", "one JSON object, errors too")
-    flags = parser.parse_args(argv)
-    from engine.kv.admin.backup import restore as restore_backup
-
-    replicas = restore_backup(flags.file, flags.dir, flags.replicas)
-    ids = [{"id": replica.id} for replica in replicas]
-    result = {"dir": os.path.abspath(flags.dir), "replicas": ids}
-    print_result(flags, result, f"engine kv up --dir {flags.dir}")
-    return 0
-
-
 def hash_(argv: list[str]) -> int:
     """compare the data of all replicas"""
     description = "Print a checksum over all keys for each replica; exit code 1 if they differ."
     parser = kv_parser("hash", description)
-    flags = _parse(parser, argv)
+    flags = parse_flags(parser, argv)
     from engine.kv.admin.backup import get_hashes
 
-    hashes = get_hashes(_resolve_endpoints(flags), timeout=flags.timeout)
+    hashes = get_hashes(resolve_endpoints(flags), timeout=flags.timeout)
     rows = {
         number: checksum and {"revision": checksum.revision, "hash": f"{checksum.crc:08x}"}
         for number, checksum in hashes.items()
@@ -367,3 +201,6 @@ def hash_(argv: list[str]) -> int:
     if error:
         raise EngineError(error)
     return 0
+
+
+VERBS = (up, down, status, hash_)

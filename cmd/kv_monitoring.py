@@ -55,3 +55,6 @@ def _parse(parser: Parser, argv: list[str]) -> tuple[Namespace, str]:
     folder = require_cluster(flags.cluster, "DIR")
     load_cluster(folder)
     return flags, folder
+
+
+VERBS = (page, metrics)

@@ -1098,10 +1098,10 @@ def test_a_rolling_restart_loses_nothing(tmp_path: Path) -> None:
 def test_help(capsys: pytest.CaptureFixture[str]) -> None:
     ran = run_cli(capsys, "--help")
     assert ran.code == 0
-    for verb in VERBS:
-        assert re.search(rf"^ +{verb} ", ran.out, re.MULTILINE), verb
+    listed = re.findall(r"^  (\w+) ", ran.out.partition("examples:")[0], re.MULTILINE)
+    assert set(VERBS) <= set(listed)
+    for verb in listed:
         assert run_cli(capsys, verb, "--help").code == 0
-    assert re.findall(r"^  (\w+) ", ran.out, re.MULTILINE)[: len(VERBS)] == list(VERBS)
 
 
 def test_unknown_verb_is_refused(capsys: pytest.CaptureFixture[str]) -> None:

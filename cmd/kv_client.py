@@ -1,0 +1,62 @@
+"""Flags, connection and output that the client verbs of `engine kv` share."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from engine_cmd.flags import (
+    Parser,
+    connection_options,
+    kv_parser,
+    parse_client_flags,
+    require_cluster,
+)
+
+if TYPE_CHECKING:
+    from engine.kv.client.operations import KeyValue
+    from engine.kv.client.store import Store
+
+
+CLUSTER = "the folder of `engine kv up`, or the replicas' client endpoints: A,B,C"
+parse_flags = partial(parse_client_flags, cluster=CLUSTER)
+"""Parse a command line with the flags of all verbs that connect to a cluster."""
+
+
+def key_parser(verb: str, description: str) -> Parser:
+    parser = kv_parser(verb, description)
+    parser.add_argument("key", metavar="KEY")
+    return parser
+
+
+def local_flag(parser: Parser) -> None:
+    parser.flag("--local", "read from a single replica, which may lag behind")
+
+
+def connect(flags: Namespace) -> Store:
+    from engine.kv.client.store import Store
+
+    cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
+    return Store(cluster, **connection_options(flags))
+
+
+def json_text(data: bytes) -> str | dict[str, str]:
+    """Return text as a string, and other data as base64 in an object."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        from base64 import b64encode
+
+        return {"base64": b64encode(data).decode()}
+
+
+def key_value_json(found: KeyValue) -> dict[str, Any]:
+    return {
+        "key": json_text(found.key),
+        "value": json_text(found.value),
+        "created": found.created,
+        "modified": found.modified,
+        "version": found.version,
+        "lease": found.lease,
+    }

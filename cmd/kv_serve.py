@@ -1,0 +1,72 @@
+"""`engine kv serve`: one replica of the store."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from engine.errors import ConnectionFailed
+from engine_cmd import kv_redis
+from engine_cmd.flags import (
+    Parser,
+    connection_flags,
+    kv_parser,
+    non_negative_int,
+)
+from engine_cmd.replica_flags import add_replica_flags, replica_config
+
+if TYPE_CHECKING:
+    pass
+
+
+SNAPSHOT_BYTES = 64 << 20
+SNAPSHOT_PAUSE = 3
+"""Pause between the parts of a snapshot, relative to the time that a part takes."""
+CACHE_BYTES = 16 << 20
+"""Log cache, for followers that lag a little; for others the log is read from disk."""
+
+
+def serve(argv: list[str]) -> int:
+    """run one replica until it is stopped"""
+    parser = kv_parser("serve", "Run the replica in this folder until it is stopped.")
+    add_replica_flags(parser)
+    store_flags(parser)
+    parent_flag(parser)
+    parser.flag("--json", "one JSON object when it serves")
+    connection_flags(parser, "; created if missing")
+    kv_redis.serve_flags(parser)
+    flags = parser.parse_args(argv)
+    gateway_factory = kv_redis.gateway_factory(flags)
+    if flags.parent:
+        exit_with_parent(flags.parent)
+    from engine.kv.server.process import serve as serve_replica
+    from engine.replica.server import ServerLimits
+    from engine.shards.request_handler import ShardRequestHandler
+
+    limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
+    config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)
+    serve_replica(config, gateway_factory, ShardRequestHandler)
+    return 0
+
+
+def store_flags(parser: Parser) -> None:
+    help_text = "log size at which a snapshot is taken (default: 64 MiB); 0 for never"
+    parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=SNAPSHOT_BYTES)
+
+
+def parent_flag(parser: Parser) -> None:
+    help_text = "stop when this parent process exits"
+    parser.option("--parent", "PID", help_text, type=non_negative_int, default=0)
+
+
+def exit_with_parent(parent: int) -> None:
+    import signal
+
+    from engine.kernels.process import parent_death_signal
+
+    parent_death_signal(signal.SIGTERM)
+    if os.getppid() != parent:
+        raise ConnectionFailed(f"Process {parent} is not the parent of this process.")
+
+
+VERBS = (serve,)
