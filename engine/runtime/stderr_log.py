@@ -1,11 +1,19 @@
-"""Log lines on stderr, for processes that must continue even if stderr cannot be written."""
+"""Log lines on stderr, for processes that must continue even if stderr cannot be written.
+
+An event is one line, `engine: TIME LEVEL TEXT`, with the time in UTC. docs/running.md lists the
+texts.
+"""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from datetime import UTC, datetime
+from time import monotonic
 
 STDERR = 2
+REPEAT_SECONDS = 10.0
+"""Shortest time between two lines of a `ThrottledLog`."""
 
 
 def log_line(text: str) -> None:
@@ -20,7 +28,49 @@ def log_line(text: str) -> None:
         pass
 
 
-def log_event(text: str) -> None:
-    """Write a line with a timestamp to stderr; errors are ignored, for example on a full disk."""
+def log_info(text: str) -> None:
+    """Log an event of normal operation."""
+    _log_event("INFO", text)
+
+
+def log_warning(text: str) -> None:
+    """Log a problem that the service tolerates."""
+    _log_event("WARNING", text)
+
+
+def log_error(text: str) -> None:
+    """Log a failure that needs an operator."""
+    _log_event("ERROR", text)
+
+
+def _log_event(level: str, text: str) -> None:
     now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    log_line(f"{now} {text}")
+    log_line(f"{now} {level} {' '.join(text.splitlines())}")
+
+
+log_event = log_warning
+
+
+class ThrottledLog:
+    """Log of one kind of event that may repeat often: at most one line in `REPEAT_SECONDS`."""
+
+    def __init__(self, log: Callable[[str], None] = log_warning) -> None:
+        self._log = log
+        self._next_line_at = 0.0
+        self._count = 0
+        self._worst = (0, "")
+
+    def log(self, text: str, size: int = 0) -> None:
+        """Log an event, or count it if the last line is recent. The next line then shows the event
+        with the greatest `size`, or the latest among equals."""
+        self._count += 1
+        if size >= self._worst[0]:
+            self._worst = (size, text)
+        self.flush()
+
+    def flush(self) -> None:
+        """Log the counted events, unless the last line is recent."""
+        if self._count and (now := monotonic()) >= self._next_line_at:
+            others = self._count - 1
+            self._log(self._worst[1] + (f" (and {others} more like it)" if others else ""))
+            self._next_line_at, self._count, self._worst = now + REPEAT_SECONDS, 0, (0, "")
