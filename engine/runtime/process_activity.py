@@ -1,8 +1,9 @@
-"""Reads from /proc whether a process runs, waits for a core, sleeps or is stopped."""
+"""Reads from /proc what a process does and which resources it uses."""
 
 from __future__ import annotations
 
 import os
+from time import process_time
 
 _READ_BYTES = 1024
 
@@ -32,6 +33,22 @@ def maps_file(pid: int, path: str) -> bool:
             return os.fsencode(os.path.realpath(path)) in file.read()
     except OSError:
         return False
+
+
+def own_usage() -> dict[str, int]:
+    """Return the processor time, memory and file descriptors of this process, for a monitor on
+    another host. The result is empty if the system has no /proc or no descriptor is left."""
+    try:
+        pages = int(_read("/proc/self/statm").split()[1])
+        # Since Linux 6.2 the size is the number of entries, which saves listing thousands of them.
+        descriptors = os.stat("/proc/self/fd").st_size or len(os.listdir("/proc/self/fd")) - 1
+    except OSError:
+        return {}
+    return {
+        "process_cpu_ms": int(process_time() * 1000),
+        "process_resident_bytes": pages * os.sysconf("SC_PAGE_SIZE"),
+        "process_open_fds": descriptors,
+    }
 
 
 def _read(path: str) -> bytes:
