@@ -10,12 +10,13 @@ import asyncio
 import os
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Self
 
-from engine.errors import ConnectionFailed, EngineError, NotFoundError
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.operations import Info, KeyValue, Page, PreparedRequest, Text, Txn
+from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import RoutingCore
 from engine.kv.client.store import resolve_endpoints
@@ -76,9 +77,17 @@ class AsyncStore:
         result: KeyValue | None = await self.run(operations.get(key, local=local))
         return result
 
-    async def put(self, key: Text, value: Text, *, lease: int = 0) -> int:
-        """Write a key and return the new revision."""
-        return int(await self.run(operations.put(key, value, lease)))
+    async def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
+        """Write a key and return the new revision: see `Store.put`."""
+        if ttl is None:
+            return int(await self.run(operations.put(key, value, lease)))
+        lease, _ = await self.run(operations.grant_for_put(key, value, lease, ttl))
+        try:
+            return int(await self.run(operations.put_with_own_lease(key, value, lease)))
+        except RefusedError:
+            with suppress(EngineError):  # then the lease ends with its ttl
+                await self.run(operations.in_shard_of(key, operations.lease_revoke(lease)))
+            raise
 
     async def append(self, key: Text, value: Text) -> int:
         """Append to the value of a key, which is created if missing, and return the new
@@ -161,6 +170,14 @@ class AsyncStore:
         request = operations.in_shard_of(key, operations.lease_grant(ttl))
         number, seconds = await self.run(request)
         return AsyncLease(self, number, seconds, key)
+
+    async def leases(self) -> AsyncIterator[LeaseInfo]:
+        """Yield the active leases in the order of their ids: see `Store.leases`."""
+        after: int | None = 0
+        while after is not None:
+            found, after = await self.run(operations.leases_after(after))
+            for lease in found:
+                yield lease
 
     def watch(
         self,

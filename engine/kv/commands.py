@@ -56,6 +56,11 @@ set if there are more, which begin at `next_key` of the last key. `total` counts
 All reads of a frame, and of a transaction, share these limits: a GET that no longer fits is
 answered with [TOO_LARGE, "answer"], and a RANGE is shortened and may be empty.
 
+LEASES lists leases in the order of granting. With `AFTER_ID + id` as its limit, it lists up to
+10 000 leases with greater ids in the order of their ids, and `id` is appended to the answer. This
+is not an op of its own, because a replica drops a frame with an op that it does not know: a replica
+of an older release answers without the last field, which the client detects at once.
+
 `lease` of a write is 0 for none, or -1 to keep the one that the key has. `ttl` and `remaining` are
 milliseconds; with id 0 the store chooses an unused one. CAS_VALUE with nil and CAS_REVISION with 0
 expect that the key does not exist. PUT_VERSION is that of the MIT labs: 0 creates a key.
@@ -137,6 +142,8 @@ KEYS_ONLY, COUNT_ONLY, REVERSE = 1, 2, 4
 VALUE, VERSION, CREATE, MOD, LEASE = range(5)
 EQUAL, NOT_EQUAL, LESS, GREATER = range(4)
 KEEP_LEASE = -1
+AFTER_ID = 1 << 62
+"""Flag in the limit of LEASES: the other bits are the id after which the list begins."""
 
 FRAME_REQUESTS_MAX = 1024
 """Maximum number of requests in a frame."""
@@ -311,6 +318,10 @@ def lease_get(lease: int) -> Command:
 
 def leases(limit: int) -> Command:
     return LEASES, limit
+
+
+def leases_after(lease: int) -> Command:
+    return LEASES, AFTER_ID + lease
 
 
 def get_limits() -> Command:

@@ -235,6 +235,7 @@ def compare_reads(
 ) -> None:
     """Compare the answers of both implementations to random reads."""
     more: list[Any] = [(c.LEASE_GET, generator.lease()), (c.LEASES, 2), (c.LIMITS,), (c.INFO,)]
+    more.append(c.leases_after(generator.lease()))
     queries = [generator.rng.choice([generator.read(), generator.read(), *more]) for _ in range(3)]
     for batch in (queries, queries[:1]):
         number, rest = reference.read(9, *batch)

@@ -381,6 +381,9 @@ class ReferenceStore:
             (lease_id, row[0], self.remaining_ms(lease_id), self.lease_key_count(lease_id))
             for lease_id, row in self.leases.items()
         ]
+        if limit >= c.AFTER_ID:
+            after = limit - c.AFTER_ID
+            return c.OK, self.revision, False, sorted(row for row in rows if row[0] > after), after
         return c.OK, self.revision, len(rows) > limit, rows[:limit]
 
     def do_limits(self) -> Any:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from engine.deprecation import old_names
 
 if TYPE_CHECKING:
-    from engine.kv.client.operations import CompareFailed, Info, KeyValue, Page, Txn
+    from engine.kv.client.operations import CompareFailed, Info, KeyValue, LeaseInfo, Page, Txn
     from engine.kv.client.store import Lease, Store, VersionUnknown, WatchStream
     from engine.kv.client.watch import Event
     from engine.kv.state.event_history import Compacted
@@ -29,6 +29,7 @@ __all__ = [
     "Info",
     "KeyValue",
     "Lease",
+    "LeaseInfo",
     "Page",
     "Store",
     "Txn",

@@ -14,12 +14,13 @@ from typing import Any
 from engine.errors import EngineError, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.messages import LOCAL, READ, WRITE
+from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.validation import well_formed_read, well_formed_write
 from engine.record import Record
 
 Text = bytes | str
 Decode = Callable[[tuple[Any, ...], int], Any]
-LEASE_SECONDS_MAX = 1_000_000_000
+LEASE_SECONDS_MAX = TTL_MS_MAX // 1000
 
 
 class KeyValue(Record):
@@ -62,6 +63,15 @@ class Info(Record):
     sessions: int
     leases: int
     compacted: int
+
+
+class LeaseInfo(Record):
+    """Lease with its ttl and its remaining time in seconds, and its number of keys."""
+
+    id: int
+    ttl: float
+    remaining: float
+    keys: int
 
 
 class CompareFailed(EngineError):
@@ -187,6 +197,12 @@ def _unwrap(answer: tuple[Any, ...], attempts: int) -> tuple[Any, ...]:
     raise RefusedError(f"Nothing was done: {reason}.")
 
 
+def _older_release(action: str) -> RefusedError:
+    return RefusedError(
+        f"A replica runs an older release, which cannot {action}: upgrade all replicas."
+    )
+
+
 def _decode_revision(answer: tuple[Any, ...], attempts: int) -> int:
     return int(_unwrap(answer, attempts)[0])
 
@@ -216,6 +232,25 @@ def _read(command: commands.Command, decode: Decode, *, local: bool = False) -> 
 def put(key: Text, value: Text, lease: int = 0) -> PreparedRequest:
     command = commands.put(as_bytes(key), as_bytes(value), _check_lease_id(lease))
     return _write(command, _decode_revision)
+
+
+def grant_for_put(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
+    """Grant the lease for a put with a ttl, after a check of the put's arguments."""
+    if lease:
+        raise UsageError("A put with a ttl gets a lease of its own: give a ttl or a lease.")
+    as_bytes(value)
+    return in_shard_of(as_bytes(key), lease_grant(ttl))
+
+
+def put_with_own_lease(key: Text, value: Text, lease: int) -> PreparedRequest:
+    """Write a key with the lease of `grant_for_put`. After RefusedError the caller revokes it."""
+
+    def decode(answer: tuple[Any, ...], attempts: int) -> int:
+        if answer[0] == commands.NOT_FOUND:
+            raise RefusedError("Nothing was done: the ttl ended before the key was written.")
+        return _decode_revision(answer, attempts)
+
+    return put(key, value, lease)._replace(decode=decode)
 
 
 def append(key: Text, value: Text) -> PreparedRequest:
@@ -339,7 +374,7 @@ def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
     if not 0 < ttl <= LEASE_SECONDS_MAX:
         raise UsageError(
             "The ttl of a lease is a positive number of seconds, at most "
-            f"{LEASE_SECONDS_MAX}, not {ttl:g}."
+            f"{LEASE_SECONDS_MAX} (10 years), not {ttl:.12g}."
         )
 
     def decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, float]:
@@ -370,3 +405,21 @@ def lease_time_to_live(lease: int) -> PreparedRequest:
         return ttl / 1000, remaining / 1000, keys
 
     return _read(_validated(READ, commands.lease_get(lease)), decode)
+
+
+def leases_after(after: int) -> PreparedRequest:
+    """List the active leases with ids above `after`, in order. The result is (leases, the `after`
+    of the next page or None)."""
+
+    def decode(answer: tuple[Any, ...], attempts: int) -> tuple[list[LeaseInfo], int | None]:
+        _, more, rows, *is_paged = _unwrap(answer, attempts)
+        if more and not is_paged:
+            raise _older_release(f"list more than {commands.ROWS_MAX} leases")
+        found = [
+            LeaseInfo(number, ttl / 1000, remaining / 1000, keys)
+            for number, ttl, remaining, keys in sorted(rows)
+            if remaining and number > after
+        ]
+        return found, rows[-1][0] if more else None
+
+    return _read(commands.leases_after(after), decode)

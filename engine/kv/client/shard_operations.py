@@ -173,13 +173,19 @@ def _merge_range(command: Command, answers: Sequence[Answer]) -> Answer:
 
 
 def _merge_leases(command: Command, answers: Sequence[Answer]) -> Answer:
-    """Merge lists of leases, some of which are in several shards."""
+    """Merge lists of leases, some of which are in several shards. A list in the order of ids
+    ends at the first id at which a shard was cut off."""
     merged: dict[int, Answer] = {}
     for lease, ttl, remaining, keys in [row for answer in answers for row in answer[3]]:
         _, _, least, others = merged.get(lease, (lease, ttl, remaining, 0))
         merged[lease] = lease, ttl, min(least, remaining), keys + others
+    cut_off = [answer for answer in answers if answer[2]]
+    if command[1] >= commands.AFTER_ID and all(len(answer) > 4 for answer in cut_off):
+        last = min([answer[3][-1][0] for answer in cut_off], default=commands.INTEGER_MAX)
+        rows = sorted([row for row in merged.values() if row[0] <= last])
+        return bool(cut_off), tuple(rows), command[1] - commands.AFTER_ID
     rows = list(merged.values())[: command[1]]
-    return any(answer[2] for answer in answers) or len(rows) < len(merged), tuple(rows)
+    return bool(cut_off) or len(rows) < len(merged), tuple(rows)
 
 
 def _merge_info(_: Command, answers: Sequence[Answer]) -> Answer:

@@ -5,17 +5,19 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from time import monotonic
 from typing import Any, Self
 
 from engine.closeable import Closeable
-from engine.errors import NotFoundError, UsageError
+from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.operations import (
     CompareFailed,
     Info,
     KeyValue,
+    LeaseInfo,
     Page,
     PreparedRequest,
     Text,
@@ -65,9 +67,18 @@ class Store(Client):
         result: KeyValue | None = self.run(operations.get(key, local=local))
         return result
 
-    def put(self, key: Text, value: Text, *, lease: int = 0) -> int:
-        """Write a key and return the new revision."""
-        return int(self.run(operations.put(key, value, lease)))
+    def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
+        """Write a key and return the new revision. With `ttl` the key gets a lease of its own, and
+        is deleted after that many seconds unless it is written again."""
+        if ttl is None:
+            return int(self.run(operations.put(key, value, lease)))
+        lease, _ = self.run(operations.grant_for_put(key, value, lease, ttl))
+        try:
+            return int(self.run(operations.put_with_own_lease(key, value, lease)))
+        except RefusedError:
+            with suppress(EngineError):  # then the lease ends with its ttl
+                self.run(operations.in_shard_of(key, operations.lease_revoke(lease)))
+            raise
 
     def append(self, key: Text, value: Text) -> int:
         """Append to the value of a key, which is created if missing, and return the new
@@ -163,6 +174,14 @@ class Store(Client):
         request = operations.in_shard_of(key, operations.lease_grant(ttl))
         number, seconds = self.run(request)
         return Lease(self, number, seconds, granted_at + seconds, key)
+
+    def leases(self) -> Iterator[LeaseInfo]:
+        """Yield the active leases in the order of their ids. They are read page by page, so one
+        that is granted or ends meanwhile may or may not be included."""
+        after: int | None = 0
+        while after is not None:
+            found, after = self.run(operations.leases_after(after))
+            yield from found
 
     def watch(
         self,

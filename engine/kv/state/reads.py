@@ -4,6 +4,7 @@ a `ResponseBudget`."""
 from __future__ import annotations
 
 from collections.abc import Callable
+from heapq import nsmallest
 from itertools import islice
 
 from engine.kv import commands
@@ -74,12 +75,22 @@ def lease_get(state: StoreState, _: ResponseBudget, arguments: Arguments) -> Ans
 
 
 def leases(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
-    """List the leases in the order in which they were granted."""
+    """List the leases in the order in which they were granted, or of their ids."""
+    if arguments[0] >= commands.AFTER_ID:
+        return _leases_after(state, budget, arguments[0] - commands.AFTER_ID)
     by_id = state.leases.by_id
     count = min(arguments[0], budget.rows_left)
     rows = [_lease_row(state, lease) for lease in islice(by_id.values(), count)]
     budget.rows_left -= len(rows)
     return commands.OK, state.revision, len(rows) < len(by_id), rows
+
+
+def _leases_after(state: StoreState, budget: ResponseBudget, after: int) -> Answer:
+    by_id = state.leases.by_id
+    ids = [number for number in by_id if number > after]
+    rows = [_lease_row(state, by_id[number]) for number in nsmallest(budget.rows_left, ids)]
+    budget.rows_left -= len(rows)
+    return commands.OK, state.revision, len(rows) < len(ids), rows, after
 
 
 def _lease_row(state: StoreState, lease: LeaseEntry) -> Answer:
