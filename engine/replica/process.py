@@ -27,6 +27,7 @@ from engine.replica.request_handler import RequestHandler
 from engine.replica.server import recover
 from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
+from engine.runtime.process_activity import own_usage
 from engine.runtime.server_loop import new_incarnation, run
 from engine.runtime.stderr_log import log_event
 from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
@@ -171,6 +172,7 @@ class ReplicaProcess(ReplicaServer):
             disk_bytes=self._disk_bytes(),
             up_ms=(monotonic_ns() - self.started_at) // MILLISECOND,
             counters=tuple(sorted(self._counters().items())),
+            figures=tuple(own_usage().items()),
             redis=self.gateway.address if self.gateway is not None else "",
         )
 
