@@ -25,7 +25,7 @@ from engine.kv.cluster_config import (
     open_or_create,
 )
 from engine.runtime.interpreter import pidfd_open
-from engine.runtime.stderr_log import log_line
+from engine.runtime.stderr_log import log_error, log_info, log_warning
 from engine.storage.files import is_disk_full
 
 if TYPE_CHECKING:
@@ -141,7 +141,7 @@ class ReplicaSupervisor:
         try:
             replicas = {replica.id: replica for replica in load_cluster(".")}
         except EngineError as error:
-            log_line(f"the set of replicas is unchanged: {error}")
+            log_error(f"the set of replicas is unchanged: {error}")
             return
         for number in self.children.keys() - replicas.keys():
             process = self.children.pop(number).process
@@ -183,7 +183,8 @@ class ReplicaSupervisor:
         child.last_error = last_error_message(f"{replica.id}.log", child.log_offset)
         reason = f"signal {-exit_code}" if exit_code < 0 else f"code {exit_code}"
         detail = f": {child.last_error}" if exit_code > 0 and child.last_error else ""
-        log_line(f"replica {replica.id} ended with {reason}{detail}")
+        log = log_error if exit_code else log_warning
+        log(f"replica {replica.id} ended with {reason}{detail}")
         # After a refusal, a restart would fail in the same way.
         if self.restart and exit_code != RefusedError.exit_code:
             child.schedule_restart(now)
@@ -207,10 +208,12 @@ class ReplicaSupervisor:
                     env=self._environment,
                 )
             child.start_at = None
+            if child.exit_times:
+                log_info(f"replica {replica.id} restarted (pid {child.pid})")
         except (OSError, RefusedError) as error:
             detail = getattr(error, "strerror", None) or str(error)
             if detail != child.last_error:
-                log_line(f"replica {replica.id} cannot be started and is retried: {detail}")
+                log_error(f"replica {replica.id} cannot be started and is retried: {detail}")
             child.last_error = detail
             child.schedule_restart(now)
 
@@ -255,6 +258,8 @@ def replica_environment() -> dict[str, str]:
     """Return the environment for replicas. They run in another working directory, so relative paths
     are made absolute."""
     variables = dict(os.environ)
+    for name in ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"):
+        variables.pop(name, None)  # only the supervisor reports to systemd
     if variables.get("PYTHONPATH"):
         paths = variables["PYTHONPATH"].split(os.pathsep)
         variables["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, paths))

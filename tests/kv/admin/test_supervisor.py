@@ -34,8 +34,9 @@ def test_failed_replica_start_is_retried(
             assert supervisor.check() <= 0
         child = supervisor.children[1]
         assert (child.pid, child.has_stopped, len(child.exit_times)) == (0, False, 9)
-    assert capfd.readouterr().err == (
-        "engine: replica 1 cannot be started and is retried: Resource temporarily unavailable\n"
+    (line,) = capfd.readouterr().err.splitlines()
+    assert line.endswith(
+        " ERROR replica 1 cannot be started and is retried: Resource temporarily unavailable"
     )
 
 
