@@ -375,7 +375,7 @@ def test_leases(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[
     assert_fails(capsys, 2, "is not a number of seconds", "lease", "grant", "x")
     for seconds in ("0", "nan", "inf", "1e10"):
         assert_fails(
-            capsys, 2, "a positive number of seconds, at most 1000000000", "lease", "grant", seconds
+            capsys, 2, "a positive number of seconds, at most 315360000", "lease", "grant", seconds
         )
 
 
