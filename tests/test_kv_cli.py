@@ -758,8 +758,8 @@ def test_up_prints_addresses_and_down_stops_cluster(
     line = rf"replica 1 \(pid \d+\) at ipc://\S+/1\nengine kv status --cluster {folder}\n"
     assert re.fullmatch(line, ran.out), ran
     assert ran.code == 0
-    assert re.fullmatch(r"(engine: no leader yet, .*\n)*", ran.err), (
-        "only messages about a slow start"
+    assert re.fullmatch(r"(engine: \S+ (INFO|WARNING) .*\n)*", ran.err), (
+        "only log lines about the start"
     )
     try:
         assert run_cli(capsys, "put", "k", "v", *at).code == 0
@@ -820,7 +820,7 @@ def test_killed_replica_is_restarted(tmp_path: Path) -> None:
         assert ran.code == 0, ran
         made.wait_until_restarted(leader, died)
         eventually(lambda: made.pids().keys() == {1, 2, 3}, description="all replicas")
-        assert f"engine: replica {leader} ended with signal 9\n" in made.supervisor.stderr()
+        assert f" replica {leader} ended with signal 9\n" in made.supervisor.stderr()
         value = store.get("k")
         assert value is not None
         assert value.value == b"2"
