@@ -24,6 +24,14 @@ GAUGES = {
     "log_bytes": "Bytes of live entries.",
     "disk_bytes": "Bytes of all files in the data directory.",
 }
+COUNTERS_AS_GAUGES = {
+    "redis_clients": ("redis_connected_clients", "Redis clients that are connected."),
+    "redis_leases": ("redis_tracked_leases", "Leases of expiring keys that the gateway tracks."),
+    "redis_port": ("redis_listen_port", "Port for Redis clients."),
+}
+"""Name and description of the gauge for each of `Status.counters` that is a current value. The
+series with `_total` stay, since dashboards depend on them. A gauge does not have their name without
+`_total`, because OpenMetrics would take both for one metric."""
 
 
 def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> str:
@@ -42,11 +50,19 @@ def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> 
     lines += _header("up_seconds", "gauge", "Age of the process.")
     lines += [f"{_series('up_seconds', status)} {status.up_ms / 1000:.3f}" for status in reachable]
     for name in sorted({name for status in reachable for name, _ in status.counters}):
-        lines += _header(f"{name}_total", "counter", "Since the process was started.")
-        for status in reachable:
-            counters = dict(status.counters)
-            if name in counters:
-                lines.append(f"{_series(f'{name}_total', status)} {counters[name]}")
+        metrics = [(f"{name}_total", "counter", "Since the process was started.")]
+        if name in COUNTERS_AS_GAUGES:
+            gauge, description = COUNTERS_AS_GAUGES[name]
+            metrics = [
+                (f"{name}_total", "counter", f"Not a counter: use engine_raft_{gauge}."),
+                (gauge, "gauge", description),
+            ]
+        for metric, kind, description in metrics:
+            lines += _header(metric, kind, description)
+            for status in reachable:
+                counters = dict(status.counters)
+                if name in counters:
+                    lines.append(f"{_series(metric, status)} {counters[name]}")
     return "\n".join(lines) + "\n"
 
 
