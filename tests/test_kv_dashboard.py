@@ -5,22 +5,32 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import socket
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from curve_keys import KeyFolders
 from harness import Program, programs
 from kv.running_cluster import Cluster, cluster, make_slow_put
 from shards.running_store import sharded_store
 from support import engine, eventually, import_or_skip, scaled_timeout
 
 from engine.kv.admin.cluster_control import stop_cluster
-from engine.kv.admin.metrics import PREFIX, REFUSED_TOTAL, SHARD_GAUGES, metric_names
+from engine.kv.admin.metrics import (
+    HOST_INFO,
+    PREFIX,
+    PROCESS_METRICS,
+    REFUSED_TOTAL,
+    SHARD_GAUGES,
+    metric_names,
+)
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import load_cluster
-from engine.shards.local_store import group_folder
+from engine.shards.local_store import controllers_folder, group_folder
+from engine.storage.member_dir import create_member_dir
 from engine.testing.chaos.power_loss.controller import PowerLoss
 
 pytestmark = pytest.mark.processes
@@ -73,7 +83,7 @@ def test_all_metrics_come_from_a_real_cluster(three: Cluster) -> None:
     """Every documented metric is exported, and no others are."""
     ran = engine("kv", "metrics", "--cluster", three.dir)
     assert (ran.code, ran.err) == (0, "")
-    others = {PREFIX + name for name in (REFUSED_TOTAL, *SHARD_GAUGES)}
+    others = {PREFIX + name for name in (HOST_INFO, REFUSED_TOTAL, *SHARD_GAUGES)}
     assert names_in(ran.out) == metric_names() - others
     assert ran.out.count("engine_kv_up{") == 3
 
@@ -100,6 +110,13 @@ def test_metrics_and_data_of_a_sharded_store(
         assert (state["level"], state["figures"]["keys"]) == ("good", 50)
         assert [row["served"] for row in state["shards"]["groups"]] == [2, 2]
         assert [row["group"] for row in state["replicas"]] == ["1", "2", "controller"]
+        by_endpoints = ["--cluster", load_cluster(controllers_folder(folder))[0].admin]
+        for group in (2, 1):
+            admin = load_cluster(group_folder(folder, group))[0].admin
+            by_endpoints += ["--group", f"{group}={admin}"]
+        remote = serve("page", *by_endpoints)
+        eventually(lambda: remote.status()["sentences"] == sentences, description="all shards")
+        remote.end()
         assert engine("shards", "join", "--replicas", "1", "--dir", folder).code == 0
 
         def served() -> list[int]:
@@ -115,6 +132,47 @@ def test_metrics_and_data_of_a_sharded_store(
         eventually(lambda: page.status()["sentences"] == sentences, description="a missing group")
         assert page.status()["level"] == "bad"
         page.end()
+
+
+def test_replicas_on_other_hosts(tmp_path: Path, serve: Callable[..., MetricsServer]) -> None:
+    """A replica is named by its admin endpoint and reached with keys; another one is down."""
+    keys = KeyFolders(tmp_path)
+    keys.create("host", "operator", "application")
+    keys.allow("host", host="replica", operator="admin", application="client")
+    for name in ("operator", "application"):
+        keys.allow(name, host="replica")
+    folder = str(tmp_path / "data")
+    member = create_member_dir(folder)
+    flags = ["--dir", folder, "--initial", f"{member}=ipc://{folder}/peers", "--redis", "0"]
+    with programs(tmp_path / "data") as start, socket.socket() as unused:
+        flags += ["--admin", "tcp://127.0.0.2:*", "--keys", keys.path("host"), "--json"]
+        replica = start("kv", "serve", *flags)
+        eventually(lambda: replica.stdout().endswith("\n"), description="its addresses")
+        admin = replica.json()["admin"]
+        unused.bind(("127.0.0.3", 0))
+        both = f"{admin},tcp://127.0.0.3:{unused.getsockname()[1]}"
+        page = serve("page", "--cluster", both, "--keys", keys.path("operator"))
+        sentences = ["The only voter reachable; replica 1 leads term 1; replica 2 does not answer."]
+        eventually(lambda: page.status()["sentences"] == sentences, description="a leader")
+        rows = page.status()["replicas"]
+        assert [(row["host"], row["member"], row["seat"]) for row in rows] == [
+            ("127.0.0.2", member, "voter"),
+            ("127.0.0.3", None, "unknown"),
+        ]
+
+        def exports(*series: str) -> bool:
+            lines = page.get("/metrics").splitlines()
+            return all(any(line.startswith(PREFIX + one) for line in lines) for one in series)
+
+        eventually(lambda: exports('up{replica="1"} 1', 'up{replica="2"} 0'))
+        eventually(lambda: exports('host_info{replica="1",host="127.0.0.2"} 1', *PROCESS_METRICS))
+        host, _, port = replica.json()["redis"].rpartition(":")
+        with socket.create_connection((host, int(port))):
+            eventually(lambda: exports('redis_connected_clients{replica="1"} 1'))
+        eventually(lambda: exports('redis_connected_clients{replica="1"} 0', "redis_clients_total"))
+        page.end()
+        ran = engine("kv", "metrics", "--cluster", admin, "--keys", keys.path("application"))
+        assert "Are these the replicas' --admin endpoints?" in ran.err
 
 
 def test_metrics_are_collected_on_request(

@@ -16,7 +16,7 @@ from engine.kv.admin.metrics import ClusterSample, format_group_metrics
 from engine.web.dashboard_html import POLICY, render_page
 from engine.web.http_server import PROMETHEUS, Response, serve, serve_text
 from engine.web.store_data import StoreDashboardData
-from engine.web.store_poller import StorePoller, StoreStatus
+from engine.web.store_poller import MonitoredStore, StorePoller, StoreStatus
 
 POLL_SECONDS = 1.0
 
@@ -24,8 +24,8 @@ POLL_SECONDS = 1.0
 class BackgroundPoller:
     """Polls the cluster on a background thread; a context manager that stops it on exit."""
 
-    def __init__(self, folder: str, *, keys: bool = False) -> None:
-        self._data, self._folder = StoreDashboardData(folder, keys=keys), folder
+    def __init__(self, store: MonitoredStore, *, keys: bool = False) -> None:
+        self._data, self._store = StoreDashboardData(store.title, keys=keys), store
         self._lock, self._stopped = Lock(), Event()
         self._first_poll_done = Event()
         self._thread = Thread(target=self._run, name="status poller", daemon=True)
@@ -37,7 +37,7 @@ class BackgroundPoller:
             self._first_poll_done.set()  # `__enter__` must not block after an error
 
     def _poll(self) -> None:
-        with StorePoller(self._folder) as poller:
+        with StorePoller(self._store) as poller:
             next_poll = monotonic()
             while not self._stopped.is_set():
                 status = poller.poll()
@@ -79,24 +79,26 @@ def metrics_text(store: StoreStatus) -> str:
     return format_group_metrics(samples)
 
 
-def serve_dashboard(folder: str, listen: str, *, as_json: bool, keys: bool = False) -> None:
-    """Serve the dashboard of the cluster in a folder until a signal ends the process.
+def serve_dashboard(
+    store: MonitoredStore, listen: str, *, as_json: bool, keys: bool = False
+) -> None:
+    """Serve the dashboard of a store until a signal ends the process.
 
     Keys are shown only if `keys` is set. Raises UsageError, or RefusedError if the port is in use.
     """
-    with BackgroundPoller(folder, keys=keys) as poller:
+    with BackgroundPoller(store, keys=keys) as poller:
         paths: dict[str, Callable[[], Response]] = {
-            "/": lambda: Response("text/html; charset=utf-8", render_page(folder), POLICY),
+            "/": lambda: Response("text/html; charset=utf-8", render_page(store.title), POLICY),
             "/status.json": poller.status_response,
             "/metrics": lambda: Response(PROMETHEUS, metrics_text(poller.latest()).encode()),
         }
         serve(listen, paths, as_json=as_json)
 
 
-def serve_metrics(folder: str, listen: str, *, as_json: bool) -> None:
+def serve_metrics(store: MonitoredStore, listen: str, *, as_json: bool) -> None:
     """Serve the metrics at /metrics, polled on every request; see `serve_dashboard`."""
     lock = Lock()  # requests arrive on several threads
-    with StorePoller(folder) as poller:
+    with StorePoller(store) as poller:
 
         def metrics() -> str:
             with lock:

@@ -7,7 +7,6 @@ its start.
 
 from __future__ import annotations
 
-import os
 from collections import deque
 from collections.abc import Iterable
 from typing import Any
@@ -36,9 +35,9 @@ class RequestRates(Record):
 class DashboardData:
     """Collects samples of a `StatusPoller`, and builds the dashboard's JSON."""
 
-    def __init__(self, folder: str, *, keys: bool = False) -> None:
+    def __init__(self, title: str, *, keys: bool = False) -> None:
         """Include keys of the store only if `keys` is set."""
-        self.folder, self.keys = folder, keys
+        self.title, self.keys = title, keys
         self.latest: ClusterStatus | None = None
         self.rates: deque[RequestRates] = deque()
         self._cpu: dict[int, float] = {}
@@ -68,7 +67,7 @@ class DashboardData:
         health = check_health(latest)
         status = most_recent_status(latest)
         return {
-            "cluster": os.path.basename(os.path.abspath(self.folder)),
+            "cluster": self.title,
             "level": health.level,
             "sentences": health.sentences,
             "age": round(now - latest.time, 3),
@@ -106,11 +105,13 @@ class DashboardData:
         commit = max((status.commit for status in latest.statuses.values()), default=0)
         rows = []
         for member in latest.members:
-            row: dict[str, Any] = {"id": member.id, "member": member.member}
+            row: dict[str, Any] = {"id": member.id, "member": member.member or None}
+            row["host"] = member.host or None
             row["seat"] = (
                 "voter" if member.id in membership.voters
                 else "learner" if member.id in membership.learners
-                else "none"
+                else "none" if member.member
+                else "unknown"
             )  # fmt: skip
             status = latest.statuses.get(member.id)
             row["reachable"] = status is not None
@@ -168,7 +169,8 @@ def _count_requests(previous: ClusterStatus, latest: ClusterStatus, name: str) -
         if earlier is None and status.up_ms > (latest.time - previous.time) * 1000:
             continue  # unreachable at the last sample: the time of these requests is unknown
         total += _counter(status, name)
-        if earlier is not None and earlier.pid == status.pid:
+        # A replica keeps its pid when it is upgraded, or restarted in a container.
+        if earlier is not None and earlier.pid == status.pid and earlier.up_ms <= status.up_ms:
             total -= _counter(earlier, name)
     return max(0, total)
 

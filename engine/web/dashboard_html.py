@@ -7,7 +7,6 @@ and lists, health changes are announced, and each bar and line has its value bes
 
 from __future__ import annotations
 
-import os
 from html import escape
 
 from engine.web.dashboard_js import SCRIPT
@@ -190,9 +189,9 @@ BODY = f"""\
 POLICY = page_policy(SCRIPT, STYLE)
 
 
-def render_page(folder: str) -> bytes:
-    """Return the dashboard page for the cluster in this folder."""
-    name = escape(os.path.basename(os.path.abspath(folder)))
+def render_page(title: str) -> bytes:
+    """Return the dashboard page for the store with this title."""
+    name = escape(title)
     head = (
         '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'

@@ -195,7 +195,7 @@ function replicaName({ group }, id) {
 /* Return [text, details, lag if any] for each column. */
 function replicaCells(one) {
   const name = one.group === undefined ? String(one.id) : replicaName(one, one.id);
-  const id = [name, one.reachable ? "pid " + one.pid : ""];
+  const id = [name, [one.host, one.reachable && "pid " + one.pid].filter(Boolean).join(", ")];
   if (!one.reachable)
     return [id, ["does not answer", membershipText(one)], ...Array(5).fill(["–", ""])];
   const role = one.seat === "voter" ? one.role : membershipText(one);

@@ -26,7 +26,7 @@ class Health(Record):
 
 
 class GroupMembers(Record):
-    """Members of the group by replica ID, as far as they belong to the cluster folder.
+    """Members of the group by replica ID, as far as they belong to the polled cluster.
 
     `votes` is the total number of voters.
     """
@@ -46,12 +46,12 @@ def most_recent_status(cluster: ClusterStatus) -> Status | None:
 
 
 def group_members(cluster: ClusterStatus) -> GroupMembers:
-    """Return the members according to `most_recent_status`; without one, all replicas of the
-    folder."""
-    ids = {replica.member: replica.id for replica in cluster.members}
+    """Return the members according to `most_recent_status`; without one, all polled replicas."""
     status = most_recent_status(cluster)
     if status is None or not status.seats:
-        return GroupMembers(tuple(ids.values()), (), len(ids), False)
+        replicas = tuple(replica.id for replica in cluster.members)
+        return GroupMembers(replicas, (), len(replicas), False)
+    ids = {replica.member: replica.id for replica in cluster.members}
     voters = [replica.id for replica in status.seats if replica.role in (VOTER, LEAVING)]
     learners = [replica.id for replica in status.seats if replica.id not in voters]
     return GroupMembers(

@@ -7,9 +7,10 @@ from time import monotonic
 from typing import Any
 
 from engine.closeable import Closeable
-from engine.errors import EngineError
-from engine.kv.admin.cluster_control import is_listening
-from engine.kv.cluster_config import ReplicaInfo, load_cluster
+from engine.errors import EngineError, RefusedError
+from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
+from engine.kv.admin.metrics import PolledReplica
+from engine.kv.socket_directory import has_listener
 from engine.record import Record
 from engine.replica.client import leader_of as leading
 from engine.replica.client_messages import GetStatus, Status
@@ -19,6 +20,8 @@ from engine.sansio import SECOND, Link, Nanos
 
 POLL_TIMEOUT: Nanos = SECOND * 4 // 5
 """Time limit for all replies. A stopped replica accepts connections but does not reply."""
+CONNECT_TIMEOUT: Nanos = 3 * SECOND
+"""Time limit for the first poll over a network, which includes name lookups and handshakes."""
 
 
 class ProcessStats(Record):
@@ -37,7 +40,7 @@ class ClusterStatus(Record):
     """
 
     time: float
-    members: tuple[ReplicaInfo, ...]
+    members: tuple[PolledReplica, ...]
     statuses: Mapping[int, Status]
     processes: Mapping[int, ProcessStats]
     problem: str = ""
@@ -57,8 +60,10 @@ class PollCall(RetryingCall):
 
     retry_interval = SECOND  # a silent replica is polled once, and again on reconnect
 
-    def __init__(self, requests: Mapping[str, Any], connected: set[str]) -> None:
-        super().__init__(POLL_TIMEOUT, connected)
+    def __init__(
+        self, requests: Mapping[str, Any], connected: set[str], timeout: Nanos = POLL_TIMEOUT
+    ) -> None:
+        super().__init__(timeout, connected)
         self.replies: dict[str, Any] = {}
         self._pending = dict(requests)
 
@@ -90,60 +95,87 @@ class PollCall(RetryingCall):
 
 class StatusPoller(Closeable):
     """Polls the current members of clusters at the same time; a context manager, for use by one
-    thread."""
+    thread. `token` and `via` are those of `resolve_cluster`."""
 
-    def __init__(self) -> None:
+    def __init__(self, token: str | None = None, via: Mapping[str, str] | None = None) -> None:
+        self._token, self._via = token, via
         self._caller: CallRunner | None = None
+        self._options: Mapping[str, Any] = {}
         self._addresses: set[str] = set()
         self._connected: set[str] = set()
+        self._members: dict[str, int] = {}
+        """Member ID that each admin endpoint has last reported."""
+        self._refusal = ""
         self._number = 0
 
-    def poll(self, folders: Mapping[str, str]) -> dict[str, ClusterStatus]:
-        """Return the status of the clusters in these folders, by the same names. This takes
-        milliseconds, or `POLL_TIMEOUT` if a replica is silent.
+    def poll(self, clusters: Mapping[str, str]) -> dict[str, ClusterStatus]:
+        """Return the status of clusters by the same names; `resolve_cluster` says how a cluster is
+        given. This takes milliseconds, or `POLL_TIMEOUT` if a replica is silent.
 
         Errors are not raised but reported in the result.
         """
         now = monotonic()  # live replicas reply at once; only silent ones take time
-        clusters: dict[str, ClusterStatus] = {}
-        for name, folder in folders.items():
+        resolved: dict[str, ClusterEndpoints] = {}
+        result: dict[str, ClusterStatus] = {}
+        for name, cluster in clusters.items():
             try:
-                clusters[name] = ClusterStatus(now, tuple(load_cluster(folder)), {}, {})
+                resolved[name] = resolve_cluster(cluster, self._token, self._via)
             except EngineError as error:
-                clusters[name] = ClusterStatus(now, (), {}, {}, str(error))
-        replicas = [replica for cluster in clusters.values() for replica in cluster.members]
-        self._forget_others({replica.admin for replica in replicas})
-        listening = [
-            replica.admin
-            for replica in replicas
-            if replica.admin in self._connected or is_listening(replica)
-        ]
-        replies = self.ask(dict.fromkeys(listening, GetStatus(0)))
-        return {name: _with_statuses(cluster, replies) for name, cluster in clusters.items()}
+                result[name] = ClusterStatus(now, (), {}, {}, str(error))
+        addresses = {replica.admin for one in resolved.values() for replica in one.replicas}
+        # The groups of a sharded store connect to each other, so one key serves for all.
+        options = next((one.connection_options for one in resolved.values()), {})
+        if not self._addresses <= addresses or options != self._options:
+            self.close()  # a removed replica must not be dialed again
+        self._addresses, self._options = addresses, options
+        replies = self.ask(dict.fromkeys(filter(self._may_answer, addresses), GetStatus(0)))
+        self._members |= {address: status.member for address, status in replies.items()}
+        result |= {name: self._status(now, one, replies) for name, one in resolved.items()}
+        return {name: result[name] for name in clusters}
+
+    def _may_answer(self, address: str) -> bool:
+        """Return False for a socket on this machine at which nothing listens."""
+        is_local = address.startswith("ipc:///") and address not in (self._via or ())
+        return not is_local or address in self._connected or has_listener(address)
+
+    def _status(
+        self, now: float, cluster: ClusterEndpoints, replies: Mapping[str, Status]
+    ) -> ClusterStatus:
+        """Return the status of a cluster from the replies by endpoint."""
+        members = tuple(
+            PolledReplica(
+                one.id, getattr(one, "member", 0) or self._members.get(one.admin, 0), one.admin
+            )
+            for one in cluster.replicas
+        )
+        statuses = {one.id: replies[one.admin] for one in members if one.admin in replies}
+        processes = {
+            replica: stats
+            for replica, status in statuses.items()
+            if (stats := _reported_stats(status) or (cluster.folder and process_stats(status.pid)))
+        }
+        problem = self._refusal and str(cluster.explain_refusal(RefusedError(self._refusal)))
+        return ClusterStatus(now, members, statuses, processes, problem)
 
     def ask(self, requests: Mapping[str, Any]) -> dict[str, Any]:
         """Send a request to each of these admin endpoints, and return the replies by endpoint. The
         requests get a new number."""
+        self._refusal = ""
         if not requests:
             return {}
-        if self._caller is None:
-            self._caller = CallRunner(timeout=None, role="admin")
         self._number += 1
         numbered = {
             address: request._replace(number=self._number) for address, request in requests.items()
         }
-        call = PollCall(numbered, self._connected)
+        connects = self._caller is None and any(one.startswith("tcp://") for one in requests)
+        call = PollCall(numbered, self._connected, CONNECT_TIMEOUT if connects else POLL_TIMEOUT)
         try:
+            if self._caller is None:
+                self._caller = CallRunner(timeout=None, role="admin", **self._options)
             self._caller.run(call)
-        except EngineError:
-            pass  # all replicas refused the connection: no reply
+        except EngineError as error:  # all replicas refuse the connection
+            self._refusal = str(error)
         return call.replies
-
-    def _forget_others(self, addresses: set[str]) -> None:
-        """Close all connections if a replica was removed, which must not be dialed again."""
-        if not self._addresses <= addresses:
-            self.close()
-        self._addresses = addresses
 
     def close(self) -> None:
         """Close the connections to all replicas."""
@@ -153,23 +185,18 @@ class StatusPoller(Closeable):
         self._connected.clear()
 
 
-def _with_statuses(cluster: ClusterStatus, replies: Mapping[str, Status]) -> ClusterStatus:
-    """Return the cluster with the statuses of its replicas, which are given by endpoint."""
-    statuses = {
-        replica.id: replies[replica.admin]
-        for replica in cluster.members
-        if replica.admin in replies
-    }
-    processes = {
-        replica: stats
-        for replica, status in statuses.items()
-        if (stats := process_stats(status.pid))
-    }
-    return cluster._replace(statuses=statuses, processes=processes)
+def _reported_stats(status: Status) -> ProcessStats | None:
+    """Return the resource use that a replica reports; None if its system or version does not."""
+    figures = dict(status.figures)
+    if "process_cpu_ms" not in figures:
+        return None
+    cpu_seconds, memory = figures["process_cpu_ms"] / 1000, figures["process_resident_bytes"]
+    return ProcessStats(status.pid, cpu_seconds, memory, figures["process_open_fds"])
 
 
 def process_stats(pid: int) -> ProcessStats | None:
-    """Return the resource use of a process; None if it has ended or access is denied."""
+    """Return the resource use of a process on this machine; None if it has ended or access is
+    denied."""
     import psutil
 
     try:

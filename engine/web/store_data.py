@@ -25,13 +25,13 @@ class StoreDashboardData:
 
     A store that is not sharded has the JSON of `DashboardData`. That of a sharded store has the
     same keys: sums over all groups, and the replicas and slow requests of all, each with its
-    `group`. `leader` and `term` are those of group 1. In addition, `shards` has the shard map; it
-    is None if there is none.
+    `group`. `leader` and `term` are those of the first group. In addition, `shards` has the shard
+    map; it is None if there is none.
     """
 
-    def __init__(self, folder: str, *, keys: bool = False) -> None:
+    def __init__(self, title: str, *, keys: bool = False) -> None:
         """Include keys of the store only if `keys` is set."""
-        self._folder, self._keys = folder, keys
+        self._title, self._keys = title, keys
         self._clusters: dict[str, DashboardData] = {}
         self.latest: StoreStatus | None = None
 
@@ -39,7 +39,7 @@ class StoreDashboardData:
         """Add a sample; samples must be in chronological order."""
         self.latest = sample
         self._clusters = {
-            name: self._clusters.get(name) or DashboardData(self._folder, keys=self._keys)
+            name: self._clusters.get(name) or DashboardData(self._title, keys=self._keys)
             for name in sample.clusters
         }
         for name, cluster in sample.clusters.items():
@@ -59,14 +59,15 @@ class StoreDashboardData:
             figures.update(state["figures"])
         rates = _sum_rates([self._clusters[name].rates for name in groups])
         slow = sorted(_join_rows(groups, "slow"), key=lambda row: row["seconds_ago"])
+        first = min(groups, key=int)
         return {
-            **groups["1"],
+            **groups[first],
             "level": health.level,
             "sentences": health.sentences,
             "revision": _sum([state["revision"] for state in groups.values()]),
             "figures": dict(figures),
             "replicas": _join_rows(states, "replicas"),
-            "speeds": format_rates(latest.clusters["1"].time, rates),
+            "speeds": format_rates(latest.clusters[first].time, rates),
             "slow": slow[:SLOWLOG_MAX],
             "shards": _shards_as_json(latest),
         }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
 from time import monotonic
 
@@ -20,6 +21,41 @@ NEWEST = -1
 SECONDS_PER_SHARD = 1e-3
 """Interval at which the shard map is fetched, by its size: a group does not serve while it lists
 thousands of shards."""
+
+
+class MonitoredStore(Record):
+    """Where a store is. `cluster`, `token` and `via` are those of `resolve_cluster`.
+
+    The folder of a sharded store stands for all of its groups. A sharded store on several hosts
+    has its shard controller as `cluster`, and its groups by number in `groups`.
+    """
+
+    cluster: str
+    token: str | None = None
+    via: Mapping[str, str] = {}
+    groups: Mapping[int, str] = {}
+
+    @property
+    def title(self) -> str:
+        """Return the name of its folder or file, or else its endpoints without their scheme."""
+        if "://" in self.cluster:
+            return ", ".join(one.partition("://")[2] for one in self.cluster.split(","))
+        return os.path.basename(os.path.abspath(self.cluster))
+
+    def clusters(self) -> dict[str, str]:
+        """Return all clusters of the store by their names in `StoreStatus`."""
+        cluster = self.cluster
+        if self.groups:
+            groups = {str(group): one for group, one in sorted(self.groups.items())}
+            return {**groups, CONTROLLER: cluster}
+        try:
+            if not local_store.is_sharded(cluster):
+                return {"": cluster}
+            numbers = local_store.group_numbers(cluster)
+        except EngineError:
+            return {"": cluster}  # the problem is reported for it
+        groups = {str(group): local_store.group_folder(cluster, group) for group in numbers}
+        return {**groups, CONTROLLER: local_store.controllers_folder(cluster)}
 
 
 class StoreStatus(Record):
@@ -46,19 +82,18 @@ class StoreStatus(Record):
 
 
 class StorePoller(Closeable):
-    """Polls the store in a folder; a context manager, for use by one thread."""
+    """Polls a store; a context manager, for use by one thread."""
 
-    def __init__(self, folder: str) -> None:
-        self._folder = folder
-        self._poller = StatusPoller()
+    def __init__(self, store: MonitoredStore) -> None:
+        self._store = store
+        self._poller = StatusPoller(store.token, store.via)
         self._map: tuple[ShardConfiguration | None, tuple[ShardPlace, ...]] = None, ()
         self._next_map_at = 0.0
 
     def poll(self) -> StoreStatus:
         """Return the status of the store. Errors are not raised but reported in the result."""
         now = monotonic()
-        folders = self._find_folders()
-        status = StoreStatus(now, self._poller.poll(folders))
+        status = StoreStatus(now, self._poller.poll(self._store.clusters()))
         if not status.is_sharded:
             return status
         if now >= self._next_map_at:
@@ -88,18 +123,6 @@ class StorePoller(Closeable):
         replies = self._poller.ask(dict.fromkeys(leaders.values(), GetShards(0)))
         answers = {group: replies.get(leaders.get(group, "")) for group in status.groups}
         return newest, tuple(locate_shards(newest, answers))
-
-    def _find_folders(self) -> dict[str, str]:
-        """Return the folders of all clusters by their names in `StoreStatus`."""
-        folder = self._folder
-        try:
-            if not local_store.is_sharded(folder):
-                return {"": folder}
-            numbers = local_store.group_numbers(folder)
-        except EngineError:
-            return {"": folder}  # the problem is reported for it
-        groups = {str(group): local_store.group_folder(folder, group) for group in numbers}
-        return {**groups, CONTROLLER: local_store.controllers_folder(folder)}
 
     def close(self) -> None:
         """Close the connections to all replicas."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from engine.kv.cluster_config import ReplicaInfo
+from engine.kv.admin.metrics import PolledReplica
 from engine.replica.client_messages import MemberStatus as Member
 from engine.replica.client_messages import Status
 from engine.web.status_poller import ClusterStatus, ProcessStats
 
-SEATS = tuple(ReplicaInfo(n, f"/store/{n}", 100 + n, "/sockets") for n in range(1, 6))
+SEATS = tuple(PolledReplica(n, 100 + n, f"tcp://db{n}:7002") for n in range(1, 6))
 
 
 def group(*roles: str) -> tuple[Member, ...]:

@@ -79,7 +79,7 @@ def test_rates_are_kept_for_five_minutes() -> None:
 
 def test_dashboard_state_serializes_to_json() -> None:
     """The state consists of JSON types only."""
-    data = DashboardData("/somewhere/store/")
+    data = DashboardData("store")
     leader, second, _ = healthy_statuses(seats=group("voter", "voter", "learner"))
     data.add_sample(cluster_status(leader, second._replace(applied=20, last=30), at=10))
     data.add_sample(cluster_status(leader, second._replace(applied=20, last=30), at=11))
@@ -96,7 +96,14 @@ def test_dashboard_state_serializes_to_json() -> None:
     assert (two["cpu"], two["resident_bytes"], two["open_fds"]) == (2.5, 1 << 25, 30)
     assert two["silent_ms"] == 7
     assert two["counters"]["slow_turns"] == 1
-    assert three == {"id": 3, "member": 103, "seat": "learner", "reachable": False}
+    assert three == {"id": 3, "member": 103, "host": "db3", "seat": "learner", "reachable": False}
+
+
+def test_restart_with_the_same_pid_counts_from_zero() -> None:
+    data = DashboardData("store")
+    data.add_sample(cluster_status(status(1, counters={"write_requests": 900}), at=1))
+    data.add_sample(cluster_status(status(1, counters={"write_requests": 5}, up_ms=300), at=2))
+    assert data.rates[-1] == RequestRates(2, 5, 0)
 
 
 def slow(number: int, ago_ms: int, key: bytes = b"k") -> SlowRequest:

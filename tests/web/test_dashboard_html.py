@@ -11,7 +11,7 @@ import pytest
 from engine.web.dashboard_html import POLICY, render_page
 from engine.web.dashboard_js import SCRIPT
 
-PAGE = render_page("/somewhere/store").decode()
+PAGE = render_page("store").decode()
 
 
 @pytest.mark.parametrize("name", ["script", "style"])
@@ -43,13 +43,13 @@ def test_script_never_inserts_html() -> None:
 
 
 def test_folder_name_is_escaped() -> None:
-    text = render_page("/x/<img src=x onerror=alert(1)>").decode()
+    text = render_page("<img src=x onerror=alert(1)>").decode()
     assert "<img" not in text
     assert "<title>&lt;img src=x onerror=alert(1)&gt;</title>" in text
 
 
 def test_undecodable_folder_name_is_replaced() -> None:
-    assert b"<title>?</title>" in render_page("/x/\udcff")
+    assert b"<title>?</title>" in render_page("\udcff")
 
 
 def test_page_has_no_unfilled_placeholder() -> None:

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from typing import Any
 
+import pytest
 from web.sample_statuses import status
 
 from engine.replica.client_messages import GetStatus
@@ -91,3 +92,16 @@ def test_process_stats_of_live_and_dead_process() -> None:
     child = os.posix_spawn("/bin/true", ["true"], {})
     os.waitpid(child, 0)
     assert process_stats(child) is None
+
+
+@pytest.mark.parametrize("reports", [True, False])
+def test_process_of_another_host_is_not_looked_up_here(
+    reports: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The pid of a remote replica may be that of an unrelated process on this machine."""
+    figures = {"process_cpu_ms": 1500, "process_resident_bytes": 9, "process_open_fds": 4}
+    reply = status(1, pid=os.getpid(), figures=tuple(figures.items()) if reports else ())
+    with StatusPoller() as poller:
+        monkeypatch.setattr(poller, "ask", lambda requests: dict.fromkeys(requests, reply))
+        processes = poller.poll({"": "tcp://db1:7002"})[""].processes
+    assert processes == ({1: (os.getpid(), 1.5, 9, 4)} if reports else {})

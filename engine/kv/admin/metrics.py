@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 from engine.kv.admin.cluster_control import current_leader
 from engine.record import Record
+from engine.replica.metrics import COUNTERS_AS_GAUGES
 
 if TYPE_CHECKING:
-    from engine.kv.cluster_config import ReplicaInfo
     from engine.replica.client_messages import Status
 
 PREFIX = "engine_kv_"
@@ -97,11 +97,15 @@ REDIS_COUNTERS = {
         "wrong_secrets": "Authentications with a wrong secret",
         "dismissed": "Connections closed because their user was removed",
     }.items()
+} | {
+    name: f"Not a counter: use {PREFIX}{gauge}." for name, (gauge, _) in COUNTERS_AS_GAUGES.items()
 }
 """Counters that exist only where Redis clients are served."""
 REFUSED_COUNTER = re.compile(r"(peers|clients|admin|redis)_refused_(\w+)")
 REFUSED_TOTAL = "refused_by_reason_total"
 """Counter that exists once a connection was refused."""
+HOST_INFO = "host_info"
+"""Gauge that exists for replicas that are reached over TCP."""
 PROCESS_METRICS: dict[str, tuple[str, str]] = {
     "process_cpu_seconds_total": ("cpu_seconds", "Processor time of the process."),
     "process_resident_bytes": ("resident_bytes", "Resident memory of the process."),
@@ -113,11 +117,26 @@ Series = tuple[Mapping[str, Any], float]
 """Labels and current value of a series."""
 
 
+class PolledReplica(Record):
+    """Replica as a monitor knows it. `member` is 0 if it was given by its `admin` endpoint only and
+    has not answered yet."""
+
+    id: int
+    member: int
+    admin: str
+
+    @property
+    def host(self) -> str:
+        """Return the host of the replica, or "" if it is reached through a socket file."""
+        scheme, _, address = self.admin.partition("://")
+        return address.rpartition(":")[0] if scheme == "tcp" else ""
+
+
 class ClusterSample(Record):
     """Replicas of a cluster, with the status of those that answered, and the figures of their
     processes (`cpu_seconds`, `resident_bytes`, `open_fds`), both by replica `id`."""
 
-    replicas: Sequence[ReplicaInfo]
+    replicas: Sequence[PolledReplica]
     statuses: Mapping[int, Status]
     processes: Mapping[int, Any]
 
@@ -148,7 +167,7 @@ class MetricsText:
 
 
 def format_metrics(
-    replicas: Sequence[ReplicaInfo], statuses: Mapping[int, Status], processes: Mapping[int, Any]
+    replicas: Sequence[PolledReplica], statuses: Mapping[int, Status], processes: Mapping[int, Any]
 ) -> str:
     """Return the metrics text of a cluster: see `ClusterSample`."""
     return format_group_metrics({"": ClusterSample(replicas, statuses, processes)})
@@ -169,6 +188,8 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
     known = [(number, statuses[number]) for number in sorted(statuses)]
     up = [({"replica": replica.id}, int(replica.id in statuses)) for replica in replicas]
     text.add("up", "1 if the replica answers.", up)
+    hosts = [({"replica": one.id, "host": one.host}, 1) for one in replicas if one.host]
+    text.add(HOST_INFO, "Always 1; the label names the host of the replica.", hosts)
     for name, (description, value) in STATUS_GAUGES.items():
         text.add(name, description, [({"replica": n}, value(status)) for n, status in known])
     roles = [
@@ -180,6 +201,8 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
     _add_followers(text, replicas, statuses)
     for name, description in (FIGURE_GAUGES | SHARD_GAUGES).items():
         text.add(name, description, _rows(known, "figures", name))
+    for name, (gauge, description) in COUNTERS_AS_GAUGES.items():
+        text.add(gauge, description, _rows(known, "counters", name))
     refused = [
         ({"replica": number, "endpoint": match[1], "reason": match[2]}, value)
         for number, status in known
@@ -209,7 +232,7 @@ def _rows(known: Sequence[tuple[int, Status]], field: str, name: str) -> list[Se
 
 
 def _add_followers(
-    text: MetricsText, replicas: Sequence[ReplicaInfo], statuses: Mapping[int, Status]
+    text: MetricsText, replicas: Sequence[PolledReplica], statuses: Mapping[int, Status]
 ) -> None:
     """Add the replication lag of the followers, as the leader of the latest term reports it."""
     number = current_leader(statuses)
@@ -239,5 +262,5 @@ def metric_names() -> set[str]:
     names = {"up", "role", "follower_lag_entries", "follower_silent_seconds", "votes"}
     names |= STATUS_GAUGES.keys() | FIGURE_GAUGES.keys() | PROCESS_METRICS.keys()
     names |= SHARD_GAUGES.keys()
-    names |= {REFUSED_TOTAL, *[f"{name}_total" for name in COUNTERS]}
+    names |= {HOST_INFO, REFUSED_TOTAL, *[f"{name}_total" for name in COUNTERS]}
     return {f"{PREFIX}{name}" for name in names}

@@ -87,6 +87,16 @@ def test_values() -> None:
     assert value(poll, "role", 2, role="leader") == 0
 
 
+def test_current_values_among_the_counters_are_gauges_too() -> None:
+    poll = cluster_status(status(1, counters={"redis_clients": 7, "redis_leases": 8}))
+    for gauge, old_name, expected in (
+        ("redis_connected_clients", "redis_clients_total", 7),
+        ("redis_tracked_leases", "redis_leases_total", 8),
+    ):
+        assert f"# TYPE {PREFIX}{gauge} gauge" in text(poll)
+        assert value(poll, gauge, 1) == value(poll, old_name, 1) == expected
+
+
 def test_unknown_counter_is_exported() -> None:
     """A replica may be newer than this process and have other counters."""
     poll = cluster_status(status(1, counters={"admin_surprises": 8}))
@@ -102,7 +112,7 @@ def test_refusals_are_by_reason() -> None:
 
 def test_unreachable_replicas_report_only_up() -> None:
     poll = parse_metrics(cluster_status())
-    assert poll.keys() == {PREFIX + "up"}
+    assert poll.keys() == {PREFIX + "up", PREFIX + "host_info"}
     assert set(poll[PREFIX + "up"].values()) == {0}
     assert format_metrics((), {}, {}) == "\n"
 
