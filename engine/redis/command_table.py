@@ -36,7 +36,8 @@ class Command(Record):
     def keys(self, args: Sequence[bytes]) -> list[bytes]:
         """Return the keys among the words of a command that `find_command` has accepted."""
         if self.name in ("eval", "evalsha"):
-            return [args[3]] if args[2] == b"1" and len(args) > 3 else []
+            count = int(args[2]) if args[2].isdigit() and len(args[2]) < 10 else 0
+            return list(args[3 : 3 + count]) if 3 + count <= len(args) else []
         if not self.first_key:
             return []
         last = self.last_key if self.last_key > 0 else len(args) + self.last_key
@@ -49,8 +50,10 @@ def _key_command(
     return Command(name, arity, flags, 1, last_key, key_step, run)
 
 
-def _ttl_command(name: str, arity: int, flags: str, run: CommandFunction) -> Command:
-    return Command(name, arity, flags, 1, 1, 1, run, uses_ttl=True)
+def _ttl_command(
+    name: str, arity: int, flags: str, run: CommandFunction, last_key: int = 1
+) -> Command:
+    return Command(name, arity, flags, 1, last_key, 1, run, uses_ttl=True)
 
 
 _COMMANDS = (
@@ -82,6 +85,10 @@ _COMMANDS = (
     _ttl_command("pexpireat", -3, "write fast", strings.make_expire("pexpireat", "PXAT")),
     _ttl_command("ttl", 2, "readonly fast", strings.ttl),
     _ttl_command("pttl", 2, "readonly fast", strings.pttl),
+    _ttl_command("expiretime", 2, "readonly fast", strings.expiretime),
+    _ttl_command("pexpiretime", 2, "readonly fast", strings.pexpiretime),
+    _ttl_command("rename", 3, "write", strings.rename, 2),
+    _ttl_command("renamenx", 3, "write fast", strings.renamenx, 2),
     _ttl_command("persist", 2, "write fast", strings.persist),
     Command("evalsha", -3, "noscript movablekeys"),
     Command("eval", -3, "noscript movablekeys"),
@@ -90,8 +97,8 @@ _COMMANDS = (
     Command("keys", 2, "readonly"),
     Command("dbsize", 1, "readonly fast"),
     Command("randomkey", 1, "readonly", sharded=True),
-    Command("flushall", -1, "write", sharded=True),
-    Command("flushdb", -1, "write", sharded=True),
+    Command("flushall", -1, "write"),
+    Command("flushdb", -1, "write"),
     Command("multi", 1, "noscript loading stale fast allow_busy"),
     Command("exec", 1, "noscript loading stale skip_slowlog"),
     Command("discard", 1, "noscript loading stale fast allow_busy"),

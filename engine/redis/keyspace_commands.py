@@ -1,5 +1,5 @@
-"""Commands for all keys that only a sharded store has: FLUSHALL, RANDOMKEY, and the number of keys
-in a slot."""
+"""Commands for all keys: FLUSHALL and FLUSHDB, and in a sharded store RANDOMKEY and the number of
+keys in a slot."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from engine.kernels.request_frames import slot_of
 from engine.kv import commands
-from engine.kv.commands import OK, SLOTS
+from engine.kv.commands import OK, SLOTS, TOO_MANY
 from engine.kv.messages import WRITE
 from engine.redis.connection_commands import run_connection_command
 from engine.redis.key_pages import KeyPage, KeyPosition, read_keys
@@ -33,7 +33,11 @@ ALL_KEYS = b"", b""
 
 
 def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
-    """Delete all keys, page by page."""
+    """Delete all keys, page by page, so that no log entry blocks the replicas for long.
+
+    Each deletion covers the whole range from one page to the next, so a part with one page of keys
+    is emptied atomically. ASYNC waits like SYNC: later commands must not see the keys.
+    """
     if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
         raise SYNTAX_ERROR
 
@@ -47,15 +51,20 @@ def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
         if not isinstance(page, KeyPage):
             gateway.finish_command(client, page)
         elif page.keys:
-            deletion = commands.delete_range(page.keys[0], commands.next_key(page.keys[-1]))
+            end = b"" if page.ends_part else commands.next_key(page.keys[-1])
+            deletion = commands.delete_range(position.key, end)
             part = position.parts[position.part]
-            part.call(WRITE, [deletion], lambda responses: on_deleted(page, responses))
+            part.call(WRITE, [deletion], lambda responses: on_deleted(position, page, responses))
         else:
             read(page.following)
 
-    def on_deleted(page: KeyPage, responses: list[Any] | EncodedReply) -> None:
+    def on_deleted(
+        position: KeyPosition, page: KeyPage, responses: list[Any] | EncodedReply
+    ) -> None:
         if isinstance(responses, EncodedReply):
             gateway.finish_command(client, responses)
+        elif responses[0][0] == TOO_MANY:  # other clients have filled the range since it was read
+            read(position)
         elif responses[0][0] != OK:
             gateway.finish_command(client, CommandError(store_error(responses[0])))
         else:

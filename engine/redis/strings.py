@@ -179,6 +179,29 @@ def type_(view: TxnView, args: Args) -> Any:
     return SimpleString("none" if view.value(args[1]) is None else "string")
 
 
+def rename(view: TxnView, args: Args) -> Any:
+    _move(view, args[1], args[2], replace=True)
+    return SimpleString("OK")
+
+
+def renamenx(view: TxnView, args: Args) -> Any:
+    return int(_move(view, args[1], args[2], replace=False))
+
+
+def _move(view: TxnView, source: bytes, target: bytes, *, replace: bool) -> bool:
+    """Move a value with its time to live, and return whether it was moved. Raises CommandError."""
+    value = view.value(source)
+    if value is None:
+        raise CommandError("ERR no such key")
+    if source == target or (not replace and view.value(target) is not None):
+        return False
+    remaining = view.ttl(source)
+    view.delete(source)
+    # A key in its last millisecond has 0 left, which `put` would take for no expiry.
+    view.put(target, value, NO_EXPIRY if remaining is None else max(remaining, 1))
+    return True
+
+
 # --- numbers -------------------------------------------------------------------------------------
 
 
@@ -260,8 +283,7 @@ def _may_change_ttl(flags: set[str], ttl: int | None, new_ttl: int) -> bool:
 
 
 def ttl(view: TxnView, args: Args) -> Any:
-    remaining = pttl(view, args)
-    return remaining if remaining < 0 else (remaining + 500) // 1000
+    return _to_seconds(pttl(view, args))
 
 
 def pttl(view: TxnView, args: Args) -> int:
@@ -269,6 +291,20 @@ def pttl(view: TxnView, args: Args) -> int:
         return -2
     remaining = view.ttl(args[1])
     return -1 if remaining is None else remaining
+
+
+def expiretime(view: TxnView, args: Args) -> Any:
+    return _to_seconds(pexpiretime(view, args))
+
+
+def pexpiretime(view: TxnView, args: Args) -> int:
+    remaining = pttl(view, args)
+    return remaining if remaining < 0 else view.now + remaining
+
+
+def _to_seconds(milliseconds: int) -> int:
+    """Round a time to seconds. Negative values mean no key or no expiry, and stay as they are."""
+    return milliseconds if milliseconds < 0 else (milliseconds + 500) // 1000
 
 
 def persist(view: TxnView, args: Args) -> Any:

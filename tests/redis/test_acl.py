@@ -268,7 +268,7 @@ def test_read_only_role_excludes_exactly_the_write_commands(server: InProcessGat
         "set", "setnx", "setex", "psetex", "getset", "getdel", "getex", "del", "unlink", "mset",
         "msetnx", "incr", "decr", "incrby", "decrby", "append", "expire", "pexpire", "expireat",
         "pexpireat", "persist", "evalsha", "eval", "flushall",
-        "flushdb",
+        "flushdb", "rename", "renamenx",
     }  # fmt: skip
     assert {one.name for one in COMMANDS.values() if "write" in one.flags} < writes
 
