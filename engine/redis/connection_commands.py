@@ -8,14 +8,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from engine.redis import acl, info
+from engine.redis.client_commands import check_printable, run_client_command
 from engine.redis.cluster_commands import run_cluster_command
-from engine.redis.command_table import (
-    COMMANDS,
-    Command,
-    find_command,
-    unknown_subcommand,
-    wrong_argument_count,
-)
+from engine.redis.command_info import run_command_info
+from engine.redis.command_table import unknown_subcommand, wrong_argument_count
 from engine.redis.replies import SYNTAX_ERROR, CommandError, SimpleString, VerbatimString
 from engine.redis.scripts import SCRIPTS, script_digest
 from engine.redis.strings import parse_integer
@@ -120,7 +116,7 @@ def _hello(gateway: CommandGateway, client: Client, args: Args) -> Any:
         _authenticate(gateway, client, *credentials)
     if client.find_command is acl.find_unauthenticated_command:
         raise CommandError(acl.HELLO_REQUIRES_AUTH)
-    client.stream.resp3, client.name = version == 3, _check_printable("Client names", name)
+    client.stream.resp3, client.name = version == 3, check_printable("Client names", name)
     return {
         b"server": b"redis",
         b"version": info.REDIS_VERSION.encode(),
@@ -130,48 +126,6 @@ def _hello(gateway: CommandGateway, client: Client, args: Args) -> Any:
         b"role": b"master",
         b"modules": [],
     }
-
-
-def _check_printable(what: str, value: bytes) -> bytes:
-    if any(not 33 <= byte <= 126 for byte in value):
-        raise CommandError(f"ERR {what} cannot contain spaces, newlines or special characters.")
-    return value
-
-
-def _client(gateway: CommandGateway, client: Client, args: Args) -> Any:
-    subcommand, count = args[1].upper().decode("latin-1"), len(args)
-    values = args[2:]
-    if subcommand == "ID" and count == 2:
-        return client.id
-    if subcommand == "GETNAME" and count == 2:
-        return client.name or None
-    if subcommand == "SETNAME" and count == 3:
-        client.name = _check_printable("Client names", values[0])
-        return OK
-    if subcommand == "SETINFO" and count == 4:
-        return _set_library_info(client, values)
-    if subcommand in ("NO-EVICT", "NO-TOUCH") and count == 3:
-        if values[0].upper() not in (b"ON", b"OFF"):
-            raise SYNTAX_ERROR
-        return OK
-    if subcommand == "INFO" and count == 2:
-        return VerbatimString(info.client_info(client))
-    if subcommand == "LIST":
-        clients = gateway.listener.clients.values()
-        return VerbatimString(b"".join([info.client_info(listed) for listed in clients]))
-    if subcommand == "REPLY" and count == 3 and values[0].upper() == b"ON":
-        return OK
-    known = ("ID", "GETNAME", "SETNAME", "SETINFO", "NO-EVICT", "NO-TOUCH", "INFO")
-    raise unknown_subcommand("client", args, known)
-
-
-def _set_library_info(client: Client, values: Args) -> Any:
-    option = values[0].lower()
-    if option not in client.library_info:
-        unknown = values[0].decode("utf-8", "surrogateescape")
-        raise CommandError(f"ERR Unrecognized option '{unknown}'")
-    client.library_info[option] = _check_printable(option.decode(), values[1])
-    return OK
 
 
 # --- information about the server -----------------------------------------------------------------
@@ -191,38 +145,6 @@ def _config(gateway: CommandGateway, client: Client, args: Args) -> Any:
         for name in fnmatch.filter(settings, pattern.decode("latin-1").lower()):
             found[name.encode()] = settings[name].encode()
     return found
-
-
-def _command(gateway: CommandGateway, client: Client, args: Args) -> Any:
-    subcommand = args[1].upper() if len(args) > 1 else b""
-    known = {
-        name: command
-        for name, command in COMMANDS.items()
-        if gateway.store.is_sharded or not command.sharded
-    }
-    if not subcommand:
-        return [_describe_command(command) for command in known.values()]
-    if subcommand == b"COUNT" and len(args) == 2:
-        return len(known)
-    if subcommand == b"LIST":
-        return [name.encode() for name in known]
-    if subcommand == b"INFO":
-        names = [one.decode("latin-1").lower() for one in args[2:]] or list(known)
-        return [_describe_command(known[name]) if name in known else None for name in names]
-    if subcommand == b"DOCS":
-        return {}
-    if subcommand == b"GETKEYS" and len(args) > 2:
-        keys = find_command(args[2:]).keys(args[2:])
-        if not keys:
-            raise CommandError("ERR The command has no key arguments")
-        return keys
-    raise unknown_subcommand("command", args, ("COUNT", "GETKEYS"))
-
-
-def _describe_command(command: Command) -> list[Any]:
-    flags = [SimpleString(flag) for flag in command.flags.split()]
-    key_positions = [command.first_key, command.last_key, command.key_step]
-    return [command.name.encode(), command.arity, flags, *key_positions, [], [], [], []]
 
 
 def _reject_script(_: CommandGateway, __: Client, args: Args) -> Any:
@@ -263,10 +185,10 @@ _HANDLERS: dict[str, Callable[[CommandGateway, Client, Args], Any]] = {
     "auth": _auth,
     "acl": _acl,
     "hello": _hello,
-    "client": _client,
+    "client": run_client_command,
     "info": _info,
     "config": _config,
-    "command": _command,
+    "command": run_command_info,
     "cluster": run_cluster_command,
     "readonly": _ok,
     "readwrite": _ok,

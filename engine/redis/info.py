@@ -1,19 +1,16 @@
-"""Replies of INFO, CONFIG GET and CLIENT LIST."""
+"""Replies of INFO and CONFIG GET."""
 
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from engine import __version__
-from engine.redis import acl
 from engine.redis.networking import BULK_MAX
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
-    from engine.redis.networking import Client
 
 REDIS_VERSION = "7.0.0"
 """Version of Redis whose commands and errors are implemented; client libraries use it to choose
@@ -97,18 +94,3 @@ def config_values(gateway: CommandGateway) -> dict[str, str]:
         "proto-max-bulk-len": str(BULK_MAX),
         "timeout": "0",
     }
-
-
-def client_info(client: Client) -> bytes:
-    """Return a client's line of CLIENT LIST."""
-    host, port = client.address[:2]
-    age = int(time.monotonic() - client.connected_at)
-    multi = -1 if client.queue is None else len(client.queue)
-    user = acl.user_name(client)
-    library = [client.library_info[key].decode() for key in (b"lib-name", b"lib-ver")]
-    return (
-        f"id={client.id} addr={host}:{port} name={client.name.decode()} age={age} db=0 "
-        f"multi={multi} watch={len(client.watched)} qbuf={client.stream.unread} "
-        f"omem={client.stream.unsent} resp={3 if client.stream.resp3 else 2} "
-        f"user={user} lib-name={library[0]} lib-ver={library[1]}\n"
-    ).encode()

@@ -9,6 +9,7 @@ executed.
 from __future__ import annotations
 
 import ipaddress
+import re
 import select
 import socket
 from collections.abc import Callable, Sequence
@@ -36,10 +37,15 @@ BUFFERS_MAX = 512 << 20
 BULK_MAX = 16 << 20
 """Maximum bytes of an argument. The store has lower limits of its own."""
 SEND_BYTES = 1 << 18
+LAST_INPUT_BYTES = 48
+"""Enough for the names of a command and its subcommand."""
 BACKLOG = 511
 MAX_CLIENTS_ERROR = b"-ERR max number of clients reached\r\n"
 RESERVED_DESCRIPTORS = 200
 """File descriptors that are left to the replica itself."""
+_ANNOUNCED = re.compile(
+    r"(?P<host>\w[\w.-]{0,252}|\[[0-9a-fA-F:.]+\])(:(?P<port>\d{1,5}))?", re.ASCII
+)
 
 
 class Client:
@@ -48,7 +54,10 @@ class Client:
     def __init__(self, accepted: socket.socket, client_id: int, now: float) -> None:
         self.socket, self.id, self.connected_at = accepted, client_id, now
         self.stream = RespStream(self, BULK_MAX)
-        self.address = accepted.getpeername()
+        self.address, self.local_address = accepted.getpeername(), accepted.getsockname()
+        self.active_at, self.last_input = now, b""
+        """Time and first bytes of the last input, for CLIENT LIST: commands on the fast path never
+        reach Python one by one."""
         self.name = b""
         self.library_info = {b"lib-name": b"", b"lib-ver": b""}
         self.user: User | None = None
@@ -145,6 +154,7 @@ class RespListener:
                 self._pending_writes[client] = None
             if mask & select.EPOLLIN and client.epoll_mask & select.EPOLLIN:
                 if budget > 0:
+                    client.active_at = now
                     budget -= self._read(client)
             elif mask & (select.EPOLLHUP | select.EPOLLERR):
                 self.drop(client)
@@ -213,6 +223,8 @@ class RespListener:
         if not data:
             client.close_after_reply = True  # the client sends no more, but may still read
         else:
+            if not client.stream.unread:
+                client.last_input = data[:LAST_INPUT_BYTES]
             client.stream.feed(data)
         self._on_input(client)
         self._pending_writes[client] = None
@@ -349,6 +361,33 @@ def parse_address(text: str) -> tuple[str, int]:
             f"{host!a} is not an IP address; Redis clients are served at one of this machine's."
         ) from None
     return host, int(port)
+
+
+def parse_announced(text: str) -> tuple[str, int]:
+    """Parse HOST or HOST:PORT, where HOST is a name or an IP address. The port is 0 if it is
+    missing. Raises UsageError."""
+    found = _ANNOUNCED.fullmatch(text)
+    if found is None or not 0 < int(found["port"] or 1) <= 65535:
+        raise UsageError(
+            f"{text!a} is neither HOST nor HOST:PORT for --redis-announce; give for example "
+            "db1.example.org, 10.0.0.1:6379 or [fd00::1]:6379."
+        )
+    host = found["host"].strip("[]")
+    try:
+        is_valid = not is_unspecified(host)
+    except ValueError:
+        is_valid = ":" not in host and not host.replace(".", "").isdecimal()
+    if not is_valid:
+        raise UsageError(
+            f"Redis clients cannot connect to {host}: give --redis-announce the name or address "
+            "at which they reach this replica."
+        )
+    return host, int(found["port"] or 0)
+
+
+def format_address(host: str, port: int) -> str:
+    """Return HOST:PORT, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_unspecified(host: str) -> bool:

@@ -211,6 +211,92 @@ COMMAND_SCRIPTS = {
         getex k exat 1
         get k
     """,
+    "rename": """
+        rename nope k
+        renamenx nope k
+        rename nope nope
+        rename k
+        set k v
+        rename k k
+        renamenx k k
+        set timed w ex 100000000
+        rename k timed
+        mget k timed
+        ttl timed
+        expiretime timed
+        pexpiretime timed
+        expiretime k
+        pexpiretime k
+        renamenx timed k
+        set other x
+        renamenx k other
+        mget k other timed
+        multi
+        expire k 100
+        rename k other
+        ttl other
+        renamenx other k
+        ttl k
+        rename other k
+        exec
+        mget k other
+        persist k
+    """,
+    "flush": """
+        flushdb
+        mset a 1 b 2
+        set c 3 ex 100
+        flushdb bogus
+        flushall sync async
+        dbsize
+        flushdb
+        dbsize
+        ttl c
+        set c 1 keepttl
+        ttl c
+        flushall async
+        get c
+        set a 1
+        watch a
+        flushdb SYNC
+        multi
+        set a 2
+        exec
+    """,
+    "introspection": """
+        client list id 99999
+        client list id 0 -1
+        client list id x
+        client list id
+        client list type pubsub
+        client list type MASTER
+        client list type wrong
+        client list type
+        client list type normal x
+        client list x
+        client help x
+        command help x
+        command list filterby pattern GETD*
+        command list filterby pattern nothing*
+        command list filterby module x
+        command list filterby aclcat nope
+        command list filterby aclcat
+        command list filterby a b
+        command list x
+        command getkeys eval x 3 k1 k2 k3 a
+        command getkeys evalsha x 1 k
+        command getkeys eval x 0
+        command getkeys eval x 3 k1
+        command getkeys eval x y k1
+        command getkeys eval x -1 k1
+        command getkeys eval x
+        command getkeys rename a b
+        command getkeys mset a b c
+        command getkeys get a b
+        command getkeys get
+        command getkeys ping a
+        command getkeys nope a
+    """,
     "transactions": """
         multi
         set a 1
