@@ -42,12 +42,27 @@ def flags_of_group(flags: Namespace, group: int) -> list[str]:
     listener = parse_redis_listener(flags)
     if listener is None:
         return []
-    port = listener.port + (group - 1) * GROUP_PORTS if listener.port else 0
-    if port > PORT_MAX:
-        raise UsageError(f"There is no port {port} for group {group}.")
-    found = ["--redis", _format_address(listener.host, port), *_shared_flags(flags)]
+    offset, owner = (group - 1) * GROUP_PORTS, f"group {group}"
+    address = _format_address(listener.host, _shift_port(listener.port, offset, owner))
+    found = ["--redis", address, *_announce_flags(listener, offset, owner), *_shared_flags(flags)]
     # Only the first group may have keys from before the store was sharded.
     return found if group == 1 else [*found, "--redis-await-shards"]
+
+
+def _shift_port(port: int, offset: int, owner: str) -> int:
+    """Return the port of a group or a replica; 0 stays 0. Raises UsageError."""
+    if port and port + offset > PORT_MAX:
+        raise UsageError(f"There is no port {port + offset} for {owner}.")
+    return port and port + offset
+
+
+def _announce_flags(listener: RedisListener, offset: int, owner: str) -> list[str]:
+    """Return `--redis-announce` for a group or a replica. Raises UsageError."""
+    if listener.announce is None:
+        return []
+    host, port = listener.announce
+    address = _format_address(host, _shift_port(port, offset, owner))
+    return ["--redis-announce", address.removesuffix(":0")]
 
 
 def _shared_flags(flags: Namespace) -> list[str]:
@@ -81,6 +96,12 @@ TLS_FLAGS = ("redis_tls", "redis_tls_key", "redis_tls_ca")
 def _redis_flags(parser: Parser, port: str) -> None:
     hosts = "HOST is 127.0.0.1, or with TLS and users any other"
     parser.option("--redis", "[HOST:]PORT", f"{port}. {hosts}")
+    parser.option(
+        "--redis-announce",
+        "HOST[:PORT]",
+        "name or address that CLUSTER and MOVED return to Redis clients, for TLS names and port "
+        "forwarding; PORT is counted like that of --redis (default: the port that is served)",
+    )
     for name, metavar, help_text in (
         ("", "CERT", "require TLS from Redis clients, with this certificate in PEM"),
         ("-key", "KEY", "private key of the certificate in PEM, readable only by its owner"),
@@ -105,6 +126,7 @@ class RedisListener(NamedTuple):
     users: UserList | None
     redirects: bool
     awaits_shards: bool
+    announce: tuple[str, int] | None
 
 
 def parse_redis_listener(flags: Namespace) -> RedisListener | None:
@@ -113,6 +135,7 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
     tls_flags = [f"--{name.replace('_', '-')}" for name in TLS_FLAGS if getattr(flags, name)]
     if flags.redis is None:
         tls_flags += ["--redis-cluster"] * flags.redis_cluster
+        tls_flags += ["--redis-announce"] * (flags.redis_announce is not None)
         if tls_flags:
             raise UsageError(f"{tls_flags[0]} is only valid with --redis.")
         return None
@@ -120,27 +143,28 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
         raise UsageError(
             "--redis-tls and --redis-tls-key must be given together: a certificate and its key."
         )
-    from engine.redis.networking import is_remote, is_unspecified, parse_address
+    from engine.redis.networking import is_remote, is_unspecified, parse_address, parse_announced
     from engine.redis.users import load_users
 
     host, port = parse_address(flags.redis)
+    announce = None if flags.redis_announce is None else parse_announced(flags.redis_announce)
     users, certificate = load_users(flags.token), None
     if is_remote(host) and (users is None or not tls_flags):
         raise RefusedError(
             f"Redis clients at {host}, beyond this machine, need TLS and users: "
             "give --redis-tls, --redis-tls-key, and --keys with users (`engine keys user add`)."
         )
-    if flags.redis_cluster and is_unspecified(host):
+    if flags.redis_cluster and is_unspecified(host) and announce is None:
         raise UsageError(
             f"With --redis-cluster, clients would be sent to {host}: give --redis HOST:PORT "
-            "with an address of this machine."
+            "with an address of this machine, or --redis-announce."
         )
     if tls_flags:
         from engine.redis.tls import Certificate
 
         certificate = Certificate(*[getattr(flags, name) for name in TLS_FLAGS])
     return RedisListener(
-        host, port, certificate, users, flags.redis_cluster, flags.redis_await_shards
+        host, port, certificate, users, flags.redis_cluster, flags.redis_await_shards, announce
     )
 
 
@@ -158,14 +182,17 @@ class RedisPorts:
         `--redis`."""
         return None if self._listener is None else self._address_of
 
+    def flags_of(self, replica: ReplicaInfo) -> list[str]:
+        """Return the flags for Redis clients that differ between replicas. Raises UsageError."""
+        assert self._listener is not None
+        return _announce_flags(self._listener, replica.id - 1, f"replica {replica.id}")
+
     def _address_of(self, replica: ReplicaInfo) -> str:
         from engine.redis.networking import reserve_port
 
         assert self._listener is not None
         host, port, *_ = self._listener
-        port = port + replica.id - 1 if port else 0
-        if port > PORT_MAX:
-            raise UsageError(f"There is no port {port} for replica {replica.id}.")
+        port = _shift_port(port, replica.id - 1, f"replica {replica.id}")
         socket = self._resources.enter_context(reserve_port(port, host))
         return _format_address(host, int(socket.getsockname()[1]))
 
@@ -176,13 +203,15 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
     listener = parse_redis_listener(flags)
     if listener is None:
         return None
-    host, port, certificate, users, redirects, awaits_shards = listener
+    host, port, certificate, users, redirects, awaits_shards, announce = listener
     others = _other_members(flags)
 
     def create_gateway() -> Gateway:
         from engine.redis.gateway import Gateway
 
         options: dict[str, Any] = {"redirects": redirects, "awaits_shards": awaits_shards}
+        if announce is not None:
+            options["announce"] = announce
         if certificate is not None:
             from engine.redis.tls import TlsRespListener
 
@@ -216,4 +245,6 @@ def _other_members(flags: Namespace) -> Callable[[], Mapping[int, str]]:
 
 
 def _format_address(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    from engine.redis.networking import format_address
+
+    return format_address(host, port)
