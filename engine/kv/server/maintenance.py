@@ -1,18 +1,22 @@
-"""Maintenance requests of operators: take and fetch snapshots, and hash all keys."""
+"""Maintenance requests of operators: take and fetch snapshots, hash all keys, and restart."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
+from engine import __version__
 from engine.kv import messages
+from engine.replica.client_messages import AdminReply
 from engine.sansio import Link
 
 if TYPE_CHECKING:
     from engine.kv.server.replicated_store import ReplicatedStore
+    from engine.kv.server.restart import RestartHandler
     from engine.replica.request_handler import Replica
 
 CHUNK_BYTES = 1 << 18
+NOT_RESTARTABLE = "it was not started by `engine kv serve`"
 
 
 class Owner(Protocol):
@@ -46,6 +50,8 @@ class Maintenance:
         self._ready: list[tuple[Link, Any]] = []
         self.is_idle = True
         """True if `pop_answers` would do nothing."""
+        self.restarts: RestartHandler | None = None
+        """Set if the process can restart itself."""
 
     @property
     def busy(self) -> bool:
@@ -60,6 +66,12 @@ class Maintenance:
             replica = self._handler.replica
             data = replica.read_snapshot_chunk(request.last, request.offset, CHUNK_BYTES)
             self._ready.append((link, messages.SnapshotChunk(request.number, data)))
+            return
+        if kind in (messages.PrepareRestart, messages.Restart):
+            if self.restarts is None:
+                self._ready.append((link, AdminReply(request.number, NOT_RESTARTABLE, 0)))
+            elif (reply := self.restarts.handle_request(link, request)) is not None:
+                self._ready.append((link, reply))
             return
         last_response = self._last_responses.get(link)
         if last_response is not None and last_response.number == request.number:
@@ -78,6 +90,13 @@ class Maintenance:
         self._last_responses.pop(link, None)
         if not self._hash_requests:
             self._hash_steps = None
+        if self.restarts is not None:
+            self.restarts.on_disconnect(link)
+
+    def figures(self) -> dict[str, int]:
+        """Return the figures of the status that an upgrade needs."""
+        restarts = {} if self.restarts is None else self.restarts.figures()
+        return {messages.VERSION_PREFIX + __version__: 1, **restarts}
 
     def pop_answers(self) -> list[tuple[Link, Any]]:
         """Continue the work in progress and return the responses that are ready."""

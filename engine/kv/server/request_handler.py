@@ -429,7 +429,8 @@ class KvRequestHandler(RequestHandler):
         self.outcomes["slow_requests"] = self.slowlog.count
         status = self.replica.status(number, self.store.revision, self.store.digest)
         slow = self.slowlog.recent(self.replica.environment.now())
-        return status._replace(figures=(*self.figures().items(), *status.figures), slow=slow)
+        figures = self.figures() | dict(status.figures) | self.maintenance.figures()
+        return status._replace(figures=tuple(figures.items()), slow=slow)
 
     def figures(self) -> dict[str, int]:
         """Return the current figures of the store for its status."""

@@ -1,0 +1,80 @@
+"""Restart of a store replica at an operator's request, for `engine kv upgrade`.
+
+`PrepareRestart` checks that the installed code starts, and reserves the restart for its sender.
+`Restart` is accepted only with that reservation, so a repeated request cannot restart the replica
+twice. The status shows the reservation: an operator who reserves one replica and then finds no
+other one reserved or down knows that no second upgrade interferes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from time import monotonic, time_ns
+from typing import Any
+
+from engine.kv.messages import RESTART_PENDING, STARTED_MS, PrepareRestart
+from engine.replica.client_messages import AdminReply
+from engine.runtime.self_restart import RestartRequested, StartCheck
+from engine.runtime.stderr_log import log_error, log_info
+from engine.sansio import Link
+
+RESERVATION_SECONDS = 60.0
+"""Time after the operator's last request at which a reservation ends, even if the connection seems
+to be open."""
+
+
+class RestartHandler:
+    """Handles `PrepareRestart` and `Restart`. `check_command` returns the command line that checks
+    the installed code."""
+
+    def __init__(self, check_command: Callable[[], Sequence[str]]) -> None:
+        self._check_command = check_command
+        self._started_ms = time_ns() // 1_000_000
+        self._check: StartCheck | None = None
+        self._holder: Link | None = None
+        self._expires_at = 0.0
+
+    def figures(self) -> dict[str, int]:
+        """Return the figures for the status of the replica."""
+        self._expire()
+        return {STARTED_MS: self._started_ms, RESTART_PENDING: int(self._holder is not None)}
+
+    def handle_request(self, link: Link, request: Any) -> AdminReply | None:
+        """Return the reply, or None while the check runs: the operator repeats the request. Raises
+        RestartRequested."""
+        self._expire()
+        if self._holder not in (None, link):
+            reason: str | None = "another upgrade is about to restart it"
+        elif type(request) is PrepareRestart:
+            reason = self._prepare(link)
+        elif self._check is not None and self._check.problem() == "":
+            log_info("restarting with the installed code, as requested by an operator")
+            raise RestartRequested
+        else:
+            reason = "the restart is not prepared"
+        return None if reason is None else AdminReply(request.number, reason, 0)
+
+    def on_disconnect(self, link: Link) -> None:
+        """End the reservation of an operator who has disconnected."""
+        if link == self._holder:
+            self._release()
+
+    def _prepare(self, link: Link) -> str | None:
+        self._holder, self._expires_at = link, monotonic() + RESERVATION_SECONDS
+        if self._check is None:
+            self._check = StartCheck(self._check_command())
+        problem = self._check.problem()
+        if not problem:
+            return problem
+        self._release()
+        log_error(f"restart refused: the installed code does not start: {problem}")
+        return f"the installed code does not start ({problem})"
+
+    def _expire(self) -> None:
+        if monotonic() > self._expires_at:
+            self._release()
+
+    def _release(self) -> None:
+        if self._check is not None:
+            self._check.cancel()
+        self._check = self._holder = None
