@@ -13,7 +13,7 @@ import os
 
 from engine.closeable import Closeable
 from engine.errors import RefusedError
-from engine.static_typing import Callable
+from engine.static_typing import Callable, Iterator
 
 _PRIVATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 _READ_BYTES = 1 << 20
@@ -141,9 +141,14 @@ def read_at(
 
 
 def write_atomically(
-    path: str, data: bytes | bytearray | memoryview, *, sync: bool = True, mode: int = 0o666
+    path: str,
+    data: bytes | bytearray | memoryview | Iterator[bytes],
+    *,
+    sync: bool = True,
+    mode: int = 0o666,
 ) -> None:
-    """Replace the content of `path` atomically: readers see all of `data` or the old content.
+    """Replace the content of `path` atomically: readers see all of `data` or the old content. An
+    iterator yields the content in chunks; if it raises an exception, the old content stays.
 
     With `sync` it is durable on return. `mode` is restricted by the umask. On OSError nothing has
     changed under `path`; only if the very last step, syncing the directory, failed, `path` is new
@@ -154,7 +159,8 @@ def write_atomically(
     fd = os.open(temporary, _PRIVATE, mode)
     try:
         try:
-            write_all(fd, data)
+            for chunk in (data,) if isinstance(data, bytes | bytearray | memoryview) else data:
+                write_all(fd, chunk)
             if sync:
                 sync_file(fd)
         finally:
