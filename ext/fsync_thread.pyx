@@ -10,6 +10,7 @@ cdef extern from *:
     #include <pthread.h>
     #include <stdint.h>
     #include <stdlib.h>
+    #include <time.h>
     #include <unistd.h>
 
     #include "file_sync.h"
@@ -23,9 +24,17 @@ cdef extern from *:
         int started, stopping;
         int files[FSYNC_THREAD_FILES_MAX], count, folder; /* to sync in the next round */
         uint64_t submitted, taken, done;
+        uint64_t began, longest; /* nanoseconds; `began` is 0 between rounds */
         int error;
         int bell[2];
     } fsync_thread;
+
+    static uint64_t fsync_thread_now(void)
+    {
+        struct timespec now;
+        clock_gettime(CLOCK_MONOTONIC, &now);
+        return (uint64_t)now.tv_sec * 1000000000 + now.tv_nsec;
+    }
 
     static void *fsync_thread_run(void *argument)
     {
@@ -39,11 +48,15 @@ cdef extern from *:
             for (int i = 0; i < count; i++) files[i] = s->files[i];
             uint64_t ticket = s->taken = s->submitted;
             s->count = 0, s->folder = -1;
+            uint64_t began = s->began = fsync_thread_now();
             pthread_mutex_unlock(&s->lock);
             for (int i = 0; i < count && !error; i++)
                 if (sync_file(files[i])) error = errno;
             if (folder >= 0 && !error && sync_directory(folder)) error = errno;
+            uint64_t took = fsync_thread_now() - began;
             pthread_mutex_lock(&s->lock);
+            if (took > s->longest) s->longest = took;
+            s->began = 0;
             if (error) s->error = error; else s->done = ticket;
             /* A full pipe is readable anyway, so a failed write does not matter. */
             if (write(s->bell[1], "!", 1) < 0) {}
@@ -119,7 +132,8 @@ cdef extern from *:
     """
     ctypedef struct fsync_thread:
         int bell[2]
-        uint64_t submitted
+        uint64_t submitted, began, longest
+    uint64_t fsync_thread_now()
     fsync_thread *fsync_thread_new()
     void fsync_thread_lock(fsync_thread *s) nogil
     void fsync_thread_unlock(fsync_thread *s) nogil
@@ -179,6 +193,17 @@ cdef class FsyncThread:
             from os import strerror
             raise OSError(error, strerror(error))
         return done
+
+    def take_durations(self):
+        cdef uint64_t longest, running = 0
+        if not self.thread:
+            raise ValueError("closed")
+        fsync_thread_lock(self.thread)
+        longest, self.thread.longest = self.thread.longest, 0
+        if self.thread.began:
+            running = fsync_thread_now() - self.thread.began
+        fsync_thread_unlock(self.thread)
+        return longest, running
 
     def close(self):
         if self.thread:

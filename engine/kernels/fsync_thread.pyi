@@ -25,5 +25,9 @@ class FsyncThread:
     def durable(self) -> int:
         """Return the highest durable ticket, 0 before the first. OSError if a sync failed."""
 
+    def take_durations(self) -> tuple[int, int]:
+        """Return the nanoseconds of the longest round that has finished since the last call, and
+        those of the round in progress; 0 if there is none."""
+
     def close(self) -> None:
         """Finish all submitted syncs and stop the thread. A second call does nothing."""

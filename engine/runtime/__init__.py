@@ -9,6 +9,8 @@
   fresh interpreters and sets hash seeds, `child_setup` runs first in each process
 * `progress_pages`: shared memory with the progress of workers; `limits`: cores, memory and
   descriptors; `stderr_log`, `termination`: log lines, SIGTERM
+* `health`: whether a process works and can serve; `probe_server` reports it over HTTP, at one of
+  the `tcp_ports`, and `systemd` to the service manager
 
 Start with `environment` and `server_loop`.
 """

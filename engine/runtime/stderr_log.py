@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from time import monotonic
 
 STDERR = 2
-REPEAT_SECONDS = 10.0
+REPEAT_SECONDS = 0.0 if os.environ.get("ENGINE_LOG_ALL") == "1" else 10.0
 """Shortest time between two lines of a `ThrottledLog`."""
 
 

@@ -1,0 +1,83 @@
+"""The flag `--health`, with which replicas serve HTTP probes."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine_cmd.flags import Parser
+
+if TYPE_CHECKING:
+    from engine.kv.cluster_config import ReplicaInfo
+
+USERS = "health probes"
+GROUP_PORTS = 100
+"""Difference between the first ports of two groups."""
+CONTROLLER_PORTS = 50
+"""Difference between the first ports of group 1 and of the shard controller."""
+
+
+def serve_flag(parser: Parser) -> None:
+    _health_flag(parser, "at this address")
+
+
+def up_flag(parser: Parser) -> None:
+    _health_flag(parser, "for replica 1 at this port, for replica 2 at the next one, and so on")
+
+
+def group_flag(parser: Parser) -> None:
+    _health_flag(
+        parser,
+        f"for group 1 from this port on, for each further group {GROUP_PORTS} ports later, and for "
+        f"the controller {CONTROLLER_PORTS} ports after group 1",
+    )
+
+
+def _health_flag(parser: Parser, where: str) -> None:
+    help_text = (
+        f"serve /health and /ready over HTTP {where}; 0 for any free port. HOST is 127.0.0.1 by "
+        "default, and 0.0.0.0 for probes from other machines"
+    )
+    parser.option("--health", "[HOST:]PORT", help_text)
+
+
+def health_address(flags: Namespace, offset: int = 0) -> tuple[str, int] | None:
+    """Return the address of `--health`, `offset` ports later, or None without the flag. Raises
+    UsageError."""
+    if flags.health is None:
+        return None
+    from engine.runtime.tcp_ports import PORT_MAX, parse_address
+
+    host, port = parse_address(flags.health, USERS)
+    if port and port + offset > PORT_MAX:
+        raise UsageError(
+            f"There is no port {port + offset} for {USERS}: give --health a lower one."
+        )
+    return host, port and port + offset
+
+
+def flags_of_group(flags: Namespace, group: int | None) -> list[str]:
+    """Return the flags of `engine kv up` for a group of a sharded store, or with None for its
+    controller. Raises UsageError."""
+    from engine.runtime.tcp_ports import format_address
+
+    offset = CONTROLLER_PORTS if group is None else (group - 1) * GROUP_PORTS
+    address = health_address(flags, offset)
+    return ["--health", format_address(*address)] if address else []
+
+
+def port_reserver(flags: Namespace, resources: ExitStack) -> Callable[[ReplicaInfo], str] | None:
+    """Return a function that reserves the address of a replica of `engine kv up` until `resources`
+    are closed, or None without `--health`. Both may raise EngineError."""
+    from engine.runtime.tcp_ports import format_address, reserve_port
+
+    def reserve(replica: ReplicaInfo) -> str:
+        address = health_address(flags, replica.id - 1)
+        assert address is not None
+        reserved = resources.enter_context(reserve_port(*address, USERS))
+        return format_address(*reserved.getsockname()[:2])
+
+    return reserve if health_address(flags) else None

@@ -1,0 +1,73 @@
+"""Plain TCP ports beside the ZeroMQ endpoints: `[HOST:]PORT` flags, binding and reserving.
+
+`users` names those who connect, such as "Redis clients", for error messages.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+
+from engine.errors import EngineError, RefusedError, UsageError
+
+PORT_MAX = 65535
+BACKLOG = 511
+
+
+def parse_address(text: str, users: str) -> tuple[str, int]:
+    """Parse PORT (at 127.0.0.1) or HOST:PORT. Raises UsageError."""
+    host, _, port = text.rpartition(":")
+    host = host.strip("[]") or "127.0.0.1"
+    host = "127.0.0.1" if host == "localhost" else host
+    if not (port.isascii() and port.isdecimal() and len(port) <= 10) or int(port) > PORT_MAX:
+        raise UsageError(f"{text!a} is neither PORT nor HOST:PORT for {users}.")
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        raise UsageError(
+            f"{host!a} is not an IP address; {users} are served at one of this machine's."
+        ) from None
+    return host, int(port)
+
+
+def format_address(host: str, port: int) -> str:
+    """Return HOST:PORT, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def bind_socket(
+    address: tuple[str, int],
+    users: str,
+    error_class: type[EngineError] = RefusedError,
+    *,
+    reuse_port: bool = False,
+    listen: bool = False,
+) -> socket.socket:
+    """Return a socket that is bound to this address. Raises `error_class`."""
+    family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+    bound = None
+    try:
+        bound = socket.socket(family, socket.SOCK_STREAM)
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if reuse_port:
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        bound.bind(address)
+        if listen:
+            bound.listen(BACKLOG)
+    except OSError as error:
+        if bound is not None:
+            bound.close()
+        subject, place = users[0].upper() + users[1:], format_address(*address)
+        raise error_class(f"{subject} cannot be served at {place}: {error.strerror}.") from None
+    return bound
+
+
+def reserve_port(host: str, port: int, users: str) -> socket.socket:
+    """Reserve a port, any free one if 0, for processes that listen there with `reuse_port`.
+
+    The returned socket accepts no connections; as long as it is open, a restarted process finds its
+    port free. Raises RefusedError.
+    """
+    with bind_socket((host, port), users) as probe:
+        port = probe.getsockname()[1]
+    return bind_socket((host, port), users, reuse_port=True)
