@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from engine.kv.cluster_config import ReplicaInfo
 
 
-CLUSTER = "the folder of `engine kv up`, or the replicas' --admin endpoints: A,B,C"
+CLUSTER = "the folder of `engine kv up` or `init`, or the replicas' --admin endpoints: A,B,C"
 parse_flags = partial(parse_client_flags, cluster=CLUSTER)
 """Parse a command line with the flags of all admin verbs."""
 
@@ -32,6 +32,6 @@ def replica_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str,
     """Return the ids and the client endpoint of a replica; null if unknown."""
     return {
         "id": replica.id,
-        "member": getattr(replica, "member", status and status.member),
-        "client": getattr(replica, "client", status and status.clients),
+        "member": replica.member or (status and status.member),
+        "client": replica.client or (status and status.clients),
     }

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from engine.errors import ConnectionFailed
+from engine.errors import ConnectionFailed, UsageError
 from engine_cmd import kv_redis
 from engine_cmd.flags import (
     Parser,
@@ -13,10 +14,11 @@ from engine_cmd.flags import (
     kv_parser,
     non_negative_int,
 )
+from engine_cmd.kv_hosts import init
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 
 if TYPE_CHECKING:
-    pass
+    from engine.replica.config import ReplicaConfig
 
 
 SNAPSHOT_BYTES = 64 << 20
@@ -36,17 +38,36 @@ def serve(argv: list[str]) -> int:
     connection_flags(parser, "; created if missing")
     kv_redis.serve_flags(parser)
     flags = parser.parse_args(argv)
-    gateway_factory = kv_redis.gateway_factory(flags)
     if flags.parent:
         exit_with_parent(flags.parent)
+    from engine.kv.cluster_config import has_cluster_file
     from engine.kv.server.process import serve as serve_replica
     from engine.replica.server import ServerLimits
     from engine.shards.request_handler import ShardRequestHandler
 
     limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
     config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)
-    serve_replica(config, gateway_factory, ShardRequestHandler)
+    if has_cluster_file(flags.dir):
+        config = _host_config(flags, config)
+    serve_replica(config, kv_redis.gateway_factory(flags), ShardRequestHandler)
     return 0
+
+
+def _host_config(flags: Namespace, given: ReplicaConfig) -> ReplicaConfig:
+    """Return the start parameters of the replica in the folder of a host."""
+    from engine.kv.hosts import replica as host
+
+    if given.initial_members or any(given.advertised):
+        raise UsageError(
+            f"--initial and --advertise are not valid with {flags.dir}: its cluster file has the "
+            "addresses of all replicas."
+        )
+    cluster, replica = host.open_host_folder(flags.dir)
+    config = host.host_config(cluster, replica, given)
+    flags.token = config.token  # the Redis gateway uses the same keys, and the users beside them
+    host.prepare_data(config, replica)
+    host.follow_cluster_file(cluster)
+    return config
 
 
 def store_flags(parser: Parser) -> None:
@@ -69,4 +90,4 @@ def exit_with_parent(parent: int) -> None:
         raise ConnectionFailed(f"Process {parent} is not the parent of this process.")
 
 
-VERBS = (serve,)
+VERBS = (init, serve)

@@ -53,6 +53,7 @@ from engine.storage.member_dir import create_member_dir
 VERSION = 1
 REPLICAS_MAX = 9
 SHUTDOWN_SECONDS = 10.0
+CLUSTER_FILE = "cluster.toml"
 SHARDED = "sharded"
 _SHARDED_TEXT = b"This store is a part of a sharded one: a copy of this folder cannot be started.\n"
 
@@ -136,6 +137,14 @@ def read_identity(folder: str) -> DirectoryIdentity:
 
 
 # --- cluster.json ---------------------------------------------------------------------------------
+
+
+def has_cluster_file(cluster: str) -> bool:
+    """Return whether a path is a cluster file (`engine.kv.cluster_file`) or a folder with one,
+    rather than the folder of a cluster on this machine."""
+    if os.path.isdir(cluster):
+        return os.path.lexists(os.path.join(cluster, CLUSTER_FILE))
+    return "://" not in cluster and (os.path.isfile(cluster) or cluster.endswith(".toml"))
 
 
 def load_cluster(folder: str) -> list[ReplicaInfo]:
@@ -314,6 +323,11 @@ def _wait_for_old_replicas(replicas: Sequence[ReplicaInfo]) -> None:
 def new_cluster(folder: str, replica_count: int) -> list[ReplicaInfo]:
     """Create the replicas of a new cluster, which exists once `cluster.json` is written. Raises
     RefusedError if a replica has a log already."""
+    if has_cluster_file(folder):
+        raise RefusedError(
+            f"{folder} belongs to a store on several hosts: run `engine kv serve --dir FOLDER` "
+            "with the folder of each host."
+        )
     replica_count = replica_count or 3
     if not 1 <= replica_count <= REPLICAS_MAX:
         raise UsageError(f"A cluster has 1 to {REPLICAS_MAX} replicas, not {replica_count}.")

@@ -163,9 +163,8 @@ def _check_host(address: str, host: str, *, listens: bool) -> None:
     try:
         ip = ipaddress.ip_address(host.removeprefix("[").removesuffix("]"))
     except ValueError:
-        if listens or not re.fullmatch(r"[A-Za-z0-9._-]{1,253}", host, re.ASCII):
-            what = "the IP address of an interface" if listens else "a host"
-            raise UsageError(f"{address} does not name {what}: use tcp://10.0.0.1:PORT.") from None
+        if not re.fullmatch(r"[A-Za-z0-9._-]{1,253}", host, re.ASCII):
+            raise UsageError(f"{address} does not name a host: use tcp://HOST:PORT.") from None
         return
     if (ip.version == 6) != host.startswith("["):
         raise UsageError(f"{address}: put an IPv6 address, and no other, in [brackets].")

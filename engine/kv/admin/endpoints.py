@@ -1,33 +1,39 @@
-"""Admin connections to a cluster, by the folder of `engine kv up` or, on other machines, by the
+"""Admin connections to a cluster: by the folder of `engine kv up`, by a cluster file, or by the
 replicas' admin endpoints."""
 
 from __future__ import annotations
 
 import select
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.admin.cluster_control import current_leader, get_statuses
-from engine.kv.cluster_config import ReplicaInfo, load_cluster
+from engine.kv.cluster_config import ReplicaInfo, has_cluster_file, load_cluster
 from engine.kv.socket_directory import has_listener
 from engine.record import Record
 from engine.replica.client import AdminClient
 
 if TYPE_CHECKING:
+    from engine.kv.cluster_file import ClusterFile
     from engine.replica.client_messages import Status
 
 ELECTION_SECONDS = 5.0
 POLL_MS = 50
 
+Answer = TypeVar("Answer")
+
 
 class AdminEndpoint(Record):
-    """Replica of which only the admin endpoint is known; `id` is its position in the list of
-    endpoints."""
+    """Replica that another machine may run. Without a cluster file only its admin endpoint is
+    known, and `id` is its position in the list of endpoints."""
 
     id: int
     admin: str
+    member: int = 0
+    client: str = ""
 
     @property
     def is_unreachable(self) -> bool:
@@ -39,12 +45,13 @@ AnyReplica = ReplicaInfo | AdminEndpoint
 
 
 class ClusterEndpoints(Record):
-    """Replicas of a cluster. `folder` is "" if they were given as endpoints; `connection_options`
-    has the token and the address mapping for these."""
+    """Replicas of a cluster. `folder` is that of `engine kv up`, otherwise ""; `file` is the
+    cluster file, if there is one. `connection_options` has the keys and the address mapping."""
 
     replicas: tuple[AnyReplica, ...]
     folder: str
     connection_options: Mapping[str, Any]
+    file: ClusterFile | None = None
 
     def statuses(self, seconds: float = 1.0) -> dict[int, Status]:
         """Return the status of each replica that answers, by `id`. Raises RefusedError if an
@@ -52,24 +59,36 @@ class ClusterEndpoints(Record):
         if self.folder:
             replicas = [replica for replica in self.replicas if isinstance(replica, ReplicaInfo)]
             return get_statuses(replicas, seconds)
-        statuses, options = {}, self.connection_options
-        for replica in self.replicas:
-            if isinstance(replica, AdminEndpoint) and replica.is_unreachable:
-                continue
-            try:
-                with AdminClient(replica.admin, timeout=seconds, **options) as client:
-                    statuses[replica.id] = client.status()
-            except ConnectionFailed:
-                pass  # the replica does not answer
-            except RefusedError as error:
-                raise self.explain_refusal(error) from None
-        return statuses
+        answers = self.ask_all(partial(self._status, seconds=seconds))
+        return {number: status for number, status in answers.items() if status is not None}
+
+    def ask_all(self, ask: Callable[[AnyReplica], Answer]) -> dict[int, Answer]:
+        """Call a function for all replicas at once, so that their timeouts do not add up, and
+        return its results by `id`."""
+        from concurrent.futures import ThreadPoolExecutor
+
+        with ThreadPoolExecutor(len(self.replicas)) as threads:
+            answers = threads.map(ask, self.replicas)
+            return dict(zip([replica.id for replica in self.replicas], answers, strict=True))
+
+    def _status(self, replica: AnyReplica, seconds: float) -> Status | None:
+        if isinstance(replica, AdminEndpoint) and replica.is_unreachable:
+            return None
+        try:
+            with AdminClient(replica.admin, timeout=seconds, **self.connection_options) as client:
+                return client.status()
+        except ConnectionFailed:
+            return None
+        except RefusedError as error:
+            raise self.explain_refusal(error) from None
 
     def explain_refusal(self, error: RefusedError) -> RefusedError:
         """Return the error for an endpoint that refuses admin requests."""
         if self.folder:
             return error
         reason = str(error).rstrip(".")
+        if self.file is not None:
+            return RefusedError(f"{reason}. This command needs the folder with the admin key.")
         return RefusedError(f"{reason}. Are these the replicas' --admin endpoints?")
 
     def wait_for_leader(self, seconds: float = ELECTION_SECONDS) -> tuple[AnyReplica, Status]:
@@ -93,7 +112,16 @@ class ClusterEndpoints(Record):
 def resolve_cluster(
     cluster: str, token: str | None = None, via: Mapping[str, str] | None = None
 ) -> ClusterEndpoints:
-    """Resolve the folder of `engine kv up`, or a list of endpoints: A,B,C. Raises EngineError."""
+    """Resolve the folder of `engine kv up`, a cluster file or its folder, or a list of endpoints:
+    A,B,C. Raises EngineError."""
+    if has_cluster_file(cluster):
+        from engine.kv.cluster_file import read_cluster_file
+        from engine.kv.hosts.keys import client_keys
+
+        file = read_cluster_file(cluster)
+        hosts = [AdminEndpoint(one.id, one.admin, one.member, one.client) for one in file.replicas]
+        options = {"token": client_keys(file, token), "via": via}
+        return ClusterEndpoints(tuple(hosts), "", options, file)
     if "://" not in cluster:
         return ClusterEndpoints(tuple(load_cluster(cluster)), cluster, {})
     addresses = cluster.split(",")

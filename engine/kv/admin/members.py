@@ -95,7 +95,7 @@ def transfer_leadership(
 def _member_id(endpoints: ClusterEndpoints, replica: AnyReplica) -> int:
     """Return the member id of a replica. Raises ConnectionFailed if only the replica knows it and
     does not answer."""
-    if isinstance(replica, ReplicaInfo):
+    if replica.member:
         return replica.member
     status = endpoints.statuses().get(replica.id)
     if status is None:

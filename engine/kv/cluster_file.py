@@ -1,0 +1,290 @@
+"""The cluster file, `cluster.toml`: the replicas of a store on several hosts.
+
+Operators, replicas and clients all have the same file. It contains no secret. Grammar, version 1:
+TOML in UTF-8, with the settings of this worked example (the key is shortened)::
+
+    version = 1
+    next_id = 2
+
+    [[replica]]
+    id = 1
+    host = "db1"
+    port = 7000
+    listen = "0.0.0.0:8000"
+    member = 2871983405
+    key = "3b1f…09"
+    founder = true
+
+`host` is a name or an IP address. A replica uses `port` for the other replicas, the next port for
+clients and the one after it for operators. `listen`, HOST or HOST:PORT, is optional: where the
+replica listens, if others reach it through another address. `member` is its ID in the Raft group,
+and `key` its public key. Founders form the first group; any other replica waits until the leader
+adds it. `next_id` is the `id` of the next replica, so that those of removed ones are not reused.
+"""
+
+from __future__ import annotations
+
+import codecs
+import ipaddress
+import os
+import re
+import stat
+import tomllib
+from collections.abc import Iterable
+from typing import Any
+
+from engine.errors import NotFoundError, RefusedError, UsageError, unreadable_file
+from engine.kv.cluster_config import CLUSTER_FILE, REPLICAS_MAX
+from engine.record import Record
+
+VERSION = 1
+DEFAULT_PORT = 7000
+PORTS = 3
+"""Consecutive ports of a replica: for peers, clients and operators."""
+PORT_MAX = 65536 - PORTS
+FILE_BYTES_MAX = 1 << 16
+HEAD = """\
+# The replicas of a store. After a change, copy this file into the folder of every host and client.
+# A replica uses three ports from `port` on. You may edit `host` and `port`, and add
+# listen = "HOST[:PORT]" if others reach the replica through another address than its own.
+"""
+
+_HOST_NAME = re.compile(r"(?=.{1,253}$)(\w[\w-]{0,62}\.)*(?!\d+\.?$)\w[\w-]{0,62}\.?", re.ASCII)
+_KEY = re.compile(r"[0-9a-f]{64}")
+_REPLICA_SETTINGS = {
+    "id": int,
+    "host": str,
+    "port": int,
+    "listen": str,
+    "member": int,
+    "key": str,
+    "founder": bool,
+}
+_TYPE_NAMES = {int: "a number", str: "a text in quotes", bool: "true or false", list: "[[replica]]"}
+
+
+class HostAddress(Record):
+    """Host name or IP address, without brackets, and the first port of a replica."""
+
+    host: str
+    port: int = DEFAULT_PORT
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """Return the endpoints for peers, clients and operators."""
+        return tuple([f"tcp://{self._replace(port=self.port + n)}" for n in range(PORTS)])
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+class HostReplica(Record):
+    """A replica in the cluster file."""
+
+    id: int
+    address: HostAddress
+    member: int
+    key: str
+    founder: bool = True
+    listen: HostAddress | None = None
+
+    @property
+    def peers(self) -> str:
+        return self.address.endpoints[0]
+
+    @property
+    def client(self) -> str:
+        return self.address.endpoints[1]
+
+    @property
+    def admin(self) -> str:
+        return self.address.endpoints[2]
+
+
+class ClusterFile(Record):
+    """Content of the cluster file at `path`."""
+
+    path: str
+    replicas: tuple[HostReplica, ...]
+    next_id: int
+
+    @property
+    def folder(self) -> str:
+        return os.path.dirname(self.path) or "."
+
+    def replica(self, number: int) -> HostReplica:
+        """Return the replica with this id. Raises NotFoundError."""
+        for replica in self.replicas:
+            if replica.id == number:
+                return replica
+        known_ids = ", ".join(str(replica.id) for replica in self.replicas)
+        raise NotFoundError(f"Replica {number} does not exist; the replicas are {known_ids}.")
+
+
+# --- addresses ------------------------------------------------------------------------------------
+
+
+def parse_hosts(text: str) -> list[HostAddress]:
+    """Parse `HOST[:PORT],…`. Raises UsageError."""
+    addresses = [parse_address(word.strip()) for word in text.split(",")]
+    check_addresses(addresses)
+    return addresses
+
+
+def parse_address(
+    text: str, default_port: int = DEFAULT_PORT, *, listens: bool = False
+) -> HostAddress:
+    """Parse NAME, IPv4 or [IPv6], with an optional `:PORT`. Raises UsageError."""
+    match = re.fullmatch(r"(?:\[([^\]]*:[^\]]*)\]|([^:\[\]]+))(?::([0-9]{1,9}))?", text)
+    if match is None:
+        raise UsageError(
+            f"{text[:80]!a} is not HOST or HOST:PORT: write db1, 10.0.0.1:7000 or [fd00::1]:7000."
+        )
+    port = default_port if match[3] is None else int(match[3])
+    return _checked_address(match[1] or match[2], port, listens=listens)
+
+
+def _checked_address(host: str, port: int, *, listens: bool = False) -> HostAddress:
+    try:
+        ip = ipaddress.ip_address(host)
+    except ValueError:
+        if not _HOST_NAME.fullmatch(host):
+            raise UsageError(f"{host[:80]!a} is neither a host name nor an IP address.") from None
+    else:
+        if "%" in host:
+            raise UsageError(f"{host[:80]!a} has a zone, which differs between hosts: use a name.")
+        if ip.is_unspecified and not listens:
+            raise UsageError(f"{host} is a wildcard address: name the one that others connect to.")
+        host = str(ip)
+    if not 0 < port <= PORT_MAX:
+        raise UsageError(f"The first port of {host} is a number from 1 to {PORT_MAX}, not {port}.")
+    return HostAddress(host.lower(), port)
+
+
+def check_addresses(addresses: list[HostAddress]) -> None:
+    """Raise UsageError unless the replicas of one cluster can have these addresses."""
+    if not 1 <= len(addresses) <= REPLICAS_MAX:
+        raise UsageError(f"A cluster has 1 to {REPLICAS_MAX} replicas, not {len(addresses)}.")
+    for index, one in enumerate(addresses):
+        for other in addresses[:index]:
+            if one.host == other.host and abs(one.port - other.port) < PORTS:
+                raise UsageError(
+                    f"The replicas at {other} and {one} would share a port: each uses {PORTS} "
+                    f"ports, so give another one, as {one._replace(port=other.port + 10)}."
+                )
+
+
+# --- reading --------------------------------------------------------------------------------------
+
+
+def read_cluster_file(cluster: str) -> ClusterFile:
+    """Read a cluster file, or the one in a folder. Raises NotFoundError, RefusedError or
+    UsageError."""
+    path = os.path.join(cluster, CLUSTER_FILE) if os.path.isdir(cluster) else cluster
+    try:
+        with open(path, "rb") as file:
+            data, status = file.read(FILE_BYTES_MAX + 1), os.fstat(file.fileno())
+    except OSError as error:
+        missing = f"There is no cluster file {path}: create one with `engine kv init`."
+        raise unreadable_file(path, error, missing=missing) from None
+    # The file decides which keys are trusted as replicas.
+    if status.st_uid not in (os.geteuid(), 0):
+        raise RefusedError(f"{path} belongs to another user, so it is not trusted.")
+    if status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+        raise RefusedError(f"Other users can change {path}: run chmod 644 {path}.")
+    try:
+        return _parse(path, _decode(data))
+    except UsageError as error:
+        raise UsageError(f"{path}: {error}") from None
+
+
+def _decode(data: bytes) -> dict[str, Any]:
+    if len(data) > FILE_BYTES_MAX:
+        raise UsageError(f"It has more than {FILE_BYTES_MAX:,} bytes, so it is no cluster file.")
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
+    except UnicodeDecodeError:
+        text = "\0"
+    if "\0" in text:
+        raise UsageError("It is compressed or has another encoding: save it as plain UTF-8 text.")
+    try:
+        return tomllib.loads(re.sub(r"\r\n?", "\n", text))
+    except (ValueError, RecursionError) as error:
+        raise UsageError(f"It is not valid TOML: {error}.") from None
+
+
+def _parse(path: str, document: dict[str, Any]) -> ClusterFile:
+    if "version" not in document:
+        raise UsageError(f"It does not begin with `version = {VERSION}`: is it a cluster file?")
+    if document["version"] != VERSION:
+        raise UsageError(
+            f"It has version {document['version']!r}; this release reads version {VERSION}."
+        )
+    _check_settings(document, {"version": int, "next_id": int, "replica": list}, ("replica",))
+    replicas = []
+    for position, table in enumerate(document["replica"], 1):
+        try:
+            replicas.append(_parse_replica(table))
+        except UsageError as error:
+            raise UsageError(f"[[replica]] number {position}: {error}") from None
+    check_addresses([replica.address for replica in replicas])
+    for name in ("id", "member", "key"):
+        if len({getattr(replica, name) for replica in replicas}) < len(replicas):
+            raise UsageError(
+                f"Two replicas have the same `{name}`: add replicas with `engine kv member add`."
+            )
+    next_id = max(document.get("next_id", 0), *[replica.id + 1 for replica in replicas])
+    return ClusterFile(path, tuple(replicas), next_id)
+
+
+def _parse_replica(table: Any) -> HostReplica:
+    if type(table) is not dict:
+        raise UsageError("It is not a table.")
+    _check_settings(table, _REPLICA_SETTINGS, ("id", "host", "member", "key", "founder"))
+    for name in ("id", "member"):
+        if not 0 < table[name] < 1 << 63:
+            raise UsageError(f"`{name}` is a positive number of 63 bits, not {table[name]}.")
+    if not _KEY.fullmatch(table["key"]):
+        raise UsageError("`key` is not a public key of 64 hexadecimal digits.")
+    host = table["host"]
+    if re.fullmatch(r"([^:]*|\[.*\]):[0-9]+", host):
+        raise UsageError(f"`host` contains a port, {host[:80]!a}: set it with `port`.")
+    address = _checked_address(host.strip("[]"), table.get("port", DEFAULT_PORT))
+    listen = None
+    if "listen" in table:
+        listen = parse_address(table["listen"], address.port, listens=True)
+    return HostReplica(
+        table["id"], address, table["member"], table["key"], table["founder"], listen
+    )
+
+
+def _check_settings(table: dict[str, Any], types: dict[str, type], required: Iterable[str]) -> None:
+    for name, value in table.items():
+        if name not in types:
+            raise UsageError(f"There is no setting {name[:40]!a}; there is {', '.join(types)}.")
+        if type(value) is not types[name]:
+            raise UsageError(f"`{name}` must be {_TYPE_NAMES[types[name]]}, not {value!a:.40}.")
+    for name in required:
+        if name not in table:
+            raise UsageError(f"`{name}` is missing: take it from another copy of the file.")
+
+
+# --- writing --------------------------------------------------------------------------------------
+
+
+def format_cluster_file(cluster: ClusterFile) -> bytes:
+    """Return the text of a cluster file."""
+    lines = [f"{HEAD}version = {VERSION}", f"next_id = {cluster.next_id}"]
+    for replica in cluster.replicas:
+        lines += [
+            "\n[[replica]]",
+            f"id = {replica.id}",
+            f'host = "{replica.address.host}"',
+            f"port = {replica.address.port}",
+            *([f'listen = "{replica.listen}"'] if replica.listen else []),
+            f"member = {replica.member}",
+            f'key = "{replica.key}"',
+            f"founder = {str(replica.founder).lower()}",
+        ]
+    return "".join(f"{line}\n" for line in lines).encode()

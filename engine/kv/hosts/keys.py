@@ -1,0 +1,78 @@
+"""The key folder beside a cluster file.
+
+Its list of allowed keys (`engine.wire.keyring`) follows the cluster file: the entries named
+`replica-ID` are those of the replicas in it, each bound to its member ID and its addresses. All
+other lines, and revocations, are kept.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+
+from engine.errors import RefusedError
+from engine.kv.cluster_file import ClusterFile, HostReplica
+from engine.storage.files import write_atomically
+from engine.wire import keyring
+from engine.wire.keyring import Allowed
+
+KEYS = "keys"
+REPLICA, ADMIN, CLIENT = "replica", "admin", "client"
+"""Roles of the keys that `engine kv init` creates, and the names of their files."""
+
+_REPLICA_LINE = re.compile(r"replica \S+ replica-[0-9]+( .*)?")
+
+
+def key_folder(cluster: ClusterFile) -> str:
+    """Return the absolute path of the key folder, since a process may change its directory."""
+    return os.path.abspath(os.path.join(cluster.folder, KEYS))
+
+
+def client_keys(cluster: ClusterFile, given: str | None) -> str:
+    """Return the keys with which to connect: those that the caller has given, otherwise those
+    beside the cluster file, which take precedence over `$ENGINE_KEYS`. Raises EngineError."""
+    folder = key_folder(cluster)
+    is_default = given is None or given == os.environ.get("ENGINE_KEYS")
+    if is_default and os.path.isdir(folder) and not has_key(cluster, REPLICA):
+        update_allowed(cluster)
+        own = [role for role in (ADMIN, CLIENT) if has_key(cluster, role)]
+        return os.path.join(folder, own[0]) if own else folder
+    if given is None:
+        raise RefusedError(
+            f"There is no key of a client or an operator in {folder}: use the folder that "
+            "`engine kv init` created, or its folder `client`, or give --keys."
+        )
+    if os.path.abspath(given if os.path.isdir(given) else os.path.dirname(given)) == folder:
+        update_allowed(cluster)
+    return given
+
+
+def has_key(cluster: ClusterFile, role: str) -> bool:
+    """Return whether the secret key of this role is beside the cluster file."""
+    return os.path.exists(os.path.join(key_folder(cluster), role + keyring.SECRET))
+
+
+def update_allowed(cluster: ClusterFile) -> bool:
+    """Allow exactly the replicas of the cluster file in the key folder beside it, and return
+    whether that was a change. Raises NotFoundError or RefusedError."""
+    keyring.check_key_folder(key_folder(cluster))
+    path = os.path.join(key_folder(cluster), keyring.ALLOWED)
+    lines = keyring.read_public(path).splitlines()
+    kept = [line for line in lines if not _REPLICA_LINE.fullmatch(line)]
+    listed = {word for line in kept if not line.startswith("#") for word in line.split(" ")[1:2]}
+    entries = [str(_entry(replica)) for replica in cluster.replicas if replica.key not in listed]
+    if sorted(lines) == sorted(kept + entries):
+        return False
+    try:
+        write_atomically(path, "".join(f"{line}\n" for line in kept + entries).encode(), mode=0o600)
+    except OSError as error:
+        raise RefusedError(
+            f"{path} does not match {cluster.path} and cannot be updated ({error.strerror}): make "
+            "it writable, or copy it from the operator's folder too."
+        ) from None
+    return True
+
+
+def _entry(replica: HostReplica) -> Allowed:
+    addresses = [endpoint.removeprefix("tcp://") for endpoint in replica.address.endpoints]
+    return Allowed(REPLICA, replica.key, f"replica-{replica.id}", replica.member, tuple(addresses))

@@ -1,0 +1,103 @@
+"""Start parameters of the replica in the folder of a host."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import socket
+import threading
+
+from engine.errors import EngineError, RefusedError, UsageError
+from engine.kv.cluster_file import ClusterFile, HostAddress, HostReplica, read_cluster_file
+from engine.kv.hosts.folders import DATA, replica_key
+from engine.kv.hosts.keys import REPLICA, has_key, key_folder, update_allowed
+from engine.replica.config import ReplicaConfig
+from engine.runtime.stderr_log import log_info, log_warning
+from engine.storage.member_dir import create_member_dir
+from engine.wire.keyring import file_fingerprint
+
+RELOAD_SECONDS = 0.25
+
+
+def open_host_folder(folder: str) -> tuple[ClusterFile, HostReplica]:
+    """Return the cluster file in the folder of a host, and the replica whose key the folder has.
+    Raises EngineError."""
+    cluster = read_cluster_file(folder)
+    if not has_key(cluster, REPLICA):
+        raise UsageError(
+            f"{folder} is not the folder of a host: `engine kv init` has created one for each "
+            "host, with its name, inside the cluster's folder."
+        )
+    update_allowed(cluster)
+    key = replica_key(folder)
+    for replica in cluster.replicas:
+        if replica.key == key:
+            return cluster, replica
+    raise RefusedError(
+        f"{cluster.path} has no replica with the key in {key_folder(cluster)}: the replica was "
+        "removed, or the file is outdated or belongs to another cluster."
+    )
+
+
+def host_config(cluster: ClusterFile, replica: HostReplica, given: ReplicaConfig) -> ReplicaConfig:
+    """Return the start parameters of a replica; endpoints that are `given` take precedence over
+    those for which it listens by default."""
+    peers, clients, admin = listen_address(replica).endpoints
+    return given._replace(
+        folder=os.path.join(cluster.folder, DATA),
+        peers=given.peers or peers,
+        clients=given.clients or clients,
+        admin=given.admin or admin,
+        advertised=(replica.peers, replica.client, replica.admin),
+        initial_members={one.member: one.peers for one in cluster.replicas},
+        token=os.path.join(key_folder(cluster), REPLICA),
+    )
+
+
+def prepare_data(config: ReplicaConfig, replica: HostReplica) -> None:
+    """Create the data directory if it is missing. Raises EngineError."""
+    if (member := create_member_dir(config.folder, replica.member)) != replica.member:
+        raise RefusedError(
+            f"{config.folder} has the data of member {member}, not of replica {replica.id} (member "
+            f"{replica.member}): if this replica replaces that one, move the old data away."
+        )
+
+
+def listen_address(replica: HostReplica) -> HostAddress:
+    """Return where a replica listens.
+
+    With a host name that is every interface: the name may not resolve yet, its address may change,
+    and many systems resolve their own name to a loopback address.
+    """
+    address = replica.address
+    if replica.listen is not None or address.host == "localhost":
+        return replica.listen or address
+    try:
+        ipaddress.ip_address(address.host)
+    except ValueError:
+        return address._replace(host="::" if socket.has_dualstack_ipv6() else "0.0.0.0")
+    return address
+
+
+def follow_cluster_file(cluster: ClusterFile) -> None:
+    """Start a thread that updates the allowed keys whenever the cluster file changes, so that a
+    running replica accepts replicas that were added or moved."""
+    threading.Thread(target=_follow, args=(os.path.abspath(cluster.path),), daemon=True).start()
+
+
+def _follow(path: str) -> None:
+    loaded: tuple[int, ...] = ()
+    previous, problem, timer = loaded, "", threading.Event()
+    while not timer.wait(RELOAD_SECONDS):
+        before, previous = previous, file_fingerprint(path)
+        # A file that is being copied may end after any replica, so it must have stopped changing.
+        if previous != before or previous == loaded:
+            continue
+        try:
+            if update_allowed(read_cluster_file(path)):
+                log_info(f"cluster file reloaded: {path}")
+            loaded, problem = previous, ""
+        except EngineError as error:
+            if problem != str(error):
+                problem = str(error)
+                log_warning(f"cluster file not reloaded: {problem}")
