@@ -143,9 +143,7 @@ class StatusPoller(Closeable):
     ) -> ClusterStatus:
         """Return the status of a cluster from the replies by endpoint."""
         members = tuple(
-            PolledReplica(
-                one.id, getattr(one, "member", 0) or self._members.get(one.admin, 0), one.admin
-            )
+            PolledReplica(one.id, one.member or self._members.get(one.admin, 0), one.admin)
             for one in cluster.replicas
         )
         statuses = {one.id: replies[one.admin] for one in members if one.admin in replies}
