@@ -136,24 +136,25 @@ cdef bint _can_execute(
 
 
 cdef bytes _put(
-    key_table *table, Request *request, uint64_t revision, uint64_t *version, on_change
+    key_table *table, Request *request, bytes key, uint64_t revision, uint64_t *version, on_change,
+    list replaced, int64_t *replaced_bytes
 ):
-    """Write the key and return its new record. `on_change` is called before the change."""
+    """Write the key and return its new record. `on_change` is called before the change, and the
+    old record is added to `replaced`."""
     cdef uint64_t *slot = table_find(&table.places, request.hash, request.key, request.key_size)
     cdef table_entry *old = NULL if slot == NULL else table_slot_entry(slot[0])
     cdef uint64_t create = revision
-    cdef bytes record
+    cdef bytes record, old_record = None
     version[0] = 1
     if old != NULL:
         create = little(table_record(old), 8)
         version[0] = little(table_record(old) + 16, 8) + 1
+        old_record = PyBytes_FromStringAndSize(<char *> table_record(old), old.record_size)
+        replaced.append((revision, PUT_EVENT, key, old_record))
+        replaced_bytes[0] += <int64_t> request.key_size + PyBytes_GET_SIZE(old_record)
     record = _record(create, revision, version[0], request)
     if on_change is not None:
-        on_change(
-            PyBytes_FromStringAndSize(<char *> request.key, request.key_size),
-            None if old == NULL else
-            PyBytes_FromStringAndSize(<char *> table_record(old), old.record_size),
-        )
+        on_change(key, old_record)
         # The callback may have changed the table, which invalidates addresses.
         slot = table_find(&table.places, request.hash, request.key, request.key_size)
     if table_put(
@@ -177,7 +178,10 @@ def execute_puts(
     uint64_t time,
     uint64_t horizon,
     int64_t bytes_left,
+    replaced=None,
 ):
+    cdef list replaced_events = [] if replaced is None else replaced.events
+    cdef int64_t replaced_bytes = 0
     cdef Request requests[REQUESTS_MAX]  # of the frame being executed
     cdef uint8_t answers[REQUESTS_MAX * ANSWER + ANSWER]
     cdef Request *request
@@ -206,8 +210,11 @@ def execute_puts(
             row = session_rows[session]
             used = little(<const uint8_t *> PyBytes_AS_STRING(row) + 8, 8)
             revision += 1
-            record = _put(&table.impl, request, revision, &version, on_change)
             key = PyBytes_FromStringAndSize(<char *> request.key, request.key_size)
+            record = _put(
+                &table.impl, request, key, revision, &version, on_change, replaced_events,
+                &replaced_bytes
+            )
             events.append((revision, PUT_EVENT, key, record))
             event_bytes += <int64_t> request.key_size + PyBytes_GET_SIZE(record)
             size = _answer(packed, revision, version)
@@ -219,6 +226,8 @@ def execute_puts(
         responses.append(PyBytes_FromStringAndSize(<char *> answers, length))
     else:
         position = len(frames)
+    if replaced_bytes and replaced is not None:
+        replaced.bytes += replaced_bytes
     return position, revision, event_bytes, rows_grown
 
 

@@ -3,8 +3,13 @@ and sessions (`ext/kv_put.pyx`)."""
 
 from collections import deque
 from collections.abc import Callable
+from typing import Protocol
 
 from engine.kernels.key_table import OrderedHashTable
+
+class _Events(Protocol):
+    events: list[tuple[int, int, bytes, bytes]]
+    bytes: int
 
 def execute_puts(
     frames: list[bytes],
@@ -19,12 +24,14 @@ def execute_puts(
     time: int,
     horizon: int,
     bytes_left: int,
+    replaced: _Events | None = None,
 ) -> tuple[int, int, int, int]:
     """Execute write frames from index `first` on, up to one that contains anything but plain puts.
 
     `limits` begins with the maximum sizes of a key, a value and a frame. The table may grow by
     `bytes_left` bytes. `on_change`, if given, is called before each change with the key and its old
-    record. The responses are appended to `responses`.
+    record. The responses are appended to `responses`. For each key that is overwritten, an event
+    with its old record is added to `replaced`.
 
     Returns (index of the first frame that was not executed, new revision, growth of the event
     history in bytes, growth of the session rows in bytes).

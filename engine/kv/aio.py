@@ -9,15 +9,16 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Self
+from typing import Any, Self, Unpack
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv import commands
-from engine.kv.client import operations
+from engine.kv.client import operations, reads
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
 from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.client.reads import RangeOptions
 from engine.kv.client.routing_core import RoutingCore
 from engine.kv.client.store import resolve_endpoints
 from engine.kv.client.store_watch import StoreWatch
@@ -72,10 +73,28 @@ class AsyncStore:
 
     # --- keys -------------------------------------------------------------------------------------
 
-    async def get(self, key: Text, *, local: bool = False) -> KeyValue | None:
-        """Return a key and its value, or None if the key does not exist."""
-        result: KeyValue | None = await self.run(operations.get(key, local=local))
+    async def get(
+        self, key: Text, *, local: bool = False, revision: int | None = None
+    ) -> KeyValue | None:
+        """Return a key and its value, or None if the key does not exist: see `Store.get`."""
+        if revision is None:
+            request = operations.get(key, local=local)
+        else:
+            request = reads.get_at(key, revision, local=local)
+        result: KeyValue | None = await self.run(request)
         return result
+
+    async def get_many(
+        self, keys: Iterable[Text], *, local: bool = False, revision: int | None = None
+    ) -> list[KeyValue | None]:
+        """Return the result of `get` for each key, all of one moment: see `Store.get_many`."""
+        steps = reads.get_many(keys, revision, self._core.shard_count, local=local)
+        try:
+            requests = next(steps)
+            while True:
+                requests = steps.send(await asyncio.gather(*map(self.run, requests)))
+        except StopIteration as stop:
+            return list(stop.value)
 
     async def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
         """Write a key and return the new revision: see `Store.put`."""
@@ -137,30 +156,79 @@ class AsyncStore:
         result: Page = await self.run(operations.page(start, end, limit, flags, local=local))
         return result
 
+    async def pages(
+        self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
+    ) -> AsyncIterator[Page]:
+        """Yield the pages that `range` reads: see `Store.pages`."""
+        cursor = reads.RangeCursor(start, end, **options)
+        while not cursor.done:
+            page = await self.run(cursor.request())
+            cursor.advance(page)
+            yield page
+
     async def range(
-        self, start: Text = b"", end: Text = b"", *, limit: int = 0, local: bool = False
+        self,
+        start: Text = b"",
+        end: Text = b"",
+        *,
+        limit: int = 0,
+        local: bool = False,
+        reverse: bool = False,
+        keys_only: bool = False,
+        after: Text | None = None,
+        revision: int | None = None,
     ) -> AsyncIterator[KeyValue]:
         """Yield the keys from `start` to before `end`, page by page: see `Store.range`."""
-        begin, count = operations.as_bytes(start), 0
-        while True:
-            page = await self.page(begin, end, limit and limit - count, local=local)
-            for result in page.found:
-                yield result
-            count += len(page.found)
-            if not page.more or count == limit:
-                return
-            begin = commands.next_key(page.found[-1].key)
+        async for page in self.pages(
+            start,
+            end,
+            limit=limit,
+            local=local,
+            reverse=reverse,
+            keys_only=keys_only,
+            after=after,
+            revision=revision,
+        ):
+            for found in page.found:
+                yield found
 
     def prefix(
-        self, prefix: Text, *, limit: int = 0, local: bool = False
+        self,
+        prefix: Text,
+        *,
+        limit: int = 0,
+        local: bool = False,
+        reverse: bool = False,
+        keys_only: bool = False,
+        after: Text | None = None,
+        revision: int | None = None,
     ) -> AsyncIterator[KeyValue]:
-        """Yield all keys with a prefix in order."""
+        """Yield all keys with a prefix in order: see `Store.range`."""
         name = operations.as_bytes(prefix)
-        return self.range(name, commands.prefix_end(name), limit=limit, local=local)
+        return self.range(
+            name,
+            commands.prefix_end(name),
+            limit=limit,
+            local=local,
+            reverse=reverse,
+            keys_only=keys_only,
+            after=after,
+            revision=revision,
+        )
 
-    async def count(self, start: Text = b"", end: Text = b"") -> int:
+    async def count(
+        self,
+        start: Text = b"",
+        end: Text = b"",
+        *,
+        local: bool = False,
+        revision: int | None = None,
+    ) -> int:
         """Return the number of keys from `start` to before `end`."""
-        return (await self.page(start, end, flags=commands.COUNT_ONLY)).total
+        request = operations.page(
+            start, end, 0, commands.COUNT_ONLY, local=local, revision=revision
+        )
+        return int((await self.run(request)).total)
 
     # --- leases and watches -----------------------------------------------------------------------
 

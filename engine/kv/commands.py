@@ -56,10 +56,15 @@ set if there are more, which begin at `next_key` of the last key. `total` counts
 All reads of a frame, and of a transaction, share these limits: a GET that no longer fits is
 answered with [TOO_LARGE, "answer"], and a RANGE is shortened and may be empty.
 
-LEASES lists leases in the order of granting. With `AFTER_ID + id` as its limit, it lists up to
-10 000 leases with greater ids in the order of their ids, and `id` is appended to the answer. This
-is not an op of its own, because a replica drops a frame with an op that it does not know: a replica
-of an older release answers without the last field, which the client detects at once.
+Two reads have a second form, whose answer has one more field. They are not ops of their own, since
+a replica drops a frame with an unknown op; one of an older release answers them without that field,
+which the client detects at once:
+
+* RANGE with the flag AT_REVISION reads the keys as they were at revision `flags >> 8`, which is
+  appended to the answer. A transaction ignores the flag, since all replicas must give it the same
+  answer.
+* LEASES lists leases in the order of granting. With `AFTER_ID + id` as its limit, it lists up to
+  10 000 leases with greater ids in the order of their ids, and `id` is appended to the answer.
 
 `lease` of a write is 0 for none, or -1 to keep the one that the key has. `ttl` and `remaining` are
 milliseconds; with id 0 the store chooses an unused one. CAS_VALUE with nil and CAS_REVISION with 0
@@ -81,6 +86,8 @@ Answers of failed requests::
     6 TOO_MANY        what                    sessions leases lease range
     7 REFUSED         what                    lease: the id is in use
     8 INVALID         what                    invalid argument
+    9 COMPACTED       revision oldest         the revision to read is before the oldest available
+    10 FUTURE         revision                the revision to read does not exist yet
 
 Body of a log entry, little-endian; b"" is the empty entry of a new leader::
 
@@ -136,8 +143,10 @@ TOO_LARGE = 5
 TOO_MANY = 6
 REFUSED = 7
 INVALID = 8
+COMPACTED = 9
+FUTURE = 10
 
-KEYS_ONLY, COUNT_ONLY, REVERSE = 1, 2, 4
+KEYS_ONLY, COUNT_ONLY, REVERSE, AT_REVISION = 1, 2, 4, 8
 """Flags of RANGE. Values are b"" with KEYS_ONLY, and there are no rows with COUNT_ONLY."""
 VALUE, VERSION, CREATE, MOD, LEASE = range(5)
 EQUAL, NOT_EQUAL, LESS, GREATER = range(4)
@@ -156,6 +165,8 @@ READ_BYTES_MAX = 1 << 20
 SLOTS = 1 << 14
 SESSION_BYTES = 16
 INTEGER_MAX = (1 << 63) - 1
+REVISION_MAX = INTEGER_MAX >> 8
+"""Greatest revision that fits into the flags of RANGE; no store reaches it."""
 TIME_MAX = 1 << 62
 """Latest valid time: deadlines must fit in 64 bits."""
 
@@ -310,6 +321,16 @@ def get(key: bytes) -> Command:
 
 def key_range(start: bytes, end: bytes | None, limit: int = 0, flags: int = 0) -> Command:
     return RANGE, start, end, limit, flags
+
+
+def at_revision(command: Command, revision: int) -> Command:
+    """Return a RANGE that reads the keys as they were at a revision."""
+    return *command[:4], command[4] & 0xFF | AT_REVISION | revision << 8
+
+
+def revision_to_read(command: Command) -> int | None:
+    """Return the revision of `at_revision`, or None for any other command."""
+    return command[4] >> 8 if command[0] == RANGE and command[4] & AT_REVISION else None
 
 
 def lease_get(lease: int) -> Command:

@@ -442,8 +442,11 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
         machine.leases.copy_leases(store.leases)
         machine.sessions.copy_sessions(store.sessions)
         machine.history.compacted = store.history.compacted
+        machine.replaced.compacted = store.replaced.compacted
     for event in store.history.events[store.history.head :]:
         machines[shard_of(event[2], command.shard_count)].history.add(*event)
+    for event in store.replaced.events[store.replaced.head :]:
+        machines[shard_of(event[2], command.shard_count)].replaced.add(*event)
     for lease in store.leases.rows:
         for key in store.leases.attached_keys(lease):
             machines[shard_of(key, command.shard_count)].leases.attach(lease, key)

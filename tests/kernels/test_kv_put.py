@@ -102,7 +102,8 @@ def _damaged(frame: bytes, rng: random.Random) -> bytes:
 
 
 def _full_state(machine: KvStateMachine) -> tuple[Any, ...]:
-    return machine.digest, machine.info(), b"".join(machine.snapshot_chunks())
+    replaced = machine.replaced.events[machine.replaced.head :], machine.replaced.bytes
+    return machine.digest, machine.info(), b"".join(machine.snapshot_chunks()), replaced
 
 
 @pytest.mark.parametrize("wide", [False, True])

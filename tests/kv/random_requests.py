@@ -78,7 +78,9 @@ class RequestGenerator:
             return c.DELETE, rng.choice(KEYS)
         if kind == 4:
             return c.DELETE_RANGE, *self.key_range()
-        return self.read()
+        read = self.read()
+        ignores_revision = read[0] == c.RANGE and read[4] % 2  # as older releases do
+        return c.at_revision(read, 1) if ignores_revision else read
 
     def read(self) -> Any:
         if self.rng.random() < 0.5:
@@ -242,6 +244,29 @@ def compare_reads(
         assert unpacked(machine.read(c.pack_frame(9, *batch))) == (number, *to_tuples(rest)), batch
 
 
+def compare_read_at_revision(
+    generator: RequestGenerator, machine: KvStateMachine, reference: ReferenceStore
+) -> None:
+    """Read a random range at a random revision. The answer is exact, or names the oldest revision
+    that can be read."""
+    rng = generator.rng
+    start, end = generator.key_range()
+    query = c.key_range(start, rng.choice([end, None]), rng.randrange(4), rng.randrange(8))
+
+    def read_at(revision: int) -> Any:
+        return unpacked(machine.read(c.pack_frame(9, c.at_revision(query, revision))))[1]
+
+    revision = rng.randrange(max(0, reference.compacted - 1), reference.revision + 2)
+    answer = read_at(revision)
+    if answer[0] == c.COMPACTED:
+        assert revision < answer[2] <= reference.oldest_readable
+        revision = answer[2]
+        assert read_at(revision - 1) == answer
+        answer = read_at(revision)
+    assert revision >= reference.compacted
+    assert answer == to_tuples(reference.read_at(revision, query)), (query, revision)
+
+
 def compare_watch(
     generator: RequestGenerator, machine: KvStateMachine, reference: ReferenceStore
 ) -> None:
@@ -324,11 +349,13 @@ def run_random_requests(
         apply_to_both(machine, reference, *generator.entry())
         assert_same_state(machine, reference)
         compare_reads(generator, machine, reference)
+        compare_read_at_revision(generator, machine, reference)
         compare_watch(generator, machine, reference)
         snapshot_checker.step(machine)
         if rng.random() < 0.05:
             machine = restored(machine, list(machine.snapshot_chunks()))
             snapshot_checker.chunks = None
+            reference.oldest_readable = reference.revision  # snapshots have no replaced records
     return machine
 
 

@@ -38,6 +38,8 @@ class ReferenceStore:
         self.leases: dict[int, list[int]] = {}  # ttl, deadline
         self.sessions: list[list[Any]] = []  # name, last, used, answer, ended
         self.history: list[tuple[int, bytes, Any]] = []  # revision, key, row or None
+        self.changes: list[tuple[int, bytes, Any, Any]] = []  # all events, with the old row too
+        self.oldest_readable = 0  # the store may refuse to read at earlier revisions
 
     # --- entries ----------------------------------------------------------------------------------
 
@@ -87,6 +89,12 @@ class ReferenceStore:
 
         while exceeds_limits():
             self.compact(self.history[0][0])
+        size = 0
+        for revision, key, _, old in reversed(self.changes):
+            size += len(key) + self.row_bytes(old) if old else 0
+            if revision <= self.oldest_readable or size > self.limits["history_bytes"]:
+                self.oldest_readable = max(self.oldest_readable, revision)
+                break
 
     def event_bytes(self, event: tuple[int, bytes, Any]) -> int:
         return len(event[1]) + (self.row_bytes(event[2]) if event[2] else 0)
@@ -97,6 +105,7 @@ class ReferenceStore:
     def compact(self, revision: int) -> None:
         self.history = [event for event in self.history if event[0] > revision]
         self.compacted = max(self.compacted, revision)
+        self.oldest_readable = max(self.oldest_readable, revision)
 
     # --- sessions ---------------------------------------------------------------------------------
 
@@ -155,8 +164,8 @@ class ReferenceStore:
 
     def write(self, key: bytes, value: bytes, lease: int) -> int:
         row = self.check(key, value, lease)
-        self.keys[key] = row
         self.record_event(key, row)
+        self.keys[key] = row
         return row[2]
 
     def check(self, key: bytes, value: bytes, lease: int) -> tuple[int, int, int, int, bytes]:
@@ -183,12 +192,14 @@ class ReferenceStore:
 
     def record_event(self, key: bytes, row: Any) -> None:
         self.history.append((self.at, key, row))
+        self.changes.append((self.at, key, row, self.keys.get(key)))
         self.revision = self.at
 
     def remove(self, key: bytes) -> int:
-        if self.keys.pop(key, None) is None:
+        if key not in self.keys:
             return 0
         self.record_event(key, None)
+        del self.keys[key]
         return 1
 
     def is_active(self, lease: int) -> bool:
@@ -337,6 +348,15 @@ class ReferenceStore:
     def read(self, number: int, *queries: tuple[Any, ...]) -> Any:
         self.budget = [1 << 20, 10_000, True]
         return number, [self.do(query[0], query[1:]) for query in queries]
+
+    def read_at(self, revision: int, query: tuple[Any, ...]) -> Any:
+        """Answer a RANGE from the keys of a revision, however old it is."""
+        if revision > self.revision:
+            return c.FUTURE, self.revision
+        past = ReferenceStore()
+        rows = {key: row for at, key, row, _ in self.changes if at <= revision}
+        past.keys, past.revision = {key: row for key, row in rows.items() if row}, self.revision
+        return *past.read(0, query)[1][0], revision
 
     def reserve(self, size: int) -> bool:
         left, rows, unused = self.budget

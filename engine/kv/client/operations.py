@@ -14,6 +14,7 @@ from typing import Any
 from engine.errors import EngineError, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.messages import LOCAL, READ, WRITE
+from engine.kv.state.event_history import Compacted
 from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.validation import well_formed_read, well_formed_write
 from engine.record import Record
@@ -187,6 +188,8 @@ def _unwrap(answer: tuple[Any, ...], attempts: int) -> tuple[Any, ...]:
         raise OutcomeUnknown(
             "The session has expired meanwhile, so the write may have been carried out."
         )
+    if code in (commands.COMPACTED, commands.FUTURE):
+        raise _revision_error(code, rest[-1])
     reason = str(rest[0]) if rest else ""
     if code == commands.TOO_LARGE:
         reason = _LIMIT_MESSAGES.get(reason, reason)
@@ -195,6 +198,16 @@ def _unwrap(answer: tuple[Any, ...], attempts: int) -> tuple[Any, ...]:
     elif code != commands.REFUSED:
         raise UsageError(f"The store rejects the request as invalid: {reason}.")
     raise RefusedError(f"Nothing was done: {reason}.")
+
+
+def _revision_error(code: int, nearest: int) -> EngineError:
+    """Return the error for a revision that cannot be read, which names the nearest one that can."""
+    from decimal import Decimal  # `str` refuses the long revision of thousands of shards
+
+    text = Decimal(nearest)
+    if code == commands.FUTURE:
+        return RefusedError(f"This revision does not exist yet: the latest one is {text}.")
+    return Compacted(nearest, f"This revision is compacted: the oldest one available is {text}.")
 
 
 def _older_release(action: str) -> RefusedError:
@@ -335,14 +348,30 @@ def get(key: Text, *, local: bool = False) -> PreparedRequest:
 
 
 def page(
-    start: Text, end: Text | None, limit: int = 0, flags: int = 0, *, local: bool = False
+    start: Text,
+    end: Text | None,
+    limit: int = 0,
+    flags: int = 0,
+    *,
+    local: bool = False,
+    revision: int | None = None,
 ) -> PreparedRequest:
     def decode(answer: tuple[Any, ...], attempts: int) -> Page:
-        revision, more, total, rows = _unwrap(answer, attempts)
-        return Page(revision, tuple([KeyValue(*row) for row in rows]), more, total)
+        current, more, total, rows, *read_at = _unwrap(answer, attempts)
+        if revision is not None and not read_at:
+            raise _older_release("read keys at an earlier revision")
+        found = tuple([KeyValue(*row) for row in rows])
+        return Page(current if revision is None else revision, found, more, total)
 
     command = commands.key_range(as_bytes(start), as_optional_bytes(end), limit, flags)
-    return _read(_validated(READ, command), decode, local=local)
+    _validated(READ, command)
+    if revision is not None:
+        if type(revision) is not int or revision < 0:
+            raise UsageError(f"{revision!a} is not a revision.")
+        of_all_shards = revision > commands.INTEGER_MAX
+        wanted = revision if of_all_shards else min(revision, commands.REVISION_MAX)
+        command = commands.at_revision(command, wanted)
+    return _read(command, decode, local=local)
 
 
 def info() -> PreparedRequest:

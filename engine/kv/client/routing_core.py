@@ -20,7 +20,13 @@ from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
 from engine.kv.client.core import FRAME_BYTES, ClientCore
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.shard_operations import divide, find_shard, merge
+from engine.kv.client.shard_operations import (
+    at_shard_revisions,
+    divide,
+    find_shard,
+    has_packed_revision,
+    merge,
+)
 from engine.kv.messages import (
     READ,
     WRITE,
@@ -61,10 +67,6 @@ moving."""
 DOUBLINGS_MAX = 4
 BEFORE_SHARDING = "The write may have been carried out before the store was sharded."
 NOT_SHARDED = "This revision is that of a sharded store, which this one is not."
-
-
-def _has_packed_revision(command: commands.Command) -> bool:
-    return bool(command[0] == commands.COMPACT and command[1] > commands.INTEGER_MAX)
 
 
 def _combine_requests(sends: list[Send]) -> list[Send]:
@@ -210,7 +212,7 @@ class RoutingCore:
     ) -> PendingRequest:
         """Submit a command: see `ClientCore.submit`. In a sharded store, `key` selects the shard of
         a command that names no key."""
-        if self.configuration is None and not _has_packed_revision(command):
+        if self.configuration is None and not has_packed_revision(command):
             request = self.plain.submit(mode, command, timeout, now, deduplicate=deduplicate)
             request.routing_key = key
             return request
@@ -227,6 +229,10 @@ class RoutingCore:
     def knows_store(self) -> bool:
         """Return whether it is known if the store is sharded."""
         return self.configuration is not None or self.plain.responded_at > 0
+
+    def shard_count(self) -> int:
+        """Return the number of shards, or 1 unless the store is known to be sharded."""
+        return 1 if self.configuration is None else len(self.configuration.owners)
 
     def find_out_whether_sharded(self, timeout: Nanos | None = None) -> None:
         """Send a request that the store rejects if it is sharded, unless one is pending."""
@@ -254,6 +260,8 @@ class RoutingCore:
             if shard is None:
                 self._fan_out(request, shard_count)
             else:
+                if request.command[0] == commands.RANGE and has_packed_revision(request.command):
+                    request.command = at_shard_revisions(request.command, shard_count)[shard]
                 self.shard_core(shard).add_request(request)
                 self._touched.add(shard)
         except UsageError as error:

@@ -69,6 +69,31 @@ def unpack_revisions(packed: int, shard_count: int) -> list[int]:
     return [lowest + (differences >> shard * width & mask) for shard in range(shard_count)]
 
 
+def earlier_revision(first: int, second: int) -> int:
+    """Return the earlier of two revisions of a store; of a sharded one, for each shard."""
+    if min(first, second) <= commands.INTEGER_MAX:
+        return min(first, second)
+    shard_count = first >> 8 & 0x7FFF
+    both = unpack_revisions(first, shard_count), unpack_revisions(second, shard_count)
+    return pack_revisions(list(map(min, *both)))
+
+
+def has_packed_revision(command: Command) -> bool:
+    """Return whether a command contains the revisions of all shards."""
+    if command[0] == commands.RANGE:
+        return bool(command[4] > commands.INTEGER_MAX)
+    return bool(command[0] == commands.COMPACT and command[1] > commands.INTEGER_MAX)
+
+
+def at_shard_revisions(command: Command, shard_count: int) -> list[Command]:
+    """Return a RANGE for each shard, at that shard's part of the revision. Raises UsageError."""
+    revision = commands.revision_to_read(command)
+    if revision is None:
+        return [command] * shard_count
+    revisions = unpack_revisions(revision, shard_count)
+    return [commands.at_revision(command, min(one, commands.REVISION_MAX)) for one in revisions]
+
+
 # --- routing --------------------------------------------------------------------------------------
 
 
@@ -110,7 +135,7 @@ def divide(command: Command, shard_count: int, rng: Random) -> list[Command]:
     if op == commands.RANGE:
         start, end, limit, flags = arguments
         limit = limit or max(ROWS_MIN, 2 * commands.ROWS_MAX // shard_count)
-        return [commands.key_range(start, end, limit, flags)] * shard_count
+        return at_shard_revisions(commands.key_range(start, end, limit, flags), shard_count)
     if op == commands.COMPACT:
         revisions = unpack_revisions(arguments[0], shard_count)
         return [commands.compact(revision) for revision in revisions]
@@ -130,10 +155,23 @@ def merge(command: Command, answers: Sequence[Answer]) -> Answer:
     if rejected:
         if len(rejected) < len(answers) and op == commands.DELETE_RANGE:
             raise OutcomeUnknown("Only a part of the range was deleted: repeat the request.")
-        return rejected[0]
+        return _merge_unavailable(command, answers) if op == commands.RANGE else rejected[0]
     revision = pack_revisions([answer[1] for answer in answers])
     rest: Iterable[Any] = MERGES[op](command, answers) if op in MERGES else answers[0][2:]
     return commands.OK, revision, *rest
+
+
+def _merge_unavailable(command: Command, answers: Sequence[Answer]) -> Answer:
+    """Merge the answers to a range whose revision some shards cannot read."""
+    current = pack_revisions([answer[1] for answer in answers])
+    if any(answer[0] == commands.FUTURE for answer in answers):
+        return commands.FUTURE, current
+    wanted = unpack_revisions(commands.revision_to_read(command) or 0, len(answers))
+    oldest = [
+        answer[2] if answer[0] == commands.COMPACTED else revision
+        for answer, revision in zip(answers, wanted, strict=True)
+    ]
+    return commands.COMPACTED, current, pack_revisions(oldest)
 
 
 def _merge_lease(command: Command, answers: Sequence[Answer]) -> Answer:
@@ -169,6 +207,8 @@ def _merge_range(command: Command, answers: Sequence[Answer]) -> Answer:
         rows = [row for row in rows if row[0] <= min(cuts)]
     rows = rows[: min(limit or commands.ROWS_MAX, commands.ROWS_MAX)]
     is_cut = not flags & commands.COUNT_ONLY and len(rows) < total
+    if all(len(answer) > 5 for answer in answers):  # no shard has ignored the revision
+        return is_cut, total, tuple(rows), commands.revision_to_read(command)
     return is_cut, total, tuple(rows)
 
 

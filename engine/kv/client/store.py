@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from time import monotonic
-from typing import Any, Self
+from typing import Any, Self, Unpack
 
 from engine.closeable import Closeable
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
-from engine.kv.client import operations
+from engine.kv.client import operations, reads
 from engine.kv.client.operations import (
     CompareFailed,
     Info,
@@ -24,6 +24,7 @@ from engine.kv.client.operations import (
     Txn,
     VersionUnknown,
 )
+from engine.kv.client.reads import RangeOptions
 from engine.kv.client.routing_core import RoutingCore
 from engine.kv.client.store_watch import StoreWatch
 from engine.kv.client.watch import Event
@@ -62,10 +63,33 @@ class Store(Client):
 
     # --- keys -------------------------------------------------------------------------------------
 
-    def get(self, key: Text, *, local: bool = False) -> KeyValue | None:
-        """Return a key and its value, or None if the key does not exist."""
-        result: KeyValue | None = self.run(operations.get(key, local=local))
+    def get(
+        self, key: Text, *, local: bool = False, revision: int | None = None
+    ) -> KeyValue | None:
+        """Return a key and its value, or None if the key does not exist.
+
+        With `revision`, return the key as it was then. Raises `Compacted` if the history no longer
+        has that revision, and RefusedError if it does not exist yet.
+        """
+        if revision is None:
+            request = operations.get(key, local=local)
+        else:
+            request = reads.get_at(key, revision, local=local)
+        result: KeyValue | None = self.run(request)
         return result
+
+    def get_many(
+        self, keys: Iterable[Text], *, local: bool = False, revision: int | None = None
+    ) -> list[KeyValue | None]:
+        """Return the result of `get` for each key, all of one moment; in a sharded store, of one
+        moment for each shard."""
+        steps = reads.get_many(keys, revision, self._core.shard_count, local=local)
+        try:
+            requests = next(steps)
+            while True:
+                requests = steps.send(self._run_all(requests))
+        except StopIteration as stop:
+            return list(stop.value)
 
     def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
         """Write a key and return the new revision. With `ttl` the key gets a lease of its own, and
@@ -135,32 +159,86 @@ class Store(Client):
         result: Page = self.run(operations.page(start, end, limit, flags, local=local))
         return result
 
+    def pages(
+        self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
+    ) -> Iterator[Page]:
+        """Yield the pages that `range` reads, at least one. `more` of the last page is set if
+        `limit` has left keys out."""
+        cursor = reads.RangeCursor(start, end, **options)
+        while not cursor.done:
+            page = self.run(cursor.request())
+            cursor.advance(page)
+            yield page
+
     def range(
-        self, start: Text = b"", end: Text = b"", *, limit: int = 0, local: bool = False
+        self,
+        start: Text = b"",
+        end: Text = b"",
+        *,
+        limit: int = 0,
+        local: bool = False,
+        reverse: bool = False,
+        keys_only: bool = False,
+        after: Text | None = None,
+        revision: int | None = None,
     ) -> Iterator[KeyValue]:
         """Yield the keys from `start` to before `end` (b"": no end) in order, at most `limit` (0:
         all).
 
-        Keys are read page by page, so a key that changes meanwhile is seen either before or after
-        its change.
+        `reverse` begins with the last key, `after` continues after a key in either direction, and
+        with `keys_only` all values are b"". Keys are read page by page, so a key that changes
+        meanwhile is seen either before or after its change, unless a `revision` is given (see
+        `get`).
         """
-        begin, seen = operations.as_bytes(start), 0
-        while True:
-            page = self.page(begin, end, limit and limit - seen, local=local)
+        for page in self.pages(
+            start,
+            end,
+            limit=limit,
+            local=local,
+            reverse=reverse,
+            keys_only=keys_only,
+            after=after,
+            revision=revision,
+        ):
             yield from page.found
-            seen += len(page.found)
-            if not page.more or seen == limit:
-                return
-            begin = commands.next_key(page.found[-1].key)
 
-    def prefix(self, prefix: Text, *, limit: int = 0, local: bool = False) -> Iterator[KeyValue]:
-        """Yield all keys with a prefix in order."""
+    def prefix(
+        self,
+        prefix: Text,
+        *,
+        limit: int = 0,
+        local: bool = False,
+        reverse: bool = False,
+        keys_only: bool = False,
+        after: Text | None = None,
+        revision: int | None = None,
+    ) -> Iterator[KeyValue]:
+        """Yield all keys with a prefix in order: see `range`."""
         name = operations.as_bytes(prefix)
-        return self.range(name, commands.prefix_end(name), limit=limit, local=local)
+        return self.range(
+            name,
+            commands.prefix_end(name),
+            limit=limit,
+            local=local,
+            reverse=reverse,
+            keys_only=keys_only,
+            after=after,
+            revision=revision,
+        )
 
-    def count(self, start: Text = b"", end: Text = b"") -> int:
+    def count(
+        self,
+        start: Text = b"",
+        end: Text = b"",
+        *,
+        local: bool = False,
+        revision: int | None = None,
+    ) -> int:
         """Return the number of keys from `start` to before `end`."""
-        return self.page(start, end, flags=commands.COUNT_ONLY).total
+        request = operations.page(
+            start, end, 0, commands.COUNT_ONLY, local=local, revision=revision
+        )
+        return int(self.run(request).total)
 
     # --- leases and watches -----------------------------------------------------------------------
 
@@ -229,6 +307,24 @@ class Store(Client):
         finally:
             pending.done = True  # a request that was reported as failed must not be sent again
         return plan.decode(answer, pending.send_count)
+
+    def _run_all(self, requests: list[PreparedRequest]) -> list[Any]:
+        """Run reads concurrently and return their results."""
+        core, runner = self._core, self._runner
+        timeout, now = runner.timeout_ns, runner.now()
+        batch = [
+            core.submit(one.mode, one.command, timeout, now, deduplicate=False) for one in requests
+        ]
+        try:
+            for pending in batch:
+                if not pending.done or pending.error is not None:
+                    core.current_request = pending
+                    runner.run(core)
+        finally:
+            for pending in batch:
+                pending.done = True
+        pairs = zip(requests, batch, strict=True)
+        return [request.decode(pending.answer, pending.send_count) for request, pending in pairs]
 
 
 class Lease:

@@ -26,10 +26,13 @@ _DROPPED: HistoryEvent = (0, 0, b"", b"")
 
 
 class Compacted(EngineError):
-    """The requested events are incomplete: those up to `revision` may be missing."""
+    """The history is too short for a watch or a read: `revision` is the oldest one after which a
+    watch can start, or at which the keys can be read."""
 
-    def __init__(self, revision: int) -> None:
-        super().__init__(f"events up to revision {revision} are compacted: read the keys again")
+    def __init__(self, revision: int, message: str = "") -> None:
+        super().__init__(
+            message or f"events up to revision {revision} are compacted: read the keys again"
+        )
         self.revision = revision
 
 

@@ -4,12 +4,14 @@ a `ResponseBudget`."""
 from __future__ import annotations
 
 from collections.abc import Callable
-from heapq import nsmallest
+from heapq import merge, nsmallest
 from itertools import islice
 
 from engine.kv import commands
+from engine.kv.state.event_history import Compacted
 from engine.kv.state.key_table import unpack_head, unpack_value
 from engine.kv.state.leases import LeaseEntry
+from engine.kv.state.old_revisions import changed_records
 from engine.kv.state.store_state import Answer, Arguments, StoreState
 
 
@@ -67,6 +69,41 @@ def key_range(state: StoreState, budget: ResponseBudget, arguments: Arguments) -
     return commands.OK, state.revision, len(rows) < total, total, rows
 
 
+def range_at_any_revision(
+    state: StoreState, budget: ResponseBudget, arguments: Arguments
+) -> Answer:
+    """Read a range outside a transaction, where it may name a revision."""
+    revision = commands.revision_to_read((commands.RANGE, *arguments))
+    if revision is None:
+        return key_range(state, budget, arguments)
+    if revision > state.revision:
+        return commands.FUTURE, state.revision
+    start, end, limit, flags = arguments
+    try:
+        changed = changed_records(state, revision, start, end)
+    except Compacted as error:
+        return commands.COMPACTED, state.revision, error.revision
+    table, reverse = state.key_table.records, bool(flags & commands.REVERSE)
+    first, last = state.key_table.positions(start, end)
+    old = {key: record for key, record in changed.items() if record is not None}
+    total = last - first - sum([key in table for key in changed]) + len(old)
+    if flags & commands.COUNT_ONLY:
+        return commands.OK, state.revision, False, total, (), revision
+    unchanged = (key for key in state.key_table.keys_at(first, last, reverse) if key not in changed)
+    keys = merge(unchanged, sorted(old, reverse=reverse), reverse=reverse)
+    rows: list[Answer] = []
+    for key in islice(keys, min(limit or total, commands.ROWS_MAX)):
+        if flags & commands.KEYS_ONLY:
+            head, value = unpack_head(old[key]) if key in old else state.key_table.head(key), b""
+        else:
+            record = old.get(key) or table[key]
+            head, value = unpack_head(record), unpack_value(record)
+        if not budget.reserve(len(key) + len(value)):
+            break
+        rows.append((key, value, *head))
+    return commands.OK, state.revision, len(rows) < total, total, rows, revision
+
+
 def lease_get(state: StoreState, _: ResponseBudget, arguments: Arguments) -> Answer:
     lease = state.leases.get_active(arguments[0], state.time)
     if lease is None:
@@ -107,7 +144,7 @@ def info(state: StoreState, _: ResponseBudget, __: Arguments) -> Answer:
 
 READ_HANDLERS: dict[int, Callable[[StoreState, ResponseBudget, Arguments], Answer]] = {
     commands.GET: get,
-    commands.RANGE: key_range,
+    commands.RANGE: range_at_any_revision,
     commands.LEASE_GET: lease_get,
     commands.LEASES: leases,
     commands.LIMITS: limits,

@@ -32,6 +32,7 @@ from engine.errors import DamagedData
 from engine.kv.state.key_table import SnapshotIterator, unpack_head
 from engine.kv.state.leases import LeaseEntry, unpack_lease
 from engine.kv.state.limits import Limits
+from engine.kv.state.old_revisions import rebuild_replaced
 from engine.kv.state.store_state import StoreState
 
 VERSION = 1
@@ -168,6 +169,7 @@ class SnapshotLoader:
             found = len(state.leases.rows), sessions, len(state.history), keys
             if content != found:
                 raise self._damage(f"it should contain {content} and contains {found}")
+            rebuild_replaced(state)
 
     def _load_head(self, content: Any) -> None:
         state = self._state

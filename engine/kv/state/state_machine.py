@@ -92,6 +92,7 @@ class KvStateMachine(StoreState):
                 frames, position, answers, key_table.records, sessions.rows, history.events,
                 key_table.preserve if key_table.snapshots else None, self.limits,
                 self.revision, self.time, sessions.horizon, self.limits.state_bytes - self.size,
+                self.replaced,
             )  # fmt: skip
             history.bytes += history_growth
             sessions.bytes += session_growth
@@ -200,6 +201,7 @@ class KvStateMachine(StoreState):
         vars(self.leases).update(vars(other.leases))
         vars(self.sessions).update(vars(other.sessions))
         vars(self.history).update(vars(other.history))
+        self.replaced = other.replaced
         self.revision, self.time, self.digest = other.revision, other.time, other.digest
         self.limits = other.limits
 

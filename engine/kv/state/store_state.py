@@ -49,6 +49,9 @@ class StoreState:
         self.leases = LeaseTable()
         self.sessions = SessionTable()
         self.history = EventHistory()
+        self.replaced = EventHistory()
+        """Events of the history that overwrote or deleted a key, each with the old record instead
+        of the new one: see `old_revisions`."""
 
     def __repr__(self) -> str:
         return f"<revision {self.revision}, digest {self.digest:08x}>"
@@ -63,6 +66,8 @@ class StoreState:
             if lease:
                 self.leases.attach(lease, key)
         record = pack_record(head.create or revision, revision, version, lease, value)
+        if head.version:
+            self.replaced.add(revision, PUT, key, self.key_table.records[key])
         self.key_table.write(key, record)
         self.history.add(revision, PUT, key, record)
         self.revision = revision
@@ -75,6 +80,7 @@ class StoreState:
             return False
         if head.lease:
             self.leases.detach(head.lease, key)
+        self.replaced.add(revision, DELETE, key, self.key_table.records[key])
         self.key_table.remove(key)
         self.history.add(revision, DELETE, key, b"")
         self.revision = revision
@@ -123,4 +129,8 @@ class StoreState:
 
     def trim_history(self) -> None:
         """Remove the oldest events until the history is within its limits."""
-        self.history.trim(self.limits.history_events, self.limits.history_bytes)
+        limits, replaced = self.limits, self.replaced
+        self.history.trim(limits.history_events, limits.history_bytes)
+        if replaced.events:
+            replaced.compact(self.history.compacted)
+            replaced.trim(limits.history_events, limits.history_bytes)

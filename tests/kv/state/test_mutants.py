@@ -9,11 +9,13 @@ from typing import Any
 import pytest
 from kv.random_requests import run_random_requests, small_limits
 
+from engine.kv.state import old_revisions, snapshot_codec, state_machine
 from engine.kv.state import sessions as kv_sessions
 from engine.kv.state import txn as kv_txn
 from engine.kv.state.event_history import EventHistory
 from engine.kv.state.key_table import KeyTable, SnapshotIterator
 from engine.kv.state.leases import LeaseEntry, LeaseTable
+from engine.kv.state.reads import READ_HANDLERS
 from engine.kv.state.sessions import ENDED, ROW_HEAD, SessionTable
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import StoreState
@@ -212,6 +214,31 @@ def half_a_transaction(original: Any) -> Any:
 @mutant(kv_txn, "writes_keys_once")
 def a_key_written_twice(original: Any) -> Any:
     return lambda branch: True
+
+
+@mutant(snapshot_codec, "rebuild_replaced")
+def snapshot_forgets_that_records_were_replaced(original: Any) -> Any:
+    return lambda state: None
+
+
+@mutant(state_machine, "execute_puts")
+def fast_put_keeps_no_replaced_record(original: Any) -> Any:
+    return lambda *arguments: original(*arguments[:-1])
+
+
+@mutant(old_revisions, "_first_replaced_of_range")
+def old_range_has_keys_that_were_created_later(original: Any) -> Any:
+    return lambda *arguments: {key: event for key, event in original(*arguments).items() if event}
+
+
+@mutant(old_revisions, "_first_replaced_of_key")
+def old_value_is_one_revision_late(original: Any) -> Any:
+    return lambda state, revision, key: original(state, revision + 1, key)
+
+
+@mutant(kv_txn, "READ_OPERATIONS")
+def transaction_reads_at_a_revision(original: Any) -> Any:
+    return READ_HANDLERS
 
 
 @pytest.mark.parametrize(("what", "where", "name", "make"), MUTANTS, ids=[m[0] for m in MUTANTS])

@@ -1,0 +1,137 @@
+"""Reads that take several requests, or look at an earlier revision: the I/O-free logic that `Store`
+and `AsyncStore` share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, TypedDict, TypeVar
+
+from engine.errors import UsageError
+from engine.kv import commands
+from engine.kv.client import operations
+from engine.kv.client.operations import KeyValue, Page, PreparedRequest, Text, as_bytes
+from engine.kv.sharding import shard_of
+
+Result = TypeVar("Result")
+Steps = Generator[list[PreparedRequest], list[Any], Result]
+"""Procedure that yields requests to run concurrently, and is sent their results."""
+
+GETS_AT_ONCE = 256
+"""Number of gets that are sent together, which is one frame."""
+OLD_GETS_AT_ONCE = 32
+"""The same for gets at a revision, each of which may search the event history."""
+
+
+class RangeOptions(TypedDict, total=False):
+    """Keyword arguments of a range: see `Store.range`."""
+
+    limit: int
+    local: bool
+    reverse: bool
+    keys_only: bool
+    after: Text | None
+    revision: int | None
+
+
+class RangeCursor:
+    """Position in a range that is read page by page: see `Store.pages`."""
+
+    def __init__(
+        self,
+        start: Text,
+        end: Text,
+        *,
+        limit: int = 0,
+        local: bool = False,
+        reverse: bool = False,
+        keys_only: bool = False,
+        after: Text | None = None,
+        revision: int | None = None,
+    ) -> None:
+        self._start, self._end = as_bytes(start), operations.as_optional_bytes(end)
+        self._limit, self._local, self._revision = limit, local, revision
+        self._flags = (commands.REVERSE if reverse else 0) | (
+            commands.KEYS_ONLY if keys_only else 0
+        )
+        self.done = False
+        if after is not None:
+            self._continue_after(as_bytes(after))
+
+    def request(self) -> PreparedRequest:
+        """Return the request for the next page."""
+        bounds = self._start, self._end, self._limit, self._flags
+        return operations.page(*bounds, local=self._local, revision=self._revision)
+
+    def advance(self, page: Page) -> None:
+        """Move past a page that was read."""
+        self.done = not page.more or len(page.found) == self._limit
+        if not self.done:
+            self._limit = self._limit and self._limit - len(page.found)
+            self._continue_after(page.found[-1].key)
+
+    def _continue_after(self, key: bytes) -> None:
+        if not self._flags & commands.REVERSE:
+            self._start = max(self._start, commands.next_key(key))
+        elif key:
+            self._end = min(self._end or key, key)
+        else:
+            self._start = self._end = b"\0"  # an empty range, since an end of b"" is no end
+
+
+def get_at(key: Text, revision: int, *, local: bool = False) -> PreparedRequest:
+    """Read a key as it was at a revision; the result is that of `operations.get`."""
+    request = operations.page(key, None, local=local, revision=revision)
+    return request._replace(decode=lambda *answer: next(iter(request.decode(*answer).found), None))
+
+
+def get_many(
+    keys: Iterable[Text], revision: int | None, shard_count: Callable[[], int], *, local: bool
+) -> Steps[list[KeyValue | None]]:
+    """Read keys at one revision of each shard. `shard_count` is valid after the first response."""
+    if isinstance(keys, str | bytes):
+        raise UsageError("get_many takes a list of keys: use get for one key.")
+    names = [as_bytes(key) for key in keys]
+    if revision is None:
+        return (yield from _get_current(names, shard_count, local=local))
+    requests = [get_at(name, revision, local=local) for name in names]
+    first = yield requests[:1]
+    shards = {shard_of(name, shard_count()) for name in names}
+    if len(shards) > 1 and 0 < revision <= commands.INTEGER_MAX:
+        raise UsageError(
+            "These keys are in different shards, each with revisions of its own: use the revision "
+            "of a range or of `info`."
+        )
+    return first + (yield from _in_batches(requests[1:], OLD_GETS_AT_ONCE))
+
+
+def _get_current(
+    names: list[bytes], shard_count: Callable[[], int], *, local: bool
+) -> Steps[list[KeyValue | None]]:
+    """Read keys at the earliest revision that a response has. One frame is answered at one
+    revision; a key of a later frame is read again if it may have changed in between."""
+    requests = [_get_with_revision(name, local=local) for name in names]
+    results = yield from _in_batches(requests, GETS_AT_ONCE)
+    shards = [shard_of(name, shard_count()) for name in names]
+    earliest: dict[int, int] = {}
+    for shard, (revision, _) in zip(shards, results, strict=True):
+        earliest[shard] = min(revision, earliest.get(shard, revision))
+    repeats = {
+        index: get_at(names[index], earliest[shard], local=local)
+        for index, (shard, (revision, found)) in enumerate(zip(shards, results, strict=True))
+        if (revision if found is None else found.modified) > earliest[shard]
+    }
+    answers = yield from _in_batches(list(repeats.values()), OLD_GETS_AT_ONCE)
+    repeated = dict(zip(repeats, answers, strict=True))
+    return [repeated.get(index, found) for index, (_, found) in enumerate(results)]
+
+
+def _get_with_revision(key: bytes, *, local: bool) -> PreparedRequest:
+    request = operations.get(key, local=local)
+    return request._replace(decode=lambda answer, tries: (answer[1], request.decode(answer, tries)))
+
+
+def _in_batches(requests: list[PreparedRequest], size: int) -> Steps[list[Any]]:
+    results: list[Any] = []
+    for first in range(0, len(requests), size):
+        results += yield requests[first : first + size]
+    return results
