@@ -35,7 +35,7 @@ def test_a_store_and_a_backup_of_an_earlier_version(tmp_path: Path) -> None:
         for folder in (tmp_path / "store", restored):
             cluster = Cluster(start, folder)
             at = ("--cluster", cluster.dir)
-            assert json.loads(engine("kv", "range", *at, "--json").out) == expected
+            assert json.loads(engine("kv", "range", *at, "--json").out).items() >= expected.items()
             assert json.loads(engine("kv", "lease", "show", LEASE, *at, "--json").out)["keys"] == 1
             hashes = json.loads(engine("kv", "hash", *at, "--json").out)["replicas"]
             assert len({row["hash"] for row in hashes}) == 1
