@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from engine.kv.client.store import Store
 
 
-CLUSTER = "the folder of `engine kv up`, or the replicas' client endpoints: A,B,C"
+CLUSTER = "the folder of `engine kv up` or `init`, or the replicas' client endpoints: A,B,C"
 parse_flags = partial(parse_client_flags, cluster=CLUSTER)
 """Parse a command line with the flags of all verbs that connect to a cluster."""
 

@@ -20,7 +20,7 @@ from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, Prepare
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.reads import RangeOptions
 from engine.kv.client.routing_core import RoutingCore
-from engine.kv.client.store import resolve_endpoints
+from engine.kv.client.store import resolve_store
 from engine.kv.client.store_watch import StoreWatch
 from engine.kv.client.watch import Event
 from engine.runtime.blocking_client import connection_error
@@ -40,7 +40,8 @@ class AsyncStore:
         token: str | None = None,
         via: Mapping[str, str] | None = None,
     ) -> None:
-        self._core = RoutingCore(resolve_endpoints(cluster), random.Random(os.urandom(16)))
+        endpoints, token = resolve_store(cluster, token)
+        self._core = RoutingCore(endpoints, random.Random(os.urandom(16)))
         self._environment = SocketEnvironment(role="client", token=token, via=via)
         self._server = Server(self._core, self._environment)
         self._timeout_ns: Nanos | None = None if timeout is None else int(timeout * SECOND)

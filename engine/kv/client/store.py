@@ -38,7 +38,8 @@ __all__ = ["Compacted", "CompareFailed", "KeyValue", "Lease", "Store", "VersionU
 class Store(Client):
     """Connection to a store, for one thread. It is a context manager.
 
-    `cluster` is the list of the replicas' client endpoints, or the folder of `engine kv up`.
+    `cluster` is the list of the replicas' client endpoints, the folder of `engine kv up`, or a
+    cluster file of `engine kv init` or its folder, whose keys are then used.
     `timeout` is in seconds; None waits without limit. `token` is the path of a token file or of a
     folder of keys (see `engine keys`), for TCP. Reads are linearizable; with `local=True` a single
     replica answers, which may lag behind. Every method raises OutcomeUnknown if its request may
@@ -53,7 +54,8 @@ class Store(Client):
         token: str | None = None,
         via: Mapping[str, str] | None = None,
     ) -> None:
-        self._core = RoutingCore(resolve_endpoints(cluster), random.Random(os.urandom(16)))
+        endpoints, token = resolve_store(cluster, token)
+        self._core = RoutingCore(endpoints, random.Random(os.urandom(16)))
         super().__init__(CallRunner(timeout=timeout, token=token, via=via))
 
     @property
@@ -392,15 +394,21 @@ class WatchStream(Iterator[Event], Closeable):
         return self._state.next_event()
 
 
-def resolve_endpoints(cluster: str | Sequence[str]) -> list[str]:
-    """Return the client endpoints that `cluster` lists, or those of the cluster in that folder.
-    Raises UsageError or NotFoundError."""
+def resolve_store(cluster: str | Sequence[str], token: str | None) -> tuple[list[str], str | None]:
+    """Return the client endpoints that `cluster` lists, or those of the cluster in that folder or
+    cluster file, and the token file or keys to connect with. Raises EngineError."""
     if not isinstance(cluster, str):
-        return list(cluster)
+        return list(cluster), token
     if "://" in cluster:
-        return cluster.split(",")
+        return cluster.split(","), token
     if not cluster:
         raise UsageError("No store given: name the folder of `engine kv up`, or the endpoints.")
-    from engine.kv.cluster_config import client_endpoints
+    from engine.kv.cluster_config import client_endpoints, has_cluster_file
 
-    return client_endpoints(cluster)
+    if not has_cluster_file(cluster):
+        return client_endpoints(cluster), token
+    from engine.kv.cluster_file import read_cluster_file
+    from engine.kv.hosts.keys import client_keys
+
+    file = read_cluster_file(cluster)
+    return [replica.client for replica in file.replicas], client_keys(file, token)
