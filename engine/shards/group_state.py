@@ -146,6 +146,8 @@ class GroupState:
         self.limits = limits
         """Limits of new shards."""
         self.time: Nanos = 0
+        self.idle_time: Nanos = 0
+        """See `StoreState.idle_time`."""
         self.digest = 0
         start = initial_sharding(shard_count, controllers)
         self.configuration: ShardConfiguration = start._replace(number=-1)
@@ -361,6 +363,7 @@ class GroupState:
         if served is None:
             return REFUSED
         served.machine.time = self.time + served.offset  # it may be behind without requests
+        served.machine.idle_time = self.idle_time
         return served.machine.read(frame)
 
     def time_of(self, shard: int) -> Nanos | None:

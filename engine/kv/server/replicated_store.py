@@ -15,6 +15,7 @@ class ReplicatedStore(Protocol):
     """State machine that carries out frames of requests."""
 
     time: Nanos
+    idle_time: Nanos
     digest: int
 
     @property

@@ -131,7 +131,10 @@ def _leases_after(state: StoreState, budget: ResponseBudget, after: int) -> Answ
 
 
 def _lease_row(state: StoreState, lease: LeaseEntry) -> Answer:
-    return lease.id, lease.ttl, lease.remaining(state.time), state.leases.key_count(lease.id)
+    remaining = lease.remaining(state.time + state.idle_time)
+    if lease.deadline > state.time:
+        remaining = max(1, remaining)  # only an entry ends a lease
+    return lease.id, lease.ttl, remaining, state.leases.key_count(lease.id)
 
 
 def limits(state: StoreState, _: ResponseBudget, __: Arguments) -> Answer:

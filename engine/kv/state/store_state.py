@@ -43,6 +43,9 @@ class StoreState:
         self.group = group
         self.revision = 0
         self.time: Nanos = 0
+        self.idle_time: Nanos = 0
+        """Time since the last entry by the leader's clock, which is set before reads. It is not
+        replicated, and only shortens the remaining time that a read reports for a lease."""
         self.digest = 0
         self.limits = Limits()
         self.key_table = KeyTable()
