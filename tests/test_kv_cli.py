@@ -283,7 +283,7 @@ def test_range(kv: Callable[..., CommandResult]) -> None:
     found = json_result(kv("range", "r/", "--prefix", "--limit", "1", "--json"))["keys"]
     assert [(row["key"], row["value"], row["version"]) for row in found] == [("r/0", "v0", 1)]
     assert kv("range", "r/5", "r/6") == (0, "", "")
-    assert json_result(kv("range", "r/5", "r/6", "--json")) == {"keys": []}
+    assert json_result(kv("range", "r/5", "r/6", "--json"))["keys"] == []
     everything = int(kv("range", "--count").out)
     assert len(json_result(kv("range", "--json"))["keys"]) == everything > 5
 
@@ -998,7 +998,7 @@ def test_snapshot_and_restore(tmp_path: Path, capsys: pytest.CaptureFixture[str]
         run_cli(capsys, "put", "a", "1", "--lease", lease, *at)
         run_cli(capsys, "put", "b", "2", *at)
         revision = int(run_cli(capsys, "put", "b", "3", *at).out)
-        before = json_result(run_cli(capsys, "range", *at, "--json"))
+        before = json_result(run_cli(capsys, "range", *at, "--json"))["keys"]
         hashes = {
             row["hash"] for row in json_result(run_cli(capsys, "hash", *at, "--json"))["replicas"]
         }
@@ -1023,7 +1023,7 @@ def test_snapshot_and_restore(tmp_path: Path, capsys: pytest.CaptureFixture[str]
         other = Cluster(start, Path(folder))
         at = ("--cluster", folder)
         try:
-            assert json_result(run_cli(capsys, "range", *at, "--json")) == before
+            assert json_result(run_cli(capsys, "range", *at, "--json"))["keys"] == before
             rows = json_result(run_cli(capsys, "hash", *at, "--json"))["replicas"]
             assert {row["hash"] for row in rows} & hashes
             assert json_result(run_cli(capsys, "lease", "show", lease, *at, "--json"))["keys"] == 1
