@@ -6,6 +6,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
+from engine_cmd import health_flags
 from engine_cmd.flags import Parser, ensure_token_file, non_negative_int
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ def add_replica_flags(parser: Parser) -> None:
         help_text = f"address given to {users}, if it differs from the one this member listens on"
         parser.option(f"--advertise{name}", "ENDPOINT", help_text, default="")
     timing_flag(parser)
+    health_flags.serve_flag(parser)
     help_text = "size of a log segment (default: 64 MiB)"
     parser.option("--segment-bytes", "N", help_text, type=non_negative_int, default=64 << 20)
 
@@ -71,4 +73,6 @@ def replica_config(
         via=dict(flags.via),
         trace=trace,
         as_json=flags.json,
+        health=health_flags.health_address(flags),
+        health_is_reserved=bool(getattr(flags, "parent", 0)),
     )

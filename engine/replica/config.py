@@ -41,6 +41,10 @@ class ReplicaConfig(Record):
     as_json: bool = False
     advertised: tuple[str, str, str] = ("", "", "")
     snapshots_kept: int = 2
+    health: tuple[str, int] | None = None
+    """Host and port for HTTP probes."""
+    health_is_reserved: bool = False
+    """True if a supervisor has reserved that port."""
 
 
 def parse_members(texts: Iterable[str]) -> dict[int, str]:
