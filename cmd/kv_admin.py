@@ -49,9 +49,13 @@ def up(argv: list[str]) -> int:
     with ExitStack() as resources:
         redis = kv_redis.RedisPorts(flags, resources)
         options += redis.flags
-        restart, redis_of = not flags.no_restart, redis.address_of
         supervisor = ReplicaSupervisor(
-            flags.dir, flags.replicas, options, restart=restart, redis_address_of=redis_of
+            flags.dir,
+            flags.replicas,
+            options,
+            restart=not flags.no_restart,
+            redis_address_of=redis.address_of,
+            redis_flags_of=redis.flags_of,
         )
         print_started = partial(_print_started, flags, folder)
         run_until_signal(resources.enter_context(supervisor), print_started)

@@ -79,10 +79,12 @@ class ReplicaSupervisor:
         *,
         restart: bool = True,
         redis_address_of: Callable[[ReplicaInfo], str] | None = None,
+        redis_flags_of: Callable[[ReplicaInfo], list[str]] = lambda _: [],
     ) -> None:
         """Lock the folder and read or create the cluster.
 
-        `redis_address_of` returns the address for Redis clients when a replica is first started.
+        `redis_address_of` returns the address for Redis clients when a replica is first started,
+        and `redis_flags_of` the flags for Redis clients that differ between replicas.
         Paths in `flags` must be absolute. Raises RefusedError if another process has locked the
         folder, or another EngineError.
         """
@@ -95,7 +97,7 @@ class ReplicaSupervisor:
             raise
         self.folder, self.restart = folder, restart
         self._flags = tuple(flags)
-        self._redis_address_of = redis_address_of
+        self._redis_address_of, self._redis_flags_of = redis_address_of, redis_flags_of
         self.redis_addresses: dict[int, str] = {}
         """Addresses for Redis clients by replica id; they do not change while the cluster is up."""
         self.children = {replica.id: SupervisedReplica() for replica in self.replicas}
@@ -232,7 +234,7 @@ class ReplicaSupervisor:
         for old, new in address_overrides(".", self.replicas):
             command += ["--via", f"{old}={new}"]
         if replica.id in self.redis_addresses:
-            command += ["--redis", self.redis_addresses[replica.id]]
+            command += ["--redis", self.redis_addresses[replica.id], *self._redis_flags_of(replica)]
         return command
 
     def wait(self, seconds: float, wakeup_fd: int) -> None:
