@@ -19,6 +19,7 @@ from engine_cmd.flags import (
 )
 from engine_cmd.kv_operator import parse_flags, replica_json, resolve_endpoints
 from engine_cmd.kv_serve import exit_with_parent, parent_flag, store_flags
+from engine_cmd.kv_upgrade import upgrade
 from engine_cmd.replica_flags import timing_flag
 
 if TYPE_CHECKING:
@@ -132,12 +133,15 @@ def status(argv: list[str]) -> int:
 
 
 def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str, Any]:
+    from engine.kv.admin.cluster_control import version_of
+
     known = {**replica_json(replica, status), "reachable": status is not None}
     if status is None:
         return known
     return {
         **known,
         "pid": status.pid,
+        "version": version_of(status),
         "role": status.role,
         "term": status.term,
         "commit": status.commit,
@@ -163,11 +167,14 @@ def _slow_request_json(request: SlowRequest) -> dict[str, Any]:
 
 
 def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Any) -> str:
+    from engine.kv.admin.cluster_control import version_of
+
     if status is None:
         return f"replica {replica.id}: no answer at {replica.admin}"
     return (
         f"replica {replica.id} (pid {status.pid}): {status.role} of term {status.term}, revision "
         f"{status.commands}, committed {status.commit}, applied {status.applied}"
+        f", version {version_of(status) or 'unknown'}"
         f"{', disk full' if status.full else ''}"
     )
 
@@ -207,4 +214,4 @@ def hash_(argv: list[str]) -> int:
     return 0
 
 
-VERBS = (up, down, status, hash_)
+VERBS = (up, down, status, hash_, upgrade)

@@ -215,22 +215,6 @@ class Hash(Record):
     crc: int
 
 
-@register_message(204)
-class PrepareRestart(Record):
-    """Request to check that the installed code starts, answered with `AdminReply`: see
-    `engine.kv.server.restart`."""
-
-    number: int
-
-
-@register_message(205)
-class Restart(Record):
-    """Request to restart after `PrepareRestart`. The replica closes the connection, or refuses with
-    an `AdminReply`."""
-
-    number: int
-
-
 # The fields of a `Status` are fixed for all releases, but its figures can have any name.
 VERSION_PREFIX = "version="
 """Beginning of the name of a figure with the value 1; the rest is the version of the replica."""

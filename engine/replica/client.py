@@ -17,6 +17,7 @@ from engine.replica.client_messages import (
     Reconfigure,
     Rejected,
     RequestTransfer,
+    Restart,
     Start,
     Started,
     Status,
@@ -31,7 +32,7 @@ LEADER_RETRY_INTERVAL: Nanos = SECOND // 50
 """Delay before the next attempt if no leader is known."""
 
 
-MUTATING_REQUESTS = (Start, Reconfigure, RequestTransfer)
+MUTATING_REQUESTS = (Start, Reconfigure, RequestTransfer, Restart)
 """Admin requests that change something; without a reply their outcome is unknown."""
 
 

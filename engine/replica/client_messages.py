@@ -212,3 +212,19 @@ class AdminReply(Record):
     number: int
     reason: str
     leader: int
+
+
+@register_message(204)
+class PrepareRestart(Record):
+    """Request to check that the installed code starts, answered with `AdminReply`: see
+    `engine.kv.server.restart`."""
+
+    number: int
+
+
+@register_message(205)
+class Restart(Record):
+    """Request to restart after `PrepareRestart`. The replica closes the connection, or refuses with
+    an `AdminReply`."""
+
+    number: int

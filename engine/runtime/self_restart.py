@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from engine.errors import EngineError
 from engine.static_typing import NoReturn
 
+DOES_NOT_START = "the installed code does not start ({}): repair the installation"
 OUTPUT_BYTES = 4096
 """Size of the end of a check's output that is kept."""
 
@@ -61,7 +62,9 @@ def replace_process(command: Sequence[str]) -> NoReturn:
 class StartCheck:
     """Child process that shows whether a command works. No method waits for it to finish."""
 
-    def __init__(self, command: Sequence[str]) -> None:
+    def __init__(
+        self, command: Sequence[str], cwd: str | None = None, env: Mapping[str, str] | None = None
+    ) -> None:
         import subprocess
 
         self._output = b""
@@ -69,6 +72,8 @@ class StartCheck:
         try:
             self._process = subprocess.Popen(
                 command,
+                cwd=cwd,
+                env=env,
                 bufsize=0,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,

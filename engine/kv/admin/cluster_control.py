@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv.cluster_config import SHUTDOWN_SECONDS, ReplicaInfo, lock_directory
+from engine.kv.messages import VERSION_PREFIX
 from engine.kv.socket_directory import has_listener
 from engine.replica.client import AdminClient
 
@@ -34,6 +35,12 @@ def current_leader(statuses: Mapping[int, Status]) -> int:
     """Return the `id` of the leader of the latest term, or 0 if there is none."""
     leaders = [(status.term, id_) for id_, status in statuses.items() if status.role == "leader"]
     return max(leaders, default=(0, 0))[1]
+
+
+def version_of(status: Status) -> str | None:
+    """Return the version of a replica, or None if its release does not report it."""
+    names = [name for name, _ in status.figures if name.startswith(VERSION_PREFIX)]
+    return names[0].removeprefix(VERSION_PREFIX) if names else None
 
 
 def is_listening(replica: ReplicaInfo) -> bool:

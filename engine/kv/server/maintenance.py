@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from engine import __version__
 from engine.kv import messages
-from engine.replica.client_messages import AdminReply
+from engine.replica.client_messages import AdminReply, PrepareRestart, Restart
 from engine.sansio import Link
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class Maintenance:
             data = replica.read_snapshot_chunk(request.last, request.offset, CHUNK_BYTES)
             self._ready.append((link, messages.SnapshotChunk(request.number, data)))
             return
-        if kind in (messages.PrepareRestart, messages.Restart):
+        if kind in (PrepareRestart, Restart):
             if self.restarts is None:
                 self._ready.append((link, AdminReply(request.number, NOT_RESTARTABLE, 0)))
             elif (reply := self.restarts.handle_request(link, request)) is not None:

@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from time import monotonic, time_ns
 from typing import Any
 
-from engine.kv.messages import RESTART_PENDING, STARTED_MS, PrepareRestart
-from engine.replica.client_messages import AdminReply
-from engine.runtime.self_restart import RestartRequested, StartCheck
+from engine.kv.messages import RESTART_PENDING, STARTED_MS
+from engine.replica.client_messages import AdminReply, PrepareRestart
+from engine.runtime.self_restart import DOES_NOT_START, RestartRequested, StartCheck
 from engine.runtime.stderr_log import log_error, log_info
 from engine.sansio import Link
 
@@ -68,7 +68,7 @@ class RestartHandler:
             return problem
         self._release()
         log_error(f"restart refused: the installed code does not start: {problem}")
-        return f"the installed code does not start ({problem})"
+        return DOES_NOT_START.format(problem)
 
     def _expire(self) -> None:
         if monotonic() > self._expires_at:

@@ -1,0 +1,159 @@
+"""Ways to restart one replica during an upgrade.
+
+Each is a context manager that checks what can be checked in advance, and yields the function that
+restarts the replica. Both steps raise EngineError with the end of a sentence about the replica.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from math import inf
+from time import monotonic
+
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
+from engine.kv.admin.cluster_control import supervisor_pid
+from engine.kv.admin.endpoints import POLL_MS, AnyReplica, ClusterEndpoints
+from engine.kv.messages import STARTED_MS
+from engine.replica.client import AdminClient
+from engine.replica.client_messages import PrepareRestart, Restart, Status
+from engine.runtime.self_restart import DOES_NOT_START, StartCheck
+
+Method = AbstractContextManager[Callable[[], None]]
+
+
+def choose_method(
+    endpoints: ClusterEndpoints,
+    replica: AnyReplica,
+    status: Status,
+    command: Sequence[str],
+    timeout: float | None,
+) -> Method:
+    """Return the way to restart a replica; nothing happens before it is entered. Raises
+    RefusedError if there is none."""
+    if command:
+        return _by_command(command, _variables(replica, status), timeout)
+    if STARTED_MS in dict(status.figures):
+        return _by_request(endpoints, replica, timeout)
+    if not endpoints.folder:
+        advice = "add `-- COMMAND` with a command that restarts it"
+    elif _supervisor_restarts(endpoints.folder, status.pid):
+        return _by_supervisor(status.pid, timeout)
+    else:
+        advice = "its supervisor would not start it again, so use `engine kv down` and `up`"
+    raise RefusedError(f"runs a release that cannot restart itself: {advice}")
+
+
+# --- by the replica itself ------------------------------------------------------------------------
+
+
+class RestartClient(AdminClient):
+    """Admin client of one replica, with the requests of `engine.kv.server.restart`."""
+
+    def prepare(self) -> None:
+        """Let the replica check the installed code, and reserve its restart for this client."""
+        self._run_step(PrepareRestart(self._next_number()))
+
+    def restart(self) -> None:
+        """Restart the replica; only its status shows whether it has started again."""
+        with suppress(OutcomeUnknown):  # it closes the connection instead of replying
+            self._run_step(Restart(self._next_number()))
+
+    def _run_step(self, request: PrepareRestart | Restart) -> None:
+        try:
+            reason = self._request(request).reason
+        except ConnectionFailed as error:
+            raise ConnectionFailed(f"did not confirm the restart. {error}") from None
+        if reason:
+            raise RefusedError(f"keeps running, because {reason}")
+
+
+@contextmanager
+def _by_request(
+    endpoints: ClusterEndpoints, replica: AnyReplica, timeout: float | None
+) -> Iterator[Callable[[], None]]:
+    with RestartClient(replica.admin, timeout=timeout, **endpoints.connection_options) as client:
+        client.prepare()
+        yield client.restart
+
+
+# --- by the supervisor of `engine kv up` ----------------------------------------------------------
+
+
+def _supervisor_restarts(folder: str, pid: int) -> bool:
+    """Return whether the supervisor of a folder starts a process again when it has ended."""
+    import psutil
+
+    try:
+        parent = psutil.Process(psutil.Process(pid).ppid())
+        return parent.pid == supervisor_pid(folder) and "--no-restart" not in parent.cmdline()
+    except psutil.Error:
+        return False
+
+
+@contextmanager
+def _by_supervisor(pid: int, timeout: float | None) -> Iterator[Callable[[], None]]:
+    import psutil
+
+    try:
+        process = psutil.Process(pid)
+        check = StartCheck([*process.cmdline(), "--check"], process.cwd(), process.environ())
+        deadline = inf if timeout is None else monotonic() + timeout
+        try:
+            while (problem := check.problem()) is None and monotonic() < deadline:
+                select.poll().poll(POLL_MS)
+        finally:
+            check.cancel()
+        if problem != "":
+            reason = DOES_NOT_START.format(problem or "no result in time")
+            raise RefusedError(f"keeps running, because {reason}")
+        yield partial(process.send_signal, signal.SIGTERM)
+    except psutil.Error as error:
+        raise RefusedError(f"has a process that cannot be reached ({error})") from None
+
+
+# --- by the operator's command --------------------------------------------------------------------
+
+
+def _variables(replica: AnyReplica, status: Status) -> dict[str, str]:
+    """Return the environment variables that name a replica."""
+    peers = [seat.address for seat in status.seats if seat.id == status.member]
+    remote = [address for address in (replica.admin, *peers) if address.startswith("tcp://")]
+    host = remote[0].removeprefix("tcp://").rpartition(":")[0] if remote else "localhost"
+    return {
+        "ENGINE_REPLICA_ID": str(replica.id),
+        "ENGINE_REPLICA_HOST": host.strip("[]"),
+        "ENGINE_REPLICA_PID": str(status.pid),
+        "ENGINE_REPLICA_MEMBER": str(status.member),
+    }
+
+
+@contextmanager
+def _by_command(
+    command: Sequence[str], variables: dict[str, str], timeout: float | None
+) -> Iterator[Callable[[], None]]:
+    def run() -> None:
+        try:
+            # The standard output is for the result of the upgrade.
+            code = subprocess.call(
+                command, env=os.environ | variables, stdout=sys.stderr, timeout=timeout
+            )
+        except OSError as error:
+            raise RefusedError(
+                f"keeps running, because {command[0]} cannot be run ({error.strerror})"
+            ) from None
+        except subprocess.TimeoutExpired:
+            problem = f"did not end within {timeout:g} s and was killed"
+        else:
+            if not code:
+                return
+            problem = f"ended with signal {-code}" if code < 0 else f"ended with code {code}"
+        raise EngineError(f"may be down, because {command[0]} {problem}")
+
+    yield run

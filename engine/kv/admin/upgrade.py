@@ -1,0 +1,248 @@
+"""Rolling restart of one group of replicas: followers first, the leader last.
+
+A replica is restarted only while all members answer and have caught up, so at most one is down at
+any time. No state is kept: an interrupted upgrade is simply run again.
+"""
+
+from __future__ import annotations
+
+import select
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from engine.errors import EngineError, RefusedError
+from engine.kv.admin.cluster_control import current_leader, version_of
+from engine.kv.admin.endpoints import POLL_MS, AnyReplica, ClusterEndpoints
+from engine.kv.admin.restart_methods import Method, choose_method
+from engine.kv.messages import RESTART_PENDING, STARTED_MS
+from engine.raft.membership import LEARNER
+from engine.record import Record
+from engine.replica.client import AdminClient
+
+if TYPE_CHECKING:
+    from engine.replica.client_messages import Status
+
+    Statuses = Mapping[int, Status]
+
+STATUS_SECONDS = 2.0
+MESSAGE_SECONDS = 3.0
+"""Interval of the messages during a long wait."""
+TRANSFER_SECONDS = 2.0
+"""Time after which a transfer of leadership is requested again."""
+SMALL_GROUPS = {
+    1: "a single replica: requests wait while it restarts, and fail if that exceeds their timeout",
+    2: "two replicas have no majority while one restarts: requests wait, and fail if that exceeds "
+    "their timeout",
+}
+"""Warnings by the number of voters."""
+
+
+class Restarted(Record):
+    """Replica that was restarted and has caught up. A version is None if it is not reported."""
+
+    id: int
+    pid: int
+    previous_version: str | None
+    version: str | None
+    seconds: float
+
+
+class GroupUpgrade:
+    """Upgrade of the replicas of one group.
+
+    `command` restarts a replica; without it the replicas restart themselves. `timeout` limits each
+    wait, and `report` receives lines of progress.
+    """
+
+    def __init__(
+        self,
+        endpoints: ClusterEndpoints,
+        command: Sequence[str],
+        timeout: float | None,
+        report: Callable[[str], None],
+    ) -> None:
+        self._endpoints, self._command = endpoints, command
+        self._timeout, self._report = timeout, report
+
+    def run(self) -> Iterator[Restarted]:
+        """Restart all replicas, and yield each one when it has caught up. Raises RefusedError if a
+        step would be unsafe, and another EngineError if a replica may be down."""
+        statuses = self._wait_until_ready()
+        pending = list(self._endpoints.replicas)
+        for replica in pending:  # refuse before the first restart if a later one is impossible
+            with _about(replica):
+                self._method(replica, statuses)
+        if (voters := _count_voters(statuses)) in SMALL_GROUPS:
+            self._report(f"warning: {SMALL_GROUPS[voters]}")
+        while pending:
+            leader = current_leader(statuses)
+            replica = next((one for one in pending if one.id != leader), pending[0])
+            pending.remove(replica)
+            before, began = self._restart(replica, statuses)
+            statuses = self._wait_until_back(replica, before)
+            after, seconds = statuses[replica.id], round(monotonic() - began, 3)
+            yield Restarted(replica.id, after.pid, version_of(before), version_of(after), seconds)
+
+    def _method(self, replica: AnyReplica, statuses: Statuses) -> Method:
+        status = statuses[replica.id]
+        return choose_method(self._endpoints, replica, status, self._command, self._timeout)
+
+    def _restart(self, replica: AnyReplica, statuses: Statuses) -> tuple[Status, float]:
+        """Restart a replica; return its last status before that, and the time."""
+        with ExitStack() as stack:
+            with _about(replica):
+                restart = stack.enter_context(self._method(replica, statuses))
+            statuses = self._wait_until_ready(replica.id)
+            if current_leader(statuses) == replica.id and _count_voters(statuses) > 1:
+                self._report(f"replica {replica.id}: transferring leadership")
+                statuses = self._wait_until_ready(replica.id, self._resignation(replica))
+            self._report(f"replica {replica.id}: restarting")
+            began = monotonic()
+            with _about(replica):
+                restart()
+        return statuses[replica.id], began
+
+    def _resignation(self, replica: AnyReplica) -> Callable[[Statuses], str]:
+        """Return a condition that requests a transfer of leadership until it has taken place."""
+        next_request_at = 0.0
+
+        def check(statuses: Statuses) -> str:
+            nonlocal next_request_at
+            if current_leader(statuses) != replica.id:
+                return ""
+            if monotonic() >= next_request_at:
+                options = self._endpoints.connection_options
+                with (
+                    suppress(EngineError),  # the next statuses show the outcome
+                    AdminClient(replica.admin, timeout=STATUS_SECONDS, **options) as client,
+                ):
+                    client.transfer_leadership()
+                next_request_at = monotonic() + TRANSFER_SECONDS
+            return f"replica {replica.id} is still the leader"
+
+        return check
+
+    # --- waiting ----------------------------------------------------------------------------------
+
+    def _wait_until_ready(
+        self, reserved: int = 0, condition: Callable[[Statuses], str] = lambda _: ""
+    ) -> Statuses:
+        """Wait until one replica can be restarted safely. `reserved` is the replica whose restart
+        this upgrade has prepared."""
+        statuses, problem = self._wait(
+            lambda statuses: _other_upgrade(statuses, reserved) or condition(statuses)
+        )
+        if problem:
+            raise RefusedError(
+                f"A restart is not safe, because {problem} (waited {self._timeout:g} s). Correct "
+                "that, or remove a replica that is lost for good, and run the upgrade again"
+            )
+        return statuses
+
+    def _wait_until_back(self, replica: AnyReplica, before: Status) -> Statuses:
+        """Wait until a replica has started again, and the group is complete."""
+
+        def check(statuses: Statuses) -> str:
+            if replica.id in statuses and not has_restarted(before, statuses[replica.id]):
+                return f"replica {replica.id} has not stopped"
+            return ""
+
+        statuses, problem = self._wait(check)
+        if problem:
+            folder = self._endpoints.folder
+            log = f"{folder}/{replica.id}.log" if folder else "its log"
+            raise EngineError(
+                f"{self._timeout:g} s after the restart of replica {replica.id}, {problem}. See "
+                f"{log}, repair the installation and start the replica if needed, then run the "
+                "upgrade again (with a longer --timeout if the replica is only slow)"
+            )
+        return statuses
+
+    def _wait(self, condition: Callable[[Statuses], str]) -> tuple[Statuses, str]:
+        """Wait until neither `condition` nor `Readiness` finds a problem. Return the statuses, and
+        the problem if the time is up."""
+        began = reported_at = monotonic()
+        readiness = Readiness(self._endpoints.replicas)
+        while True:
+            statuses = self._endpoints.statuses(STATUS_SECONDS)
+            problem, now = condition(statuses) or readiness.problem(statuses), monotonic()
+            if not problem or (self._timeout is not None and now > began + self._timeout):
+                return statuses, problem
+            if now > reported_at + MESSAGE_SECONDS:
+                reported_at = now
+                self._report(f"waiting: {problem}")
+            select.poll().poll(POLL_MS)
+
+
+class Readiness:
+    """Decides from successive statuses whether all members of a group have caught up.
+
+    They must apply the entries that the leader had at the first check. A busy group never has a
+    moment at which all have applied its latest entry.
+    """
+
+    def __init__(self, replicas: Sequence[AnyReplica]) -> None:
+        self._replicas = replicas
+        self._term = self._index = 0
+
+    def problem(self, statuses: Statuses) -> str:
+        """Return why the group is not ready, or "". Raises RefusedError if the replicas are not
+        exactly its members."""
+        for replica in self._replicas:
+            if replica.id not in statuses:
+                return f"replica {replica.id} does not answer at {replica.admin}"
+        leader = statuses.get(current_leader(statuses))
+        if leader is None:
+            return "there is no leader"
+        if leader.joint:
+            return "a change of members is in progress"
+        _check_members(leader, statuses)
+        if leader.term != self._term:  # entries of an earlier leader may have been replaced
+            self._term, self._index = leader.term, leader.last
+        for number, status in statuses.items():
+            if status.full:
+                return f"the disk of replica {number} is full"
+            if status.lost:
+                return f"replica {number} has not recovered a damaged part of its log"
+            if (status.term, status.leader) != (leader.term, leader.member):
+                return f"replica {number} does not follow the leader"
+            if status.applied < self._index:
+                return f"replica {number} has applied {status.applied} of {self._index} entries"
+        return ""
+
+
+def has_restarted(before: Status, after: Status) -> bool:
+    """Return whether a replica has started again between two of its statuses."""
+    started = [(status.pid, dict(status.figures).get(STARTED_MS)) for status in (before, after)]
+    return started[0] != started[1] or after.up_ms < before.up_ms
+
+
+def _check_members(leader: Status, statuses: Statuses) -> None:
+    members = sorted(status.member for status in statuses.values())
+    if members != sorted(seat.id for seat in leader.seats):
+        raise RefusedError(
+            f"--cluster must name each of the group's {len(leader.seats)} members once, and no "
+            "other replica, because all are checked before each restart"
+        )
+
+
+def _other_upgrade(statuses: Statuses, reserved: int) -> str:
+    for number, status in statuses.items():
+        if number != reserved and dict(status.figures).get(RESTART_PENDING):
+            return f"another upgrade is about to restart replica {number}"
+    return ""
+
+
+def _count_voters(statuses: Statuses) -> int:
+    return sum(seat.role != LEARNER for seat in statuses[current_leader(statuses)].seats)
+
+
+@contextmanager
+def _about(replica: AnyReplica) -> Iterator[None]:
+    """Name the replica in the errors of `engine.kv.admin.restart_methods`."""
+    try:
+        yield
+    except EngineError as error:
+        raise type(error)(f"Replica {replica.id} {error}") from None
