@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed, EngineError
-from engine_cmd import kv_redis
+from engine_cmd import health_flags, kv_redis
 from engine_cmd.flags import (
     Parser,
     kv_parser,
@@ -57,6 +57,7 @@ def up(argv: list[str]) -> int:
             restart=not flags.no_restart,
             redis_address_of=redis.address_of,
             redis_flags_of=redis.flags_of,
+            health_address_of=health_flags.port_reserver(flags, resources),
         )
         print_started = partial(_print_started, flags, folder)
         run_until_signal(resources.enter_context(supervisor), print_started)
@@ -72,6 +73,7 @@ def _up_flags(parser: Parser) -> None:
     parser.flag("--json", "print one JSON object once the cluster serves")
     store_flags(parser)
     timing_flag(parser)
+    health_flags.up_flag(parser)
     kv_redis.up_flags(parser)
 
 
@@ -84,12 +86,16 @@ def _print_started(flags: Namespace, folder: str, supervisor: ReplicaSupervisor)
     for replica in replicas:
         if replica["id"] in supervisor.redis_addresses:
             replica["redis"] = supervisor.redis_addresses[replica["id"]]
+        if replica["id"] in supervisor.health_addresses:
+            replica["health"] = supervisor.health_addresses[replica["id"]]
     if flags.json:
         print_json({"dir": folder, "replicas": replicas})
         return
     for replica in replicas:
         redis = f", Redis clients at {replica['redis']}" if "redis" in replica else ""
-        print(f"replica {replica['id']} (pid {replica['pid']}) at {replica['client']}{redis}")
+        probes = f", probes at http://{replica['health']}" if "health" in replica else ""
+        addresses = f"{replica['client']}{redis}{probes}"
+        print(f"replica {replica['id']} (pid {replica['pid']}) at {addresses}")
     print(f"engine kv status --cluster {flags.dir}", flush=True)
 
 

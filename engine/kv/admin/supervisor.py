@@ -26,6 +26,7 @@ from engine.kv.cluster_config import (
 )
 from engine.runtime.interpreter import pidfd_open
 from engine.runtime.stderr_log import log_error, log_info, log_warning
+from engine.runtime.systemd import without_systemd
 from engine.storage.files import is_disk_full
 
 if TYPE_CHECKING:
@@ -80,13 +81,14 @@ class ReplicaSupervisor:
         restart: bool = True,
         redis_address_of: Callable[[ReplicaInfo], str] | None = None,
         redis_flags_of: Callable[[ReplicaInfo], list[str]] = lambda _: [],
+        health_address_of: Callable[[ReplicaInfo], str] | None = None,
     ) -> None:
         """Lock the folder and read or create the cluster.
 
         `redis_address_of` returns the address for Redis clients when a replica is first started,
-        and `redis_flags_of` the flags for Redis clients that differ between replicas.
-        Paths in `flags` must be absolute. Raises RefusedError if another process has locked the
-        folder, or another EngineError.
+        and `health_address_of` that for HTTP probes. `redis_flags_of` returns the flags for Redis
+        clients that differ between replicas. Paths in `flags` must be absolute. Raises RefusedError
+        if another process has locked the folder, or another EngineError.
         """
         create_directory(folder)
         self._lock = lock_directory(folder)
@@ -100,6 +102,8 @@ class ReplicaSupervisor:
         self._redis_address_of, self._redis_flags_of = redis_address_of, redis_flags_of
         self.redis_addresses: dict[int, str] = {}
         """Addresses for Redis clients by replica id; they do not change while the cluster is up."""
+        self._health_address_of = health_address_of
+        self.health_addresses: dict[int, str] = {}
         self.children = {replica.id: SupervisedReplica() for replica in self.replicas}
         self._stopping: list[subprocess.Popen[bytes]] = []
         self._environment = replica_environment()
@@ -197,6 +201,8 @@ class ReplicaSupervisor:
 
         if self._redis_address_of is not None and replica.id not in self.redis_addresses:
             self.redis_addresses[replica.id] = self._redis_address_of(replica)
+        if self._health_address_of is not None and replica.id not in self.health_addresses:
+            self.health_addresses[replica.id] = self._health_address_of(replica)
         try:
             self._sockets.ensure_exists()
             command = self._command(replica, path)
@@ -235,6 +241,8 @@ class ReplicaSupervisor:
             command += ["--via", f"{old}={new}"]
         if replica.id in self.redis_addresses:
             command += ["--redis", self.redis_addresses[replica.id], *self._redis_flags_of(replica)]
+        if replica.id in self.health_addresses:
+            command += ["--health", self.health_addresses[replica.id]]
         return command
 
     def wait(self, seconds: float, wakeup_fd: int) -> None:
@@ -259,9 +267,7 @@ class ReplicaSupervisor:
 def replica_environment() -> dict[str, str]:
     """Return the environment for replicas. They run in another working directory, so relative paths
     are made absolute."""
-    variables = dict(os.environ)
-    for name in ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"):
-        variables.pop(name, None)  # only the supervisor reports to systemd
+    variables = without_systemd(os.environ)
     if variables.get("PYTHONPATH"):
         paths = variables["PYTHONPATH"].split(os.pathsep)
         variables["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, paths))
