@@ -45,14 +45,15 @@ KEY_BYTES = 32
 FILE_MAX = 1 << 20
 REVOKED = "revoked"
 ROLE_PERMISSIONS = {
-    "replica": frozenset({"replica", "server"}),
+    "replica": frozenset({"replica", "server", "client"}),
     "coordinator": frozenset({"coordinator", "worker"}),
     "worker": frozenset({"worker"}),
     "client": frozenset({"client"}),
     "admin": frozenset({"admin", "client"}),
     REVOKED: frozenset[str](),
 }
-"""Handshake roles that a key of each role may use. The workers of a coordinator use its key."""
+"""Handshake roles that a key of each role may use. The workers of a coordinator use its key, and
+a replica forwards the requests of Redis clients to the leader as a client."""
 ROLES = tuple(role for role in ROLE_PERMISSIONS if role != REVOKED)
 
 _KEY = re.compile(r"[0-9a-f]{64}", re.ASCII)

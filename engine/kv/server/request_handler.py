@@ -20,6 +20,7 @@ from engine.kernels.request_frames import (
     shard_of_frame,
     split_requests,
 )
+from engine.kv.hosts.first_start import GetStartState, running_state
 from engine.kv.messages import (
     CLIENT_REQUEST,
     CLIENT_RESPONSE,
@@ -77,7 +78,7 @@ class KvRequestHandler(RequestHandler):
     """Client requests of the store, and the adapter between its state machine and Raft."""
 
     bulk_kind = CLIENT_REQUEST
-    peer_message_classes = frozenset({StateDigest, AnnounceMember})
+    peer_message_classes = frozenset({StateDigest, AnnounceMember, GetStartState})
     is_sharded = False
     """Set if the store is a group of a sharded one."""
     digest_interval = DIGEST_INTERVAL
@@ -387,6 +388,9 @@ class KvRequestHandler(RequestHandler):
     def on_peer_message(self, link: Link, message: Any) -> None:
         if type(message) is AnnounceMember:
             self.disk_recovery.on_announced(message, self.replica.environment.now())
+            return
+        if type(message) is GetStartState:
+            self.send(link, running_state(self.replica.raft, message))
             return
         self.corruption_checker.record(message.sender, message.entry_index, message.digest)
         self._check_corruption()
