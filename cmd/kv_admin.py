@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from engine.kv.admin.endpoints import AdminEndpoint
     from engine.kv.admin.supervisor import ReplicaSupervisor
     from engine.kv.cluster_config import ReplicaInfo
-    from engine.replica.client_messages import SlowRequest
+    from engine.replica.client_messages import SlowRequest, Status
 
 
 def up(argv: list[str]) -> int:
@@ -131,11 +131,20 @@ def status(argv: list[str]) -> int:
         error = None if leader is not None else f"No leader: {reachable}."
         print_json({"leader": leader, "term": term, "replicas": replicas, "error": error})
     else:
+        versions = _differing_versions(statuses)
         for replica in members:
-            print(_status_line(replica, statuses.get(replica.id)))
+            print(_status_line(replica, statuses.get(replica.id)) + versions.get(replica.id, ""))
         if leader is None:
             raise ConnectionFailed(f"No leader: {reachable}.")
     return 0 if leader is not None else ConnectionFailed.exit_code
+
+
+def _differing_versions(statuses: dict[int, Status]) -> dict[int, str]:
+    """Return the end of each replica's line while their versions differ."""
+    from engine.kv.admin.cluster_control import version_of
+
+    ends = {id_: f", version {version_of(one) or 'unknown'}" for id_, one in statuses.items()}
+    return ends if len(set(ends.values())) > 1 else {}
 
 
 def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str, Any]:
@@ -173,14 +182,11 @@ def _slow_request_json(request: SlowRequest) -> dict[str, Any]:
 
 
 def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Any) -> str:
-    from engine.kv.admin.cluster_control import version_of
-
     if status is None:
         return f"replica {replica.id}: no answer at {replica.admin}"
     return (
         f"replica {replica.id} (pid {status.pid}): {status.role} of term {status.term}, revision "
         f"{status.commands}, committed {status.commit}, applied {status.applied}"
-        f", version {version_of(status) or 'unknown'}"
         f"{', disk full' if status.full else ''}"
     )
 
