@@ -11,7 +11,7 @@ import io
 import json
 import os
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from decimal import Decimal
 from typing import Any
@@ -20,6 +20,7 @@ from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.pipelined_store import PipelinedStore
 from engine.kv.client.store import Store
 from engine.kv.state.limits import Limits
 from engine.mapreduce.finished_output import inputs_digest
@@ -38,26 +39,6 @@ BATCH_WRITES = 2048
 BATCH_BYTES = 1 << 20
 """Writes are sent together, in several frames, until they reach one of these two limits."""
 _REQUEST_OVERHEAD_BYTES = 64
-
-
-class PipelinedStore(Store):
-    """Client that has many requests in flight."""
-
-    def run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
-        """Send all requests at once, and return their results.
-
-        They use no sessions, so a write may be carried out twice, and in any order.
-        """
-        core, runner = self._core, self._runner
-        now, timeout = runner.now(), runner.timeout_ns
-        sent = [core.submit(p.mode, p.command, timeout, now, deduplicate=False) for p in plans]
-        results = []
-        for plan, request in zip(plans, sent, strict=True):
-            core.current_request = request
-            if not request.done or request.error is not None:
-                runner.run(core)  # raises the error
-            results.append(plan.decode(request.answer, request.send_count))
-        return results
 
 
 class StoreSink:
@@ -174,7 +155,8 @@ class StoreSink:
                 yield key
 
     def _write_all(self, store: PipelinedStore, writes: Iterable[PreparedRequest]) -> None:
-        for batch in _batches(writes):
+        # The writes need no sessions: one that is carried out twice has the same result.
+        for batch in _batches(write._replace(deduplicate=False) for write in writes):
             found = store.run_all([*batch, operations.get(self._manifest_key)])[-1]
             if found is None or found.value != self._manifest_value:
                 raise self._overtaken()
