@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import sys
-from typing import TYPE_CHECKING
-
-from engine.errors import NotFoundError, UsageError
+from engine.errors import NotFoundError
 from engine_cmd.flags import (
     kv_parser,
     non_negative_int,
@@ -18,10 +15,6 @@ from engine_cmd.kv_client import (
     parse_flags,
 )
 from engine_cmd.kv_values import read_value, text_bytes, value_flags
-
-if TYPE_CHECKING:
-    pass
-
 
 TXN_HELP = """\
 Run the operations in `then` if all compares hold, else those in `else`. FILE has one JSON object:
@@ -39,9 +32,12 @@ def put(argv: list[str]) -> int:
     value_flags(parser, argv)
     help_text = "lease of the key: the key is deleted when it ends"
     parser.option("--lease", "ID", help_text, type=non_negative_int, default=0)
+    help_text = "delete the key after this many seconds, unless it is written again"
+    parser.option("--ttl", "S", help_text, type=float)
     flags = parse_flags(parser, argv)
+    key, value = text_bytes(flags.key), read_value(flags)
     with connect(flags) as store:
-        revision = store.put(text_bytes(flags.key), read_value(flags), lease=flags.lease)
+        revision = store.put(key, value, lease=flags.lease, ttl=flags.ttl)
     print_result(flags, {"revision": revision}, str(revision))
     return 0
 
@@ -102,15 +98,10 @@ def txn(argv: list[str]) -> int:
     parser.add_argument("file", metavar="FILE", help="JSON, or - for stdin")
     flags = parse_flags(parser, argv)
     from engine.kv.client.txn_json import format_answers, parse_txn
+    from engine_cmd.text_file import TextFile
 
-    if flags.file == "-":
-        text = sys.stdin.read()
-    else:
-        try:
-            with open(flags.file, encoding="utf-8") as file:
-                text = file.read()
-        except OSError as error:
-            raise UsageError(f"{flags.file} cannot be read: {error.strerror}.") from None
+    with TextFile(flags.file) as file:
+        text = file.read()
     compares, then, otherwise = parse_txn(text)
     with connect(flags) as store:
         outcome = store.txn(compares, then, otherwise)

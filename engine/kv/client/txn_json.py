@@ -8,6 +8,7 @@ from typing import Any
 
 from engine.errors import UsageError
 from engine.kv import commands
+from engine.kv.client.json_bytes import bytes_from_json
 from engine.kv.commands import EQUAL, GREATER, LESS, NOT_EQUAL, Command
 
 TARGETS = {
@@ -25,7 +26,7 @@ def parse_txn(text: str) -> tuple[list[Command], list[Command], list[Command]]:
     mistake."""
     try:
         document = json.loads(text)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise UsageError(f"The transaction is not valid JSON: {error}.") from None
     if not isinstance(document, dict) or not document.keys() <= _PARSERS.keys():
         raise UsageError('The transaction must be an object with "if", "then" and "else".')
@@ -40,15 +41,18 @@ def parse_txn(text: str) -> tuple[list[Command], list[Command], list[Command]]:
 
 def _parse_row(name: str, position: int, row: Any, parse: Any) -> Command:
     try:
+        if not isinstance(row, list):
+            raise TypeError(row)
         command: Command = parse(*row)
         return command
     except (TypeError, ValueError, KeyError):
-        raise UsageError(f'Number {position} of "{name}" is invalid: {json.dumps(row)}.') from None
+        shown = json.dumps(row)[:200]
+        raise UsageError(f'Number {position} of "{name}" is invalid: {shown}.') from None
 
 
 def _encode_text(text: Any) -> bytes:
     if not isinstance(text, str):
-        raise TypeError(text)
+        return bytes_from_json(text)
     return text.encode("utf-8", "surrogateescape")
 
 

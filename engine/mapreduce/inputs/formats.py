@@ -134,16 +134,23 @@ def open_texts(
     messages. `binary`: the content is not expected to be text.
     """
     with open(source or path, "rb") as file:
-        head = _read_head(file)
-        if not head.startswith(ZIP):
-            yield _open_decompressed(path, file, head, binary)
-            return
-        from zipfile import ZipFile
+        yield from open_stream_texts(path, file, several=several, binary=binary)
 
-        with ZipFile(file) as archive:
-            for member in _zip_members(path, archive, several):
-                with archive.open(member) as text:
-                    yield _open_decompressed(path, text, _read_head(text), binary)
+
+def open_stream_texts(
+    path: str, file: IO[bytes], *, several: bool, binary: bool = False
+) -> Iterator[tuple[IO[bytes], bytes]]:
+    """Yield the texts of an open file that can seek and is at its beginning; see `open_texts`."""
+    head = _read_head(file)
+    if not head.startswith(ZIP):
+        yield _open_decompressed(path, file, head, binary)
+        return
+    from zipfile import ZipFile
+
+    with ZipFile(file) as archive:
+        for member in _zip_members(path, archive, several):
+            with archive.open(member) as text:
+                yield _open_decompressed(path, text, _read_head(text), binary)
 
 
 def _read_head(file: IO[bytes]) -> bytes:
