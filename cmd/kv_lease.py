@@ -2,56 +2,112 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import sys
+from argparse import Namespace
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
-from engine.errors import UsageError
-from engine_cmd.flags import (
-    kv_parser,
-    print_result,
-)
-from engine_cmd.kv_client import (
-    connect,
-    parse_flags,
-)
+from engine.errors import EngineError, UsageError
+from engine_cmd.flags import kv_parser, print_json, print_result
+from engine_cmd.kv_client import connect, parse_flags
 
 if TYPE_CHECKING:
-    pass
+    from engine.kv.client.operations import LeaseInfo
+    from engine.kv.client.store import Store
+
+HELP = """\
+Manage leases; keys that were written with a lease are deleted when it ends.
+  grant SECONDS   grant a lease and print its id
+  list            print all leases
+  show ID         print the remaining time and the number of keys
+  alive ID        renew it once
+  keep-alive ID   renew it until interrupted; exit code 3 when it has ended
+  revoke ID       end it and delete its keys
+"""
 
 
 def lease(argv: list[str]) -> int:
-    """grant, renew, show and revoke leases"""
-    parser = kv_parser(
-        "lease", "Manage leases; keys that were written with a lease are deleted when it ends."
-    )
-    parser.add_argument("what", choices=("grant", "alive", "show", "revoke"))
-    parser.add_argument("argument", metavar="SECONDS|ID")
+    """grant, list, renew and revoke leases"""
+    parser = kv_parser("lease", HELP)
+    parser.add_argument("what", choices=("grant", "list", "show", "alive", "keep-alive", "revoke"))
+    # It cannot be optional: argparse would not find it in `lease show --json ID`.
+    if "list" not in argv or {"grant", "show", "alive", "keep-alive", "revoke"} & {*argv}:
+        parser.add_argument("argument", metavar="SECONDS|ID", help="not with list")
     flags = parse_flags(parser, argv)
-    from engine.kv.client import operations
-
     with connect(flags) as store:
         if flags.what == "grant":
-            try:
-                ttl = float(flags.argument)
-            except ValueError:
-                raise UsageError(f"{flags.argument!a} is not a number of seconds.") from None
-            lease_ = store.lease(ttl)
-            print_result(flags, {"lease": lease_.id, "ttl": lease_.ttl}, str(lease_.id))
-            return 0
-        if not flags.argument.isdecimal():
+            _grant(flags, store)
+        elif flags.what == "list":
+            _list(flags, store)
+        elif not flags.argument.isdecimal() or len(flags.argument) > 19:
             raise UsageError(f"{flags.argument!a} is not a lease id.")
-        number = int(flags.argument)
-        result, line = {"lease": number}, ""
-        if flags.what == "alive":
-            remaining = store.run(operations.lease_keep_alive(number))
-            result["remaining"], line = remaining, f"{remaining:g}"
-        elif flags.what == "show":
-            ttl, remaining, keys = store.run(operations.lease_time_to_live(number))
-            result |= {"ttl": ttl, "remaining": remaining, "keys": keys}
-            line = f"{remaining:g} of {ttl:g} s, {keys} keys"
+        elif flags.what == "keep-alive":
+            _keep_alive(flags, store, int(flags.argument))
         else:
-            store.run(operations.lease_revoke(number))
-    print_result(flags, result, line)
+            _run_once(flags, store, int(flags.argument))
     return 0
+
+
+def _grant(flags: Namespace, store: Store) -> None:
+    try:
+        ttl = float(flags.argument)
+    except ValueError:
+        raise UsageError(f"{flags.argument!a} is not a number of seconds.") from None
+    granted = store.lease(ttl)
+    print_result(flags, {"lease": granted.id, "ttl": granted.ttl}, str(granted.id))
+
+
+def _list(flags: Namespace, store: Store) -> None:
+    if flags.json:
+        print_json({"leases": [_lease_json(found) for found in store.leases()], "error": None})
+    else:
+        for found in store.leases():
+            print(f"{found.id}\t{_lease_text(found)}")
+
+
+def _run_once(flags: Namespace, store: Store, number: int) -> None:
+    """Show, renew or revoke a lease."""
+    from engine.kv.client import operations
+
+    if flags.what == "show":
+        found = operations.LeaseInfo(number, *store.run(operations.lease_time_to_live(number)))
+        print_result(flags, _lease_json(found), _lease_text(found))
+    elif flags.what == "alive":
+        _print_renewal(flags, number, store.run(operations.lease_keep_alive(number)))
+    else:
+        store.run(operations.lease_revoke(number))
+        print_result(flags, {"lease": number}, "")
+
+
+def _keep_alive(flags: Namespace, store: Store, number: int) -> None:
+    """Print the first renewal, and after that only where a series of failures begins and ends."""
+    from engine.locks.lease_renewal import renewals
+    from engine.locks.signals import SignalQueue
+
+    was_failing = False
+    with SignalQueue() as signals:
+        for attempt, outcome in enumerate(renewals(store, number, signals)):
+            fails = isinstance(outcome, EngineError)
+            if not attempt and not isinstance(outcome, EngineError):
+                _print_renewal(flags, number, outcome)
+            elif fails != was_failing:
+                state = f"was not renewed, retrying: {outcome}" if fails else "is renewed again"
+                with suppress(OSError):  # a full disk or a closed stderr must not end the lease
+                    print(f"engine: lease {number} {state}", file=sys.stderr)
+            was_failing = fails
+
+
+def _print_renewal(flags: Namespace, number: int, remaining: float) -> None:
+    print_result(flags, {"lease": number, "remaining": remaining}, f"{remaining:g}")
+    print(end="", flush=True)
+
+
+def _lease_json(found: LeaseInfo) -> dict[str, Any]:
+    return {"lease": found.id, "ttl": found.ttl, "remaining": found.remaining, "keys": found.keys}
+
+
+def _lease_text(found: LeaseInfo) -> str:
+    return f"{found.remaining:.12g} of {found.ttl:.12g} s, {found.keys} keys"
 
 
 VERBS = (lease,)

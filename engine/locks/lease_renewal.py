@@ -1,21 +1,55 @@
-"""Renews a lock's lease in a separate thread."""
+"""Renews leases: that of a lock in a separate thread, and any other in the calling one."""
 
 from __future__ import annotations
 
 import os
 import signal
 import threading
+from collections.abc import Iterator
 from time import monotonic
 from typing import Self
 
-from engine.errors import EngineError
+from engine.errors import EngineError, NotFoundError
+from engine.kv.client import operations
+from engine.kv.client.store import Store
 from engine.locks.fenced import RENEW_BELOW_SHARE, FencedLock, LockLost
+from engine.locks.signals import SignalQueue
 
 REQUEST_SECONDS = 1.0
 """Timeout of one renewal request; it limits how long `LeaseRenewer` takes to stop."""
 
 RETRY_SECONDS = 0.05
 """Pause between two attempts."""
+
+INTERVAL_SECONDS_MAX = 5.0
+"""Longest pause of `renewals`; it limits how long the end of a lease goes unnoticed."""
+
+
+def renewals(store: Store, lease: int, signals: SignalQueue) -> Iterator[float | EngineError]:
+    """Renew a lease until it has ended, and yield the outcome of each attempt: the remaining
+    seconds, or an error. Raises NotFoundError then, and any error of the first attempt.
+
+    Attempts continue beyond the ttl, because a lease does not expire while there is no leader.
+    """
+    request = operations.lease_keep_alive(lease)
+    started = monotonic()
+    outcome = store.run(request)
+    interval = min(outcome * (1 - RENEW_BELOW_SHARE), INTERVAL_SECONDS_MAX)
+    while True:
+        yield outcome
+        failed = isinstance(outcome, EngineError)
+        signals.wait((), RETRY_SECONDS if failed else started + interval - monotonic())
+        signals.raise_if_arrived()
+        started = monotonic()
+        try:
+            # A shard without a leader must not delay the next renewal in the others.
+            outcome = store.run(request, max(interval, REQUEST_SECONDS))
+        except NotFoundError:
+            raise NotFoundError(
+                f"The lease {lease} has ended: it expired or was revoked."
+            ) from None
+        except EngineError as error:
+            outcome = error
 
 
 class LeaseRenewer:

@@ -1,4 +1,4 @@
-"""Signal handling of a process that holds a lock, or waits for one."""
+"""Signal handling of a process that holds a lock or a lease, or runs the commands of a watch."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _WAIT_SECONDS_MAX = 3600.0
 
 
 class StoppedBySignal(KeyboardInterrupt):
-    """A signal ended the wait for a lock, or the lock."""
+    """A signal ended the verb that was running."""
 
     def __init__(self, number: int) -> None:
         super().__init__(signal.Signals(number).name)
@@ -94,6 +94,12 @@ class SignalQueue:
         arrived = self._arrived + self._read()
         self._arrived = b""
         return arrived
+
+    def raise_if_arrived(self) -> None:
+        """Raise `StoppedBySignal` if one of `FORWARDED_SIGNALS` is among the arrived signals."""
+        for number in self.take_arrived():
+            if number in FORWARDED_SIGNALS:
+                raise StoppedBySignal(number)
 
     def _read(self) -> bytes:
         try:
