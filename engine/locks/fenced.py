@@ -24,13 +24,15 @@ from typing import Any
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, OutcomeUnknown, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.operations import Page
+from engine.kv.client.operations import Page, Text
 from engine.kv.client.store import KeyValue, Lease, Store
 
 RENEW_BELOW_SHARE = 2 / 3
 """A lease is renewed when less than this share of it is left."""
 ABANDON_SECONDS = 10.0
 """Maximum time that `FencedLock.abandon` waits for the store."""
+HOLDER_SECONDS = 5.0
+"""Maximum time that the error of a timeout waits for the holder's value."""
 
 
 def tagged_prefix(name: str) -> bytes:
@@ -57,11 +59,13 @@ class FencedLock:
     token.
 
     `ttl` in seconds is how long a dead holder blocks others, until lease expiry. A holder that
-    needs the lock for longer calls `keep_alive` in between. Others can read `value` with `holder`.
+    needs the lock for longer calls `keep_alive` in between. `value` describes the holder to
+    others, which read it with `holder`.
     """
 
-    def __init__(self, store: Store, name: str, *, ttl: float = 10.0, value: bytes = b"") -> None:
-        self.store, self.name, self.ttl, self.value = store, name, ttl, value
+    def __init__(self, store: Store, name: str, *, ttl: float = 10.0, value: Text = b"") -> None:
+        self.store, self.name, self.ttl = store, name, ttl
+        self.value = operations.as_bytes(value)
         self.token = 0
         """The fencing token; 0 while the lock is not held."""
         self._plain_prefix = f"{name}/".encode()
@@ -109,8 +113,9 @@ class FencedLock:
             ) from None
 
     def _read_queue(self, prefix: bytes) -> Page:
-        """Return the lock's keys with this prefix, which are in one shard."""
-        request = operations.page(prefix, commands.prefix_end(prefix))
+        """Return the lock's keys with this prefix, which are in one shard. Their values are left
+        out, so that all keys fit into the page."""
+        request = operations.page(prefix, commands.prefix_end(prefix), flags=commands.KEYS_ONLY)
         page: Page = self.store.run(operations.in_shard_of(self._tagged_prefix, request))
         return page
 
@@ -146,7 +151,9 @@ class FencedLock:
             while True:
                 now = monotonic()
                 if deadline is not None and now >= deadline:
-                    raise NotAcquired(f"The lock {self.name} is held by others.")
+                    raise NotAcquired(
+                        f"The lock {self.name} is held by {self._describe_holder(lease)}."
+                    )
                 seconds = self.ttl * (1 - RENEW_BELOW_SHARE)
                 if deadline is not None:
                     seconds = min(seconds, deadline - now)
@@ -154,6 +161,14 @@ class FencedLock:
                 if event is not None and event.deleted:
                     return
                 self._renew_if_needed(lease)
+
+    def _describe_holder(self, own: Lease) -> str:
+        """Return the value and the token of the holder for a message, if they are known."""
+        with suppress(EngineError):
+            found = self.holder(HOLDER_SECONDS)
+            if found is not None and found.value and found.key != own.key:
+                return f"{found.value[:200].decode(errors='replace')!r} with token {found.created}"
+        return "others"
 
     def _renew_if_needed(self, lease: Lease) -> None:
         """Renew the lease if too little of it is left."""
@@ -217,12 +232,14 @@ class FencedLock:
             with suppress(EngineError):
                 lease.revoke(min(left, ABANDON_SECONDS))
 
-    def holder(self) -> KeyValue | None:
+    def holder(self, timeout: float | None = None) -> KeyValue | None:
         """Return the holder's key with its value, and the token as `created`; None if the lock is
-        free."""
-        page = self.store.page(self._plain_prefix, commands.prefix_end(self._plain_prefix))
+        free. `timeout` replaces that of the store."""
+        plain, tagged = self._plain_prefix, self._tagged_prefix
+        page: Page = self.store.run(operations.page(plain, commands.prefix_end(plain)), timeout)
         if not page.found and self.store.is_sharded:
-            page = self._read_queue(self._tagged_prefix)
+            request = operations.page(tagged, commands.prefix_end(tagged))
+            page = self.store.run(operations.in_shard_of(tagged, request), timeout)
         return min(page.found, key=lambda entry: entry.created, default=None)
 
     def __enter__(self) -> int:

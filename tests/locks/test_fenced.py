@@ -73,7 +73,7 @@ def test_holder_has_growing_token(store: Store, other: Store) -> None:
         assert (found.created, found.value) == (token, b"me")
         with pytest.raises(RefusedError, match="held here already"):
             lock.acquire()
-        with pytest.raises(NotAcquired, match="held by others"):
+        with pytest.raises(NotAcquired, match=f"held by 'me' with token {token}"):
             FencedLock(other, "a").acquire(0.1)
         with FencedLock(other, "b") as free:
             assert free > token
