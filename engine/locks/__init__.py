@@ -13,7 +13,8 @@ The parts: `messages`; `lock_server`, both servers without I/O; `process`, the s
 
 `fenced` is a different and stronger lock: `FencedLock` and `Election` use the replicated store
 (`engine.kv`), leases and fencing tokens. `locked_command` runs a command under such a lock, with
-`child_command`, `lease_renewal`, `signals` and `terminal`.
+`child_command`, `lease_renewal`, `signals` and `terminal`. `event_command` runs the command of a
+watch, with the same handling of signals.
 
 What the lock service does not survive
 

@@ -1,0 +1,97 @@
+"""Runs a command for each event of a watch, one at a time."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import tempfile
+from base64 import b64encode
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import IO, TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine.kernels.process import parent_death_signal
+from engine.kv.client.watch import Event
+from engine.locks.signals import FORWARDED_SIGNALS, SignalQueue, StoppedBySignal
+
+if TYPE_CHECKING:
+    from subprocess import Popen
+
+
+class EventCommand:
+    """A command that gets an event in its environment, and the value on stdin.
+
+    It runs in a session of its own: signals reach all processes that it starts, and a program that
+    asks for a password fails instead of being stopped by the terminal.
+    """
+
+    def __init__(self, arguments: Sequence[str]) -> None:
+        """Raises UsageError if there is no such program."""
+        self.arguments = list(arguments)
+        if shutil.which(self.arguments[0]) is None:
+            raise self._cannot_run("there is no such program, or it is not executable")
+
+    def _cannot_run(self, why: str | None) -> UsageError:
+        return UsageError(f"{self.arguments[0]!a} cannot be run: {why}.")
+
+    def run(self, event: Event, after: int, signals: SignalQueue) -> int:
+        """Run the command and return its exit code; `after` is where a later watch continues.
+
+        Signals are passed on, and raise `StoppedBySignal` once the command has ended. On Linux the
+        system kills the command if this process is killed. Raises UsageError.
+        """
+        process = self._start(event, after)
+        stopped_by = 0
+        while process.poll() is None:
+            signals.wait(())
+            for number in signals.take_arrived():
+                if number in FORWARDED_SIGNALS:
+                    stopped_by = number
+                    _signal_group(process.pid, number)
+        if stopped_by:
+            if stopped_by != signal.SIGTERM:  # the background jobs of a shell ignore Ctrl-C
+                _signal_group(process.pid, signal.SIGTERM)
+            raise StoppedBySignal(stopped_by)
+        return process.returncode if process.returncode >= 0 else 128 - process.returncode
+
+    def _start(self, event: Event, after: int) -> Popen[bytes]:
+        from subprocess import Popen
+
+        environment = {
+            **os.environb,
+            b"ENGINE_WATCH_EVENT": b"delete" if event.deleted else b"put",
+            b"ENGINE_WATCH_KEY": event.key.replace(b"\0", b"\\0"),  # a variable ends at NUL
+            b"ENGINE_WATCH_KEY_BASE64": b64encode(event.key),
+            b"ENGINE_WATCH_REVISION": b"%d" % event.revision,
+            b"ENGINE_WATCH_AFTER": b"%d" % after,
+        }
+        try:
+            # With a pipe, a large value would block this process if the command did not read it.
+            with _unnamed_file() as value:
+                value.write(event.value)
+                value.seek(0)
+                return Popen(
+                    self.arguments,
+                    stdin=value,
+                    env=environment,
+                    start_new_session=True,
+                    # One system call, which needs no lock that a thread of ZeroMQ could hold.
+                    preexec_fn=partial(parent_death_signal, signal.SIGKILL),
+                )
+        except OSError as error:
+            raise self._cannot_run(error.strerror) from None
+
+
+def _unnamed_file() -> IO[bytes]:
+    """Return a temporary file, in memory if the system has such files."""
+    if hasattr(os, "memfd_create"):
+        return open(os.memfd_create("value"), "w+b")
+    return tempfile.TemporaryFile()
+
+
+def _signal_group(group: int, number: int) -> None:
+    with suppress(ProcessLookupError, PermissionError):  # it is empty, or belongs to another user
+        os.killpg(group, number)
