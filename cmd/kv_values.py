@@ -6,6 +6,7 @@ import os
 import stat
 import sys
 from argparse import Namespace
+from collections.abc import Iterator
 
 from engine.errors import RefusedError, UsageError
 from engine_cmd.flags import Parser
@@ -49,7 +50,12 @@ def read_value(flags: Namespace) -> bytes:
 
 
 def write_value(path: str, value: bytes) -> None:
-    """Write a value to a file, byte for byte; an existing file is replaced atomically.
+    """Write a value to a file, byte for byte; see `write_chunks`."""
+    write_chunks(path, iter([value]))
+
+
+def write_chunks(path: str, chunks: Iterator[bytes]) -> None:
+    """Write a file; an existing one is replaced atomically.
 
     A symbolic link is kept and its target is replaced, with the same permissions. Devices and pipes
     are written to directly.
@@ -59,10 +65,12 @@ def write_value(path: str, value: bytes) -> None:
     try:
         if os.path.exists(path) and not os.path.isfile(path):
             with open(path, "wb") as file:
-                file.write(value)
+                file.writelines(chunks)
             return
         target = os.path.realpath(path)
         mode = stat.S_IMODE(os.stat(target).st_mode) if os.path.exists(target) else 0o666
-        write_atomically(target, value, mode=mode)
+        write_atomically(target, chunks, mode=mode)
+    except BrokenPipeError:
+        raise
     except OSError as error:
         raise UsageError(f"{path} cannot be written: {error.strerror}.") from None
