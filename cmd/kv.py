@@ -11,6 +11,7 @@ from engine_cmd import (
     kv_monitoring,
     kv_reads,
     kv_serve,
+    kv_transfer,
     kv_watch,
     kv_writes,
 )
@@ -32,7 +33,7 @@ is unknown, 6 refused.
 """
 
 ADMIN_MODULES = (kv_admin, kv_serve, kv_monitoring, kv_members, kv_backup)
-CLIENT_MODULES = (kv_reads, kv_writes, kv_watch, kv_lease, kv_lock)
+CLIENT_MODULES = (kv_reads, kv_writes, kv_watch, kv_lease, kv_lock, kv_transfer)
 VERBS = tuple(verb for module in ADMIN_MODULES + CLIENT_MODULES for verb in module.VERBS)
 KV = CommandGroup("kv", EXAMPLES, VERBS)
 main = KV.main

@@ -40,11 +40,12 @@ pytestmark = pytest.mark.processes
 VERBS = (
     "up", "down", "serve", "status", "page", "metrics", "member", "snapshot", "restore", "hash",
     "get", "put", "append", "delete", "cas", "txn", "range", "watch", "lease", "lock",
+    "export", "import",
 )  # fmt: skip
 CLUSTER_VERBS = {
     "status": "", "member": "list", "snapshot": "f", "hash": "", "get": "k", "put": "k v",
     "append": "k v", "delete": "k", "cas": "k v --absent", "txn": "-", "range": "", "watch": "k",
-    "lease": "grant 9", "lock": "l",
+    "lease": "grant 9", "lock": "l", "export": "", "import": "-",
 }  # fmt: skip
 """Verbs that connect to a cluster, with the other arguments that they need."""
 ADMIN_VERBS = ("status", "member", "snapshot", "hash")
@@ -424,7 +425,7 @@ def test_watch_from_now_on(
         assert all(re.fullmatch(r"\d+\tPUT\tnow\tafter", line) for line in lines)
         watch.interrupt()
         assert watch.wait(20) == 130
-        assert watch.stderr() == ""
+        assert re.fullmatch(r"engine: watching after revision \d+\n", watch.stderr())
 
 
 def test_watch_of_compacted_revision_fails(
@@ -469,7 +470,8 @@ def test_lock_excludes(three: Cluster, tmp_path: Path) -> None:
         assert holder.stdout is not None
         first = int(holder.stdout.readline())
         ran = engine(*lock, "--wait", "0.1", "--", "true")
-        assert (ran.code, ran.err) == (5, "engine: The lock ex is held by others.\n")
+        assert ran.code == 5
+        assert ran.err.startswith("engine: The lock ex is held by 'host=")
         with programs(tmp_path) as start:
             waiting = start(*lock, "--", "sh", "-c", "echo $ENGINE_LOCK_TOKEN")
             with Store(three.dir) as store:
