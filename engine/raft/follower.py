@@ -34,11 +34,14 @@ class Follower(Role):
         self._timeout: Nanos = 0
         self._redraw_at: Nanos = 0
         """Election timeout after a message of the leader, and the time until which it is used."""
+        self.leader_commit: int | None = None
+        """Commit index in the leader's last message, which shows how far this member lags."""
 
     def receive(self, link: Link, message: Any) -> None:
         kind = type(message)
         if kind is AppendEntries:
             self._on_leader_message(message.sender)
+            self.leader_commit = message.commit
             self._handle_append(link, message)
         elif kind is InstallSnapshot:
             self._on_leader_message(message.sender)

@@ -70,7 +70,7 @@ IGNORED_FIELDS = {
     Raft: "config node_id rng now membership missing_until disk_full leader_seen_at"
     " failed_campaigns sync_time adaptive_timeout vote_requests snapshots _started"
     " _dirty _writes _sends _sends_after_sync _jobs _applies _reads _results _job",
-    Follower: "raft election_deadline _timeout _redraw_at",
+    Follower: "raft election_deadline _timeout _redraw_at leader_commit",
     Candidate: "raft is_transfer election_deadline _retry_at",
     Leader: "raft reads deferred membership_change transfer_target _transfer_deadline"
     " _timeout_now_sent _quorum_check_at _elected_at _commit_may_advance _saw_full_disk"
