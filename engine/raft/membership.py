@@ -113,6 +113,19 @@ def with_learner_promoted(current: Configuration, number: int) -> Configuration:
     return Configuration(tuple(members))
 
 
+def _remaining_routes(
+    routes: dict[int, str], previous: Configuration, current: Configuration
+) -> dict[int, str]:
+    """Return the routes that still apply: the member's address is the same as before, and is not
+    that of the route."""
+    before = {member.id: member.address for member in previous.members}
+    return {
+        number: routes[number]
+        for number, address, _ in current.members
+        if number in routes and before.get(number) == address != routes[number]
+    }
+
+
 class Membership:
     """Configurations of a log: the one at its base, and those in its entries.
 
@@ -122,6 +135,9 @@ class Membership:
     def __init__(self, node_id: int, base: Configuration) -> None:
         self.node_id = node_id
         self._history: list[tuple[int, Configuration]] = [(0, base)]
+        self.current = base
+        self.routes: dict[int, str] = {}
+        """Addresses of members that have moved, until a configuration changes their address."""
         self._apply_latest()
 
     @property
@@ -162,7 +178,12 @@ class Membership:
         """Return the member at the other end of an outgoing connection; 0 if there is none."""
         if link.role != PEER:
             return 0
-        return next((m.id for m in self.current.members if m.address == link.principal), 0)
+        return next((m for m, to in self.links.items() if to.principal == link.principal), 0)
+
+    def set_route(self, member: int, address: str) -> None:
+        """Send the messages for a member to this address instead of that in the configuration."""
+        self.routes[member] = address
+        self._apply_latest()
 
     def may_campaign(self, commit: int) -> bool:
         """Return whether this member votes in any configuration that may be committed. A removed
@@ -174,7 +195,10 @@ class Membership:
         )
 
     def _apply_latest(self) -> None:
-        self.current = current = self._history[-1][1]
+        previous, current = self.current, self._history[-1][1]
+        self.current = current
+        if self.routes:
+            self.routes = _remaining_routes(self.routes, previous, current)
         self.voters = current.voters
         self.outgoing = current.outgoing
         self.all_voters = tuple(sorted({*self.voters, *self.outgoing}))
@@ -183,7 +207,7 @@ class Membership:
         is_joining = any(member.role == JOINING for member in current.members)
         self.in_transition = current.joint or is_joining or not self.is_voter
         """True if this member, as the leader, has further steps of a membership change to take."""
-        self.links = {member.id: peer(member.address) for member in current.members}
+        self.links = {m.id: peer(self.routes.get(m.id, m.address)) for m in current.members}
         self.peers = tuple([member.id for member in current.members if member.id != self.node_id])
 
     def has_quorum(self, agrees: Callable[[int], bool]) -> bool:

@@ -1,0 +1,95 @@
+"""Handling of `engine.replica.address_messages` in the event loop of a replica process."""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import RefusedError
+from engine.raft.messages import Appended, ChangeMembers
+from engine.replica.address_messages import FindMember, GroupReplaced, MemberFound
+from engine.replica.address_tracker import AddressSettings, AddressTracker
+from engine.replica.bootstrap import is_wildcard
+from engine.replica.request_handler import CLIENT_ROLES
+from engine.runtime.stderr_log import ThrottledLog, log_info, log_warning
+from engine.sansio import PEER, Link, LinkChanged, Nanos, Received, Send
+
+if TYPE_CHECKING:
+    from engine.replica.config import ReplicaConfig
+    from engine.replica.replica_server import ReplicaServer
+
+_MESSAGES = frozenset((FindMember, MemberFound, GroupReplaced))
+
+
+class AddressHandler:
+    """Runs an `AddressTracker` for a replica, and turns away the members of a replaced group.
+
+    `address` is the one that the replica advertises to peers, or listens on. `former_member` is its
+    ID before `--force-new-cluster`, or 0.
+    """
+
+    def __init__(
+        self, replica: ReplicaServer, config: ReplicaConfig, address: str, former_member: int
+    ) -> None:
+        self._replica, self._former_member = replica, former_member
+        listening = "" if is_wildcard(address) else address
+        process = secrets.randbits(62)
+        settings = AddressSettings(listening, config.initial_members, config.via, process)
+        self._tracker = AddressTracker(replica.raft, settings)
+        self._old_members_log = ThrottledLog()
+
+    def filter_events(self, events: list[Any], now: Nanos) -> list[Any]:
+        """Return the events for the rest of the replica, with a membership change if one is due.
+
+        Raises RefusedError if this process must not take part in the group.
+        """
+        tracker, passed = self._tracker, []
+        for event in events:
+            kind = type(event)
+            if kind is Received and event.link.role not in CLIENT_ROLES:
+                if self._former_member and getattr(event.message, "to", 0) == self._former_member:
+                    self._turn_away(*event)
+                    continue
+                if type(event.message) in _MESSAGES:
+                    self._on_message(event.link, event.message, now)
+                    continue
+            elif kind is LinkChanged and event.up and event.link.role == PEER:
+                tracker.due_at = now  # earlier probes were lost
+            passed.append(event)
+        if now >= tracker.due_at:
+            self._replica.environment.send(tracker.probes(now))
+            if (members := tracker.change()) is not None:
+                context = self._replica.request_handler.add_callback(self._on_result, members)
+                passed.append(ChangeMembers(context, members))
+        return passed
+
+    def _on_message(self, link: Link, message: Any, now: Nanos) -> None:
+        tracker, raft = self._tracker, self._replica.raft
+        if type(message) is FindMember:
+            if (reply := tracker.on_find(message, now)) is not None:
+                self._replica.environment.send((Send(link, reply),))
+        elif type(message) is MemberFound:
+            tracker.on_found(link, message, now)
+            while tracker.notices:
+                text, is_warning = tracker.notices.pop(0)
+                (log_warning if is_warning else log_info)(text)
+        elif message.to == raft.node_id and message.sender in raft.membership.peers:
+            raise RefusedError(
+                f"The group of member {raft.node_id} was replaced with --force-new-cluster at "
+                f"{link.principal}: keep this data directory aside, and add a new member with an "
+                "empty one."
+            )
+
+    def _turn_away(self, link: Link, message: Any) -> None:
+        """Stop a member of the replaced group, before it serves clients with others of them."""
+        self._replica.environment.send((Send(link, GroupReplaced(message.to, message.sender)),))
+        self._old_members_log.log(
+            f"old member refused: {message.sender} belongs to the group before "
+            "--force-new-cluster; stop it"
+        )
+
+    def _on_result(self, result: Any, members: tuple[tuple[int, str, bool], ...]) -> None:
+        """Log a change that was appended; a refused one is requested again."""
+        if type(result) is Appended:
+            addresses = ",".join([f"{member}={address}" for member, address, _ in members])
+            log_info(f"addresses recorded: {addresses}")

@@ -1,0 +1,302 @@
+"""Moved members: finds them at their new addresses, and records those in the log.
+
+A member that may have moved announces its addresses to the others, wherever its log, `--initial` or
+another member places them. The receiver probes these addresses and the one that it has used so far.
+These rules decide between them:
+
+* An address at which the member replies is kept. So outdated parameters and copies of a data
+  directory displace no running member, and no address changes back and forth.
+* Only addresses that the member itself has announced can replace it.
+* A member that replies at the address in its own log has not moved. If the group has recorded
+  another address since, this is an old copy, or a member that the operator is about to move.
+
+The chosen address is a route (`Membership.set_route`) until the leader has recorded it with an
+ordinary membership change. Raft's messages name their receiver, so one that arrives at the wrong
+member is lost and nothing else. A group in which no member has moved and that has a leader sends
+none of these messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from engine.errors import RefusedError
+from engine.raft.leader import Leader
+from engine.raft.membership import LEARNER
+from engine.record import Record
+from engine.replica.address_messages import FindMember, MemberFound
+from engine.sansio import PEER, SECOND, Link, Nanos, Send, peer
+
+if TYPE_CHECKING:
+    from engine.raft.node import Raft
+
+PROBE_INTERVAL: Nanos = SECOND // 8
+SILENCE: Nanos = 3 * SECOND // 4
+REPLIES_MIN = 3
+"""An address is given up after `SILENCE` without a reply, if the member has meanwhile replied this
+often at another one. A member that is merely slow is as slow at both."""
+FORGET_AFTER: Nanos = 3 * SECOND
+"""Time after which an announcement that was not repeated no longer counts."""
+LEADERLESS_DELAY: Nanos = SECOND
+"""Time without a leader after which a member announces itself although it has not moved."""
+ADDRESSES_MAX = 8
+"""Limit of the addresses that are probed for one member."""
+
+
+class AddressSettings(Record):
+    """Start parameters of a replica that concern the addresses for peers."""
+
+    listening: str
+    """Address that this member advertises or listens on; "" for a wildcard."""
+    expected: Mapping[int, str]
+    """Addresses of the members according to `--initial`, which may be outdated."""
+    pinned: Collection[str]
+    """Addresses that `--via` maps. They are never replaced, since the way to them is given."""
+    process: int
+    """Random number of this process."""
+
+
+class Notice(Record):
+    """Line for the operator's log."""
+
+    text: str
+    is_warning: bool = False
+
+
+class _Search:
+    """Search for a member that has announced itself."""
+
+    def __init__(self) -> None:
+        self.announced: dict[str, Nanos] = {}
+        """Time of the last announcement of each address, the preferred address first."""
+        self.reached = ""
+        """Address in use, once the member has replied there."""
+        self.replies: dict[str, list[MemberFound]] = {}
+        """Replies at other addresses since the last one at the address in use."""
+        self.first_reply_at: Nanos = 0
+
+
+class AddressTracker:
+    """Keeps the addresses of a group's members current; logic without I/O."""
+
+    def __init__(self, raft: Raft, settings: AddressSettings) -> None:
+        self._raft, self._settings = raft, settings
+        self.notices: list[Notice] = []
+        """Lines that the caller has yet to log."""
+        self.due_at: Nanos = 0
+        """Time from which `probes` and `change` should be called."""
+        self._searches: dict[int, _Search] = {}
+        self._hints: dict[int, str] = {}
+        """Addresses of the members according to the last reply of another member."""
+        self._leader_seen_at: Nanos | None = None
+        self._reached_at: dict[int, str] = {}
+        """Address at which each follower reaches this member, while it is the leader."""
+        self._reached_in = (0, "")
+        """Term and recorded address to which `_reached_at` belongs."""
+        self._warnings: dict[int, str] = {}
+
+    # --- this member -----------------------------------------------------------------------------
+
+    def _recorded(self, member: int) -> str:
+        """Return the address of a member in the log; "" if it is not a member."""
+        found = self._raft.membership.current.member(member)
+        return "" if found is None else found.address
+
+    def _new_addresses(self) -> tuple[str, ...]:
+        """Return the addresses to which this member may have moved, the preferred one first."""
+        settings, node_id = self._settings, self._raft.node_id
+        recorded = self._recorded(node_id)
+        if recorded == settings.listening or recorded in settings.pinned:
+            return ()
+        # `--initial` comes first because it may have a host name, which outlasts an IP address.
+        addresses = dict.fromkeys((settings.expected.get(node_id, ""), settings.listening))
+        return tuple([address for address in addresses if address not in ("", recorded)])
+
+    def _must_announce(self, now: Nanos) -> bool:
+        raft = self._raft
+        recorded = self._recorded(raft.node_id)
+        if raft.leader or self._leader_seen_at is None:
+            self._leader_seen_at = now
+        if self._reached_in != (raft.term, recorded) or raft.leader != raft.node_id:
+            self._reached_in, self._reached_at = (raft.term, recorded), {}
+        if not recorded or raft.leader not in (0, raft.node_id):
+            return False
+        if self._new_addresses():
+            return recorded not in self._reached_at.values()
+        return now - self._leader_seen_at >= LEADERLESS_DELAY
+
+    def _announcements(self) -> list[Send]:
+        membership, node_id = self._raft.membership, self._raft.node_id
+        own = (*self._new_addresses(), self._recorded(node_id))
+        sends = []
+        for member, link in membership.links.items():
+            addresses = [link.principal]
+            if link.principal not in self._settings.pinned:
+                addresses.append(self._hints.get(member, ""))
+            if member == node_id:  # look for a copy of this member
+                message = FindMember(node_id, member)
+                addresses = [one for one in addresses if one != self._settings.listening]
+            else:
+                message = FindMember(node_id, member, own)
+                if link.principal not in self._settings.pinned:
+                    addresses.append(self._settings.expected.get(member, ""))
+            sends += [Send(peer(one), message) for one in dict.fromkeys(addresses) if one]
+        return sends
+
+    # --- messages --------------------------------------------------------------------------------
+
+    def probes(self, now: Nanos) -> list[Send]:
+        """Return the announcements and probes of one interval."""
+        self.due_at = now + PROBE_INTERVAL
+        sends = self._announcements() if self._must_announce(now) else []
+        links = self._raft.membership.links
+        for member, search in list(self._searches.items()):
+            recent = [item for item in search.announced.items() if now - item[1] < FORGET_AFTER]
+            search.announced = dict(recent)
+            if not recent or member not in links:
+                del self._searches[member]
+                continue
+            addresses = (links[member].principal, self._recorded(member), *search.announced)
+            probe = FindMember(self._raft.node_id, member)
+            sends += [Send(peer(address), probe) for address in dict.fromkeys(addresses)]
+        return sends
+
+    def on_find(self, request: FindMember, now: Nanos) -> MemberFound | None:
+        """Handle an announcement or a probe, and return the reply if it is for this member."""
+        raft, membership = self._raft, self._raft.membership
+        if request.to != raft.node_id:
+            return None
+        recorded = self._recorded(request.sender)
+        if request.addresses and recorded and recorded not in self._settings.pinned:
+            announced = self._searches.setdefault(request.sender, _Search()).announced
+            for address in request.addresses:
+                if address in announced or len(announced) < ADDRESSES_MAX:
+                    announced[address] = now
+        search = self._searches.get(request.sender)
+        reached = "" if search is None else search.reached
+        index = max(membership.index, raft.log.base)
+        return MemberFound(
+            raft.node_id,
+            request.sender,
+            self._settings.process,
+            self._recorded(raft.node_id),
+            index,
+            raft.log.term(index),
+            *raft.log.end,
+            raft.missing_until is not None,
+            raft.leader,
+            tuple([(member, link.principal) for member, link in membership.links.items()]),
+            recorded if recorded in self._settings.pinned else reached,
+        )
+
+    def on_found(self, link: Link, reply: MemberFound, now: Nanos) -> None:
+        """Handle a reply. Raises RefusedError if this process is a copy of a running member."""
+        raft, member = self._raft, reply.sender
+        if reply.to != raft.node_id or link.role != PEER or member not in raft.membership.links:
+            return
+        if member == raft.node_id:
+            if reply.process != self._settings.process:
+                raise RefusedError(
+                    f"Member {member} is already running at {link.principal}, so this data "
+                    "directory is a copy: stop that process if the member is to move here, and "
+                    "otherwise do not start the copy again."
+                )
+            return
+        for other, address in reply.members:
+            # Only the leader's view may end this process, so that two copies do not end each other.
+            if other in raft.membership.links and (other != raft.node_id or reply.leader == member):
+                self._hints[other] = address
+        if reply.reaches and raft.leader == raft.node_id:
+            self._reached_at[member] = reply.reaches
+        if (search := self._searches.get(member)) is not None:
+            self._on_search_reply(search, link.principal, reply, now)
+
+    # --- other members ---------------------------------------------------------------------------
+
+    def _on_search_reply(
+        self, search: _Search, address: str, reply: MemberFound, now: Nanos
+    ) -> None:
+        member, membership = reply.sender, self._raft.membership
+        if address == membership.links[member].principal:
+            search.reached, search.replies = address, {}
+            return
+        if not search.replies:
+            search.first_reply_at = now
+        replies = search.replies.setdefault(address, [])
+        replies.append(reply)
+        if now - search.first_reply_at < SILENCE or len(replies) < REPLIES_MIN:
+            return
+        latest = {address: replies[-1] for address, replies in search.replies.items()}
+        search.reached, search.replies = "", {}
+        if chosen := self._choose(member, latest, tuple(search.announced)):
+            old = membership.links[member].principal
+            self.notices.append(Notice(f"member moved: {member} is at {chosen}, not at {old}"))
+            self._warnings.pop(member, None)
+            membership.set_route(member, chosen)
+            search.reached = chosen
+
+    def _choose(
+        self, member: int, replies: Mapping[str, MemberFound], announced: Sequence[str]
+    ) -> str:
+        """Return the address to use for a member that is silent at the one in use; "" for none."""
+        recorded, reply = self._recorded(member), next(iter(replies.values()))
+        places = " and ".join(replies)
+        if len({one.process for one in replies.values()}) > 1:
+            return self._reject(member, f"copies of it run at {places}; stop all but one")
+        if recorded in replies:
+            return recorded
+        if self._lacks_acknowledged_entries(reply):
+            return self._reject(member, f"the data directory at {places} is an outdated copy")
+        if reply.recorded not in replies:
+            return next((address for address in announced if address in replies), "")
+        if self._is_superseded(reply):
+            return self._reject(
+                member,
+                f"it was moved to {recorded}, but runs at its former address; unless that is an "
+                f"outdated copy, run `engine raft members --add {member}={reply.recorded}`",
+            )
+        return reply.recorded
+
+    def _lacks_acknowledged_entries(self, reply: MemberFound) -> bool:
+        role = self._raft.role
+        if type(role) is not Leader or reply.is_damaged:
+            return False
+        return reply.last_index < role.match_index(reply.sender)
+
+    def _is_superseded(self, reply: MemberFound) -> bool:
+        """Return whether this log has the sender's configuration, and so it or a later one."""
+        log = self._raft.log
+        index = reply.recorded_index
+        return index < log.base or log.term(index) == reply.recorded_term
+
+    def _reject(self, member: int, reason: str) -> str:
+        if self._warnings.get(member) != reason:
+            self._warnings[member] = reason
+            self.notices.append(Notice(f"member not moved: {member}: {reason}", is_warning=True))
+        return ""
+
+    # --- the log ---------------------------------------------------------------------------------
+
+    def change(self) -> tuple[tuple[int, str, bool], ...] | None:
+        """Return the members that a leader should request to record new addresses, or None."""
+        raft, leader = self._raft, self._raft.role
+        if type(leader) is not Leader:
+            return None
+        routes = raft.membership.routes
+        moved = {member: routes[member] for member in routes if self._has_replied(leader, member)}
+        # Only followers can tell where the leader is reached: it may not reach its own public
+        # address, and does reach a private one.
+        reached = self._reached_at.values()
+        if reached and self._recorded(raft.node_id) not in reached:
+            for address in reversed(self._new_addresses()):
+                if address in reached:
+                    moved[raft.node_id] = address
+        if not moved:
+            return None
+        members = raft.membership.current.members
+        return tuple([(m.id, moved.get(m.id, m.address), m.role != LEARNER) for m in members])
+
+    def _has_replied(self, leader: Leader, member: int) -> bool:
+        """Return whether a member follows this leader, so that its route is not outdated."""
+        return leader.match_index(member) > 0 and leader.is_alive(member)
