@@ -37,8 +37,6 @@ def test_members_with_new_addresses_find_each_other(tmp_path: Path) -> None:
         unreachable = start_moved()
         for server in unreachable:
             eventually(lambda server=server: "serves at" in server.stderr(), description="a member")
-            assert "known at ipc://" in server.stderr()
-            assert via[0].replace("=", " ", 1) in server.stderr()
         end(unreachable)
         connected = start_moved(*via)
         options = ("--cluster", three.cluster, "--timeout", str(scaled_timeout(30)))

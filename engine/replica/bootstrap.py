@@ -1,27 +1,51 @@
-"""Start of a replica: opens its log, and compares the members in it with the start parameters."""
+"""Start of a replica: opens or creates its log, and checks the members in it."""
 
 from __future__ import annotations
 
-import random
-from typing import TYPE_CHECKING
+import os
+import secrets
+from collections.abc import Iterable
+from contextlib import closing
 
 from engine.errors import EngineError, RefusedError
-from engine.raft.membership import decode_configuration, encode_configuration, initial_configuration
+from engine.raft.membership import (
+    Configuration,
+    decode_configuration,
+    encode_configuration,
+    initial_configuration,
+)
 from engine.replica.config import GROUP, ReplicaConfig
-from engine.runtime.stderr_log import log_event
-from engine.storage.entries import HardState, RecoveredLog, SnapshotMarker
+from engine.storage.entries import HardState, LogEnd, RecoveredLog, SnapshotMarker
+from engine.storage.filesystem import LocalDirectory
 from engine.storage.member_dir import MemberDirectory
-from engine.storage.wal import DiskFull, WriteAheadLog
+from engine.storage.snapshots import SnapshotStore
+from engine.storage.wal import DiskFull, WalConfig, WriteAheadLog
 
-if TYPE_CHECKING:
-    pass
+
+def draw_salt() -> int:
+    """Return a random number for a log segment."""
+    return secrets.randbits(64)
+
+
+def is_wildcard(address: str) -> bool:
+    """Return whether a server that listens at this address has to advertise another one."""
+    return address.startswith(("tcp://0.0.0.0:", "tcp://[::]:"))
+
+
+def own_address(member_dir: MemberDirectory, config: ReplicaConfig, members: Configuration) -> str:
+    """Return the address at which peers can reach a member, before it listens."""
+    default = f"ipc://{os.path.join(member_dir.path, 'peers')}"
+    address = config.advertised[0] or config.peers or default
+    if not is_wildcard(address):
+        return address
+    recorded = members.member(member_dir.member)
+    return config.initial_members.get(member_dir.member, recorded.address if recorded else address)
 
 
 def open_log(member_dir: MemberDirectory, config: ReplicaConfig) -> WriteAheadLog:
     """Open the log; a new one starts with the founding members, if this member is one of them."""
-    random_bits = random.SystemRandom().getrandbits
     try:
-        log = WriteAheadLog.open(member_dir.log, config.log, lambda: random_bits(64))
+        log = WriteAheadLog.open(member_dir.log, config.log, draw_salt)
         if config.initial_members and GROUP not in log.recovered:
             if member_dir.member not in config.initial_members:
                 raise RefusedError(
@@ -32,32 +56,43 @@ def open_log(member_dir: MemberDirectory, config: ReplicaConfig) -> WriteAheadLo
             log.append((SnapshotMarker(GROUP, 0, 0, first), HardState(GROUP, 0, 0)))
             log.mark_synced(log.sync())
             log.close()  # reopen it, as after a restart
-            log = WriteAheadLog.open(member_dir.log, config.log, lambda: random_bits(64))
+            log = WriteAheadLog.open(member_dir.log, config.log, draw_salt)
     except DiskFull as error:
         raise EngineError(f"{member_dir.path}: {error}.") from None
     return log
 
 
-def check_members(
-    member_dir: MemberDirectory, config: ReplicaConfig, recovered: RecoveredLog
+def write_first_snapshot(
+    directory: LocalDirectory,
+    end: LogEnd,
+    members: dict[int, str],
+    chunks: Iterable[bytes],
+    settings: WalConfig,
 ) -> None:
-    """Refuse to start if entries are missing and no other member can supply them. Warn if addresses
-    in `--initial` differ from those in the log.
+    """Write the log of a group that begins with a snapshot up to `end`. Raises OSError."""
+    first = encode_configuration(initial_configuration(members))
+    writer = SnapshotStore(directory, GROUP).writer(end.last, end.term, first)
+    for chunk in chunks:
+        writer.write(chunk)
+    writer.finish()
+    with closing(WriteAheadLog.open(directory, settings, draw_salt)) as log:
+        marker = SnapshotMarker(GROUP, end.last, end.term, first)
+        log.append((marker, HardState(GROUP, end.term, 0)))
+        log.mark_synced(log.sync())
 
-    The log takes precedence; without a route to its members no leader can be elected.
-    """
-    bodies = [recovered.base.config, *(body for _, body in recovered.configs)]
-    configuration = decode_configuration(bodies[-1])
-    if recovered.missing_until is not None and configuration.voters == (member_dir.member,):
+
+def latest_configuration(recovered: RecoveredLog) -> Configuration:
+    """Return the last configuration in a log, committed or not."""
+    body = recovered.configs[-1][1] if recovered.configs else recovered.base.config
+    return decode_configuration(body)
+
+
+def check_members(member_dir: MemberDirectory, _: ReplicaConfig, recovered: RecoveredLog) -> None:
+    """Refuse to start if entries are missing and no other member can supply them."""
+    voters = latest_configuration(recovered).voters
+    if recovered.missing_until is not None and voters == (member_dir.member,):
         raise RefusedError(
             f"{member_dir.path}: a part of the log that was durable is damaged, and its member is "
             "the only voter: no other member has the missing entries up to "
             f"{recovered.missing_until.last}. Restore a backup into a new folder."
         )
-    for number, address in config.initial_members.items():
-        member = configuration.member(number)
-        if member is not None and member.address not in (address, *config.via):
-            log_event(
-                f"member {number} is known at {member.address}, since --initial only counts when a "
-                f"group is created: if it has moved, add --via {member.address}={address}"
-            )

@@ -3,12 +3,19 @@
     DIR/            mode 0700, locked (`lock`, see `engine.storage.files.DirectoryLock`)
       member        the member's ID
       log/          segments and snapshots
+      forced        exists after `--force-new-cluster`
+      former-ID/    data directory of the member as it was before that
 
 Grammar of `member`, version 1: one JSON object, `{"version": 1, "member": NUMBER}`, and a newline.
 Worked example: `{"version": 1, "member": 2871983405}`.
 
 The ID is random and drawn when the directory is created. A member that lost its directory gets a
 new ID, so that no member votes again after its earlier votes were lost.
+
+`--force-new-cluster` replaces both the ID and the log. It prepares the log in `next-log/`, and
+takes effect by writing `forced`, which is like `member` with the previous ID as well: `{"version":
+1, "member": 5120449871, "former": 2871983405}`. If a crash interrupts the renaming after that, the
+next process that opens the directory completes it.
 """
 
 from __future__ import annotations
@@ -17,16 +24,18 @@ import json
 import os
 
 from engine.errors import RefusedError, UsageError, unreadable_file
-from engine.storage.files import DirectoryLock, sync_directory, write_atomically
+from engine.storage.files import DirectoryLock, remove_tree, sync_directory, write_atomically
 from engine.storage.filesystem import LocalDirectory
 
 VERSION = 1
 MEMBER_BITS = 53
 """Small enough that every JSON parser represents the number exactly."""
+FORCED, NEXT_LOG = "forced", "next-log"
 
 
 class MemberDirectory:
-    """An opened and locked data directory: `member`, and `log`, a `LocalDirectory`."""
+    """An opened and locked data directory: `member`, and `log`, a `LocalDirectory`.
+    `former_member` is the ID before `switch_member`, or 0."""
 
     def __init__(self, path: str) -> None:
         """Open and lock it. Raises NotFoundError if it was never created, RefusedError if another
@@ -35,6 +44,46 @@ class MemberDirectory:
         self.member = read_member_id(path)
         self._lock = DirectoryLock(self.path)
         self.log = LocalDirectory(os.path.join(relative_to_cwd(path), "log"))
+        self.former_member = 0
+        try:
+            if os.path.lexists(os.path.join(self.path, FORCED)):
+                self._complete_switch()
+        except BaseException:
+            self.close()
+            raise
+
+    def begin_next_log(self) -> LocalDirectory:
+        """Return an empty directory for the log that `switch_member` installs. Raises OSError."""
+        path = os.path.join(self.path, NEXT_LOG)
+        remove_tree(path)
+        os.mkdir(path, 0o700)
+        sync_directory(self.path)
+        return LocalDirectory(path)
+
+    def switch_member(self, member: int) -> str:
+        """Replace the ID and the log, which must be closed, atomically. Return the path at which
+        the previous ones are kept. Raises OSError."""
+        _write_ids(os.path.join(self.path, FORCED), member=member, former=self.member)
+        self._complete_switch()
+        return self._former_path
+
+    @property
+    def _former_path(self) -> str:
+        return os.path.join(self.path, f"former-{self.former_member}")
+
+    def _complete_switch(self) -> None:
+        """Do the steps after `forced` was written; each can be repeated after a crash."""
+        self.member, self.former_member = _read_forced(os.path.join(self.path, FORCED))
+        log, next_log = os.path.join(self.path, "log"), os.path.join(self.path, NEXT_LOG)
+        if not os.path.isdir(next_log):
+            return
+        if os.path.isdir(log):
+            create_member_dir(self._former_path, self.former_member)
+            os.rename(log, os.path.join(self._former_path, "log"))
+            sync_directory(self._former_path)
+        _write_ids(os.path.join(self.path, "member"), member=self.member)
+        os.rename(next_log, log)
+        sync_directory(self.path)
 
     def close(self) -> None:
         """Release the lock."""
@@ -75,14 +124,39 @@ def create_member_dir(path: str, member: int = 0) -> int:
             os.unlink(os.path.join(path, name))
         os.chmod(path, 0o700)
         os.makedirs(os.path.join(path, "log"), 0o700, exist_ok=True)
-        while not member:
-            member = int.from_bytes(os.urandom(8), "little") >> (64 - MEMBER_BITS)
-        content = json.dumps({"version": VERSION, "member": member})
-        write_atomically(os.path.join(path, "member"), content.encode() + b"\n", mode=0o600)
+        member = member or draw_member_id()
+        _write_ids(os.path.join(path, "member"), member=member)
         sync_directory(os.path.dirname(path))
     except OSError as error:
         raise UsageError(f"{path} cannot be created: {error.strerror}.") from None
     return member
+
+
+def draw_member_id() -> int:
+    """Return a random ID for a new member."""
+    return (int.from_bytes(os.urandom(8), "little") >> (64 - MEMBER_BITS)) or 1
+
+
+def _write_ids(path: str, **ids: int) -> None:
+    write_atomically(path, json.dumps({"version": VERSION, **ids}).encode() + b"\n", mode=0o600)
+
+
+def _read_forced(name: str) -> tuple[int, int]:
+    """Return the ID and the former ID in a file `forced`. Raises RefusedError, UsageError."""
+    try:
+        with open(name, "rb") as file:
+            content = json.loads(file.read(4096))
+        ids = content["member"], content["former"]
+        is_valid = content["version"] == VERSION and all(type(n) is int and n > 0 for n in ids)
+    except OSError as error:
+        raise unreadable_file(name, error, missing=f"{name} is a broken link.") from None
+    except (ValueError, KeyError, TypeError):
+        is_valid = False
+    if not is_valid:
+        raise RefusedError(
+            f"{name} is damaged: delete it, and start the member without --force-new-cluster."
+        )
+    return ids
 
 
 def read_member_id(path: str) -> int:
