@@ -85,7 +85,7 @@ def serve_flags(parser: Parser) -> None:
         "--redis-others",
         "MEMBER=ENDPOINT,…",
         "client endpoints of the other members, to forward Redis requests while one of them "
-        "is the leader (default: those of the folder of `engine kv up`)",
+        "is the leader (default: those of the cluster file, or of `engine kv up`)",
         default="",
     )
 
@@ -234,9 +234,13 @@ def _other_members(flags: Namespace) -> Callable[[], Mapping[int, str]]:
     folder = os.path.dirname(relative_to_cwd(flags.dir)) or "."
 
     def read_cluster_members() -> Mapping[int, str]:
-        from engine.kv.cluster_config import load_cluster
+        from engine.kv.cluster_config import has_cluster_file, load_cluster
 
         try:
+            if has_cluster_file(flags.dir):
+                from engine.kv.cluster_file import read_cluster_file
+
+                return {one.member: one.client for one in read_cluster_file(flags.dir).replicas}
             return {replica.member: replica.client for replica in load_cluster(folder)}
         except EngineError:
             return {}  # there is no cluster, or it is being written: the next call tries again
