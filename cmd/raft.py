@@ -68,7 +68,12 @@ def serve(argv: list[str]) -> int:
     from engine.replica.process import serve as serve_member
     from engine.replica.server import ServerLimits
 
-    serve_member(replica_config(flags, ServerLimits(flags.snapshot_every), trace=flags.trace))
+    config = replica_config(flags, ServerLimits(flags.snapshot_every), trace=flags.trace)
+    if flags.force_new_cluster:
+        from engine.replica.force_new_cluster import force_new_cluster
+
+        force_new_cluster(config)
+    serve_member(config)
     return 0
 
 

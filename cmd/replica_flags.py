@@ -22,8 +22,8 @@ def add_replica_flags(parser: Parser) -> None:
     parser.option(
         "--initial",
         "MEMBER=ENDPOINT,…",
-        "founding members of the group, only used at the first start; without it the member "
-        "waits until it is added",
+        "founding members of the group; without it the member waits until it is added. After the "
+        "first start: addresses at which to look for members that have moved",
         default="",
     )
     for name, users in (("listen", "peers"), ("clients", "clients"), ("admin", "operators")):
@@ -32,6 +32,8 @@ def add_replica_flags(parser: Parser) -> None:
     for name, users in (("", "peers"), ("-clients", "clients"), ("-admin", "operators")):
         help_text = f"address given to {users}, if it differs from the one this member listens on"
         parser.option(f"--advertise{name}", "ENDPOINT", help_text, default="")
+    help_text = "after the loss of a majority, make this member the only voter; writes may be lost"
+    parser.flag("--force-new-cluster", help_text)
     timing_flag(parser)
     health_flags.serve_flag(parser)
     help_text = "size of a log segment (default: 64 MiB)"

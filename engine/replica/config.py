@@ -21,10 +21,11 @@ GROUP = 1
 class ReplicaConfig(Record):
     """Start parameters of a replica. An empty endpoint is a socket in the data directory.
 
-    `initial_members` are the founding members by ID; they are only used at the first start. `via`
-    maps addresses to other ones that reach the same server. `token` is the path of the token file
-    or of the key directory, for TCP. `advertised` are the addresses given to peers, clients and
-    administrators, if they differ from the addresses that the replica listens on.
+    `initial_members` are the founding members by ID; after the first start they only name addresses
+    at which to look for members that have moved. `via` maps addresses to other ones that reach the
+    same server. `token` is the path of the token file or of the key directory, for TCP.
+    `advertised` are the addresses given to peers, clients and administrators, if they differ from
+    the addresses that the replica listens on.
     """
 
     folder: str
