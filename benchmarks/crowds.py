@@ -341,6 +341,7 @@ def parse_options() -> argparse.Namespace:
 
 def main() -> int:
     options = parse_options()
+    os.environ["ENGINE_LOG_ALL"] = "1"  # the slowest iteration of each phase is read from the log
     with harness.work_folder(options.folder, "crowds") as work:
         workload = ManyWatchesWorkload(options, work)
         try:

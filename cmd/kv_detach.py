@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import select
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from typing import IO
 
 POLL_MS = 200
 """Interval at which the supervisor's log is read."""
+INFO_LINE = re.compile(r"^engine: \S+ INFO .*\n", re.MULTILINE)
 
 
 def start_detached(argv: list[str], folder: str, as_json: bool) -> int:
@@ -24,6 +26,7 @@ def start_detached(argv: list[str], folder: str, as_json: bool) -> int:
     """
     from engine.kv.admin.supervisor import open_log
     from engine.kv.cluster_config import create_directory, unusable_directory_error
+    from engine.runtime.systemd import without_systemd
 
     create_directory(folder)
     name = os.path.join(folder, "up.log")
@@ -39,6 +42,7 @@ def start_detached(argv: list[str], folder: str, as_json: bool) -> int:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=log,
+            env=without_systemd(os.environ),
             start_new_session=True,
         )
         assert process.stdout is not None
@@ -73,8 +77,9 @@ def _forward_until_serving(results: IO[bytes], messages: IO[bytes], as_json: boo
 
 
 def _copy_messages(messages: IO[bytes]) -> bool:
-    """Print what was logged since the last call and return whether there was anything."""
-    text = messages.read().decode(errors="replace")
+    """Print the warnings and errors that were logged since the last call, and return whether there
+    were any."""
+    text = INFO_LINE.sub("", messages.read().decode(errors="replace"))
     with suppress(OSError):  # the log file contains them as well
         sys.stderr.write(text)
         sys.stderr.flush()

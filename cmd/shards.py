@@ -6,11 +6,11 @@ import os
 import signal
 from argparse import Namespace
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
-from engine_cmd import kv_redis
+from engine_cmd import health_flags, kv_redis
 from engine_cmd.flags import (
     CommandGroup,
     Parser,
@@ -72,33 +72,47 @@ def up(argv: list[str]) -> int:
     parser.flag("--detach", "return once all groups serve")
     parser.flag("--yes", "shard a store that has keys")
     parser.flag("--json", "print one JSON object once all groups serve")
+    health_flags.group_flag(parser)
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)
+    from engine.runtime.health import Health
+    from engine.runtime.stderr_log import log_info
+    from engine.runtime.systemd import SystemdNotifier
     from engine.shards import local_store
 
     folder = os.path.abspath(flags.dir)
     groups = _choose_groups(folder, flags)
     parent = 0 if flags.detach else os.getpid()
     paths = {local_store.group_folder(folder, group): flags.replicas for group in groups}
-    redis = {
-        local_store.group_folder(folder, group): kv_redis.flags_of_group(flags, group)
-        for group in groups
-    }
+    options = {local_store.group_folder(folder, group): _up_flags(flags, group) for group in groups}
     paths[local_store.controllers_folder(folder)] = min(flags.replicas, 3)
-    with _TerminationSignals() as signals:
-        processes = local_store.start_stores(paths, redis, parent)
+    options[local_store.controllers_folder(folder)] = health_flags.flags_of_group(flags, None)
+    if flags.detach:
+        os.environ.pop("NOTIFY_SOCKET", None)  # this process is no service
+    health = Health("starting the groups")
+    with _TerminationSignals() as signals, SystemdNotifier(health) as systemd:
+        processes = local_store.start_stores(paths, options, parent)
         try:
             configuration = local_store.set_up_sharding(folder, flags.shards, SHARDS)
-            addresses = {process.folder: process.redis_addresses for process in processes}
-            _print_started(flags, folder, configuration, addresses)
+            _print_started(flags, folder, configuration, processes)
             if not flags.detach:
+                health.suspend(f"{len(groups)} groups are up")
+                log_info(f"started: sharded store in {folder}, pid {os.getpid()}")
+                systemd.ready()
                 signals.wait(processes)
+                systemd.stopping()
+                log_info(f"stopping: sharded store in {folder}")
         finally:
             if not flags.detach:
                 for process in processes:
                     process.stop()
                 local_store.stop_groups_after(folder, groups[-1])
     return 0
+
+
+def _up_flags(flags: Namespace, group: int) -> list[str]:
+    """Return the flags of `engine kv up` for the ports of a group. Raises EngineError."""
+    return [*kv_redis.flags_of_group(flags, group), *health_flags.flags_of_group(flags, group)]
 
 
 def _choose_groups(folder: str, flags: Namespace) -> list[int]:
@@ -146,23 +160,26 @@ def _print_started(
     flags: Namespace,
     folder: str,
     configuration: ShardConfiguration,
-    redis_addresses: Mapping[str, list[str]],
+    processes: Sequence[StoreProcess],
 ) -> None:
-    from engine.shards.local_store import group_folder
+    from engine.shards.local_store import controllers_folder, group_folder
 
-    redis = {
-        group: redis_addresses.get(group_folder(folder, group), [])
-        for group in configuration.groups
-    }
+    names = {group_folder(folder, group): str(group) for group in configuration.groups}
+    names[controllers_folder(folder)] = "controller"
+    stores = {names[process.folder]: process for process in processes if process.folder in names}
+    redis = {name: one.redis_addresses for name, one in stores.items() if one.redis_addresses}
+    health = {name: one.health_addresses for name, one in stores.items() if one.health_addresses}
     if flags.json:
-        redis_json = {str(group): addresses for group, addresses in redis.items() if addresses}
-        result = {"dir": folder, **_configuration_json(configuration)}
-        print_json({**result, "redis": redis_json} if redis_json else result)
+        ports = {key: found for key, found in (("redis", redis), ("health", health)) if found}
+        print_json({"dir": folder, **_configuration_json(configuration), **ports})
         return
     for group, endpoints in configuration.groups.items():
-        count = configuration.owners.count(group)
-        suffix = f", Redis clients at {','.join(redis[group])}" if redis[group] else ""
+        count, name = configuration.owners.count(group), str(group)
+        suffix = f", Redis clients at {','.join(redis[name])}" if name in redis else ""
+        suffix += f", probes at {','.join(health[name])}" if name in health else ""
         print(f"group {group} with {count} shards at {','.join(endpoints.clients)}{suffix}")
+    if "controller" in health:
+        print(f"controller with probes at {','.join(health['controller'])}")
     print(f"engine shards status --dir {flags.dir}", flush=True)
 
 
@@ -185,14 +202,15 @@ def join(argv: list[str]) -> int:
     parser.add_argument("group", metavar="GROUP", nargs="*", type=int)
     _replicas_option(parser)
     parser.flag("--json", "print one JSON object, also for errors")
+    health_flags.group_flag(parser)
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)
     from engine.shards import local_store
 
     groups = flags.group
     if not groups:
-        redis = kv_redis.flags_of_group(flags, local_store.group_numbers(flags.dir)[-1] + 1)
-        groups = [local_store.add_group(flags.dir, flags.replicas, redis)]
+        options = _up_flags(flags, local_store.group_numbers(flags.dir)[-1] + 1)
+        groups = [local_store.add_group(flags.dir, flags.replicas, options)]
     known = local_store.group_numbers(flags.dir)
     for group in groups:
         if group not in known:

@@ -14,7 +14,7 @@ import os
 import stat
 
 from engine.errors import RefusedError
-from engine.runtime.stderr_log import log_line
+from engine.runtime.stderr_log import log_warning
 from engine.wire.addresses import private_address
 
 
@@ -91,7 +91,7 @@ def remove_socket_directory(path: str) -> None:
     except FileNotFoundError:
         pass  # a cleaner has removed it
     except OSError as error:
-        log_line(f"{path} could not be removed: {error.strerror}")
+        log_warning(f"{path} could not be removed: {error.strerror}")
 
 
 def has_listener(address: str) -> bool:

@@ -9,9 +9,11 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable
+from contextlib import ExitStack, closing
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any, Protocol
 
+from engine import __version__
 from engine.errors import EngineError
 from engine.raft.config import MILLISECOND, RaftConfig
 from engine.raft.leader import Leader
@@ -22,14 +24,19 @@ from engine.replica.bootstrap import check_members, open_log
 from engine.replica.client_messages import MemberStatus, Status
 from engine.replica.command_log import CommandLogHandler
 from engine.replica.config import GROUP, ReplicaConfig
+from engine.replica.event_log import EventLog, log_findings
+from engine.replica.readiness import Readiness
 from engine.replica.replica_server import ReplicaServer
 from engine.replica.request_handler import RequestHandler
 from engine.replica.server import recover
 from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
+from engine.runtime.health import Health
+from engine.runtime.probe_server import ProbeServer
 from engine.runtime.process_activity import own_usage
 from engine.runtime.server_loop import new_incarnation, run
-from engine.runtime.stderr_log import log_event
+from engine.runtime.stderr_log import log_error, log_info
+from engine.runtime.systemd import SystemdNotifier
 from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
 from engine.storage.member_dir import MemberDirectory
 from engine.storage.snapshots import SnapshotStore
@@ -46,6 +53,8 @@ BUSY_POLL_US = 400
 about as long as writing an entry to disk."""
 SLOW_ITERATION: Nanos = 10 * MILLISECOND
 """Longer iterations of the event loop are counted and logged."""
+CHECK_INTERVAL: Nanos = 100 * MILLISECOND
+"""Interval at which readiness and peers are checked."""
 ENDPOINTS = {"peers": "replica", "clients": "client", "admin": "admin"}
 """Role of those who connect to each endpoint; `ReplicaConfig` has the addresses."""
 
@@ -70,12 +79,18 @@ class ReplicaProcess(ReplicaServer):
     clients = ""
     gateway: Gateway | None = None
     iterations = slow_iterations = elections_won = 0
+    _check_at: Nanos = 0
     _error_check_at: Nanos = 0
-    _reported_errors: frozenset[str] = frozenset()
     _membership: Any = None
     _role: Any = None
-    _was_disk_full = False
+    _leader = 0
     _may_busy_poll = True
+
+    def monitor(self, health: Health) -> None:
+        """Log events from here on, and report to `health`. Must precede the first iteration."""
+        self.health, self.readiness = health, Readiness(self.raft)
+        self.event_log = EventLog(self.raft, self.environment.is_connected)
+        self._retained = self.raft.snapshots.retained
 
     # --- event loop ------------------------------------------------------------------------------
 
@@ -92,13 +107,12 @@ class ReplicaProcess(ReplicaServer):
         if self.gateway is not None:
             wake_at = earliest(wake_at, self.gateway.next_wakeup)
         self.iterations += 1
-        if started_at >= self._error_check_at:
-            self._error_check_at = started_at + SECOND
-            self._log_connection_errors()
+        if started_at >= self._check_at:
+            self._check(started_at)
         duration = monotonic_ns() - started_at
         if duration > SLOW_ITERATION:
             self.slow_iterations += 1
-            log_event(f"event loop blocked for {duration / MILLISECOND:.0f} ms")
+            self.event_log.on_slow_iteration(duration)
         return wake_at
 
     def _defer_acks(self) -> None:
@@ -109,35 +123,32 @@ class ReplicaProcess(ReplicaServer):
 
     def apply_ready(self, ready: Ready) -> None:
         super().apply_ready(ready)
-        membership, is_full = self.raft.membership, self.raft.disk_full
+        raft, membership = self.raft, self.raft.membership
         if self._membership is not membership.current:
             self._membership = membership.current
             peers = [membership.links[member].principal for member in membership.peers]
             self.environment.keep_connected(peers)
-        if self.raft.role is not self._role:
-            self._log_role_change()
-        if self._was_disk_full is not is_full:
-            self._was_disk_full = is_full
-            text = "disk full: new entries are refused" if is_full else "disk space available again"
-            log_event(text)
+        if raft.role is not self._role or raft.leader != self._leader:
+            self.elections_won += raft.role is not self._role and type(raft.role) is Leader
+            self._role, self._leader = raft.role, raft.leader
+            self.event_log.on_leader_change()
+        if raft.snapshots.retained is not self._retained:
+            self._retained = raft.snapshots.retained
+            self.event_log.on_snapshot(from_leader=self.applied_index < self._retained[0].last)
+        if raft.disk_full:
+            self.event_log.on_disk_full(raft.now)
 
-    def _log_connection_errors(self) -> None:
-        """Log each connection or authentication error once, for the administrator."""
-        errors = [str(refusal) for refusal in self.environment.connection_errors.values()]
-        errors += [listener.warning for listener in self.environment.listeners]
-        for text in errors:
-            if text and text not in self._reported_errors:
-                log_event(text)
-        self._reported_errors = frozenset(errors)
-
-    def _log_role_change(self) -> None:
-        """Log when this member becomes leader or steps down."""
-        raft, previous, self._role = self.raft, self._role, self.raft.role
-        if type(raft.role) is Leader:
-            self.elections_won += 1
-            log_event(f"member {raft.node_id} became leader in term {raft.term}")
-        elif type(previous) is Leader:
-            log_event(f"member {raft.node_id} stepped down in term {raft.term}")
+    def _check(self, now: Nanos) -> None:
+        """Report the health, and log what has changed since the last check."""
+        self._check_at, environment = now + CHECK_INTERVAL, self.environment
+        self.health.report(*self.readiness.check(self.applied_index, now))
+        self.event_log.on_fsyncs(*environment.take_fsync_durations())
+        if now >= self._error_check_at:
+            self._error_check_at = now + SECOND
+            errors = [str(refusal) for refusal in environment.connection_errors.values()]
+            errors += [listener.warning for listener in environment.listeners]
+            self.event_log.on_connection_errors(errors)
+        self.event_log.check(now)
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
         self.environment.send_encoded(kind, messages)
@@ -235,7 +246,12 @@ def serve(
     listeners: list[ClientListener] = []
     environment: DurableEnvironment | None = None
     trace: Trace | None = None
+    health, reporters, addresses = Health("loading"), ExitStack(), {}
     try:
+        systemd = reporters.enter_context(SystemdNotifier(health))
+        if config.health is not None:
+            probes = ProbeServer(config.health, health, reuse_port=config.health_is_reserved)
+            addresses["health"] = reporters.enter_context(closing(probes)).address
         log = open_log(member_dir, config)
         snapshots = SnapshotStore(member_dir.log, GROUP)
         recovered, retained = recover(GROUP, log, snapshots)
@@ -250,7 +266,6 @@ def serve(
         state = None
         if retained:
             state = request_handler.read_snapshot(snapshot_chunks(snapshots, retained[0].last))
-        addresses = {}
         for name, advertised in zip(ENDPOINTS, config.advertised, strict=True):
             endpoint = _open_listener(name, member_dir, config, request_handler.bulk_kind)
             listeners.append(endpoint)
@@ -280,10 +295,9 @@ def serve(
             trace = event_trace.Trace(config.trace)
             event_trace.attach_trace(replica, trace)
         replica.restore_newest_snapshot(state)
-        for finding in log.findings:
-            log_event(str(finding))
-        name, peers = f"member {member} serves", addresses["peers"]
-        run(replica, environment, name, peers, config.as_json, member=member, **addresses)
+        log_findings(log.findings)
+        replica.monitor(health)
+        _run(replica, systemd, addresses, config.as_json)
         if trace is not None:
             trace.close()
     except OSError as error:
@@ -298,6 +312,44 @@ def serve(
             for listener in listeners:
                 listener.close()
         member_dir.close()
+        reporters.close()
+
+
+def _run(
+    replica: ReplicaProcess, systemd: SystemdNotifier, addresses: dict[str, str], as_json: bool
+) -> None:
+    """Announce a replica that has loaded its data, and run it until a signal arrives."""
+    raft, member = replica.raft, replica.raft.node_id
+
+    def on_started() -> None:
+        probes = f", probes at http://{addresses['health']}" if "health" in addresses else ""
+        log_info(
+            f"started: member {member}, version {__version__}, pid {os.getpid()}, term "
+            f"{raft.term}, log up to entry {raft.log.last}{probes}"
+        )
+        # Without waiting for a leader: the first replica of a group starts alone.
+        systemd.ready()
+
+    name, peers = f"member {member} serves", addresses["peers"]
+    try:
+        run(
+            replica,
+            replica.environment,
+            name,
+            peers,
+            as_json,
+            on_started,
+            member=member,
+            **addresses,
+        )
+    except Exception as error:
+        log_error(f"stopping: member {member} has failed: {error}")
+        raise
+    finally:
+        replica.health.suspend("stopping")
+        replica.event_log.close()
+    systemd.stopping()
+    log_info(f"stopping: member {member} has received a signal")
 
 
 def _open_listener(

@@ -98,6 +98,16 @@ class DurableEnvironment(SocketEnvironment):
         if peers:
             super().defer_wakeup()
 
+    def take_fsync_durations(self) -> tuple[Nanos, Nanos]:
+        """Return the duration of the longest sync since the last call, and the age of the one in
+        progress."""
+        return self._fsync_thread.take_durations()
+
+    def is_connected(self, address: str) -> bool:
+        """Return whether the peer at this address has accepted a connection that is still open."""
+        dialer = self._peers.get(address)
+        return dialer is not None and dialer.link is not None
+
     def start(self, job: Job) -> None:
         self._background_thread.submit(job)
 

@@ -31,7 +31,7 @@ class Health:
         self._report = (monotonic(), is_ready, status)
 
     def suspend(self, status: str) -> None:
-        """Record that the loop has ended on purpose."""
+        """Record that no loop runs, on purpose, so that no reports are expected."""
         self._report = (None, False, status)
 
     def liveness(self) -> tuple[bool, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+from collections.abc import Callable
 from time import monotonic_ns
 
 from engine.runtime.gc_control import GcControl
@@ -33,11 +34,13 @@ def run(
     name: str,
     address: str,
     as_json: bool,
+    on_started: Callable[[], None] | None = None,
     **details: object,
 ) -> None:
     """Announce the server, then serve until SIGINT or SIGTERM, and return.
 
     The announcement is one sentence on stderr, or one JSON object on stdout, with `details`.
+    `on_started` is called after it.
     """
     raise_descriptor_limit()
     ended: list[int] = []
@@ -47,6 +50,8 @@ def run(
             print(json.dumps({"address": address, "pid": os.getpid(), **details}), flush=True)
         else:
             log_line(f"{name} at {address}")
+        if on_started is not None:
+            on_started()
         with GcControl() as collections:
             while not ended:
                 wake_at = server.run_once()

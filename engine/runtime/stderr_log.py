@@ -68,9 +68,9 @@ class ThrottledLog:
             self._worst = (size, text)
         self.flush()
 
-    def flush(self) -> None:
-        """Log the counted events, unless the last line is recent."""
-        if self._count and (now := monotonic()) >= self._next_line_at:
+    def flush(self, *, force: bool = False) -> None:
+        """Log the counted events; without `force` only if the last line is not recent."""
+        if self._count and ((now := monotonic()) >= self._next_line_at or force):
             others = self._count - 1
             self._log(self._worst[1] + (f" (and {others} more like it)" if others else ""))
             self._next_line_at, self._count, self._worst = now + REPEAT_SECONDS, 0, (0, "")

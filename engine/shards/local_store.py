@@ -91,6 +91,8 @@ class StoreProcess:
         self._process: subprocess.Popen[bytes] | None = None
         self.redis_addresses: list[str] = []
         """Addresses of the replicas for Redis clients, once the store serves."""
+        self.health_addresses: list[str] = []
+        """Addresses of the replicas for HTTP probes, once the store serves."""
         create_directory(folder)
         if supervisor_pid(folder):
             return
@@ -118,8 +120,9 @@ class StoreProcess:
         if "replicas" not in result:
             reason = result.get("error") or f"see {self.folder}/up.log"
             raise ConnectionFailed(f"The store in {self.folder} did not start: {reason}")
-        addresses = [replica.get("redis", "") for replica in result["replicas"]]
-        self.redis_addresses = [address for address in addresses if address]
+        replicas = result["replicas"]
+        self.redis_addresses = [replica["redis"] for replica in replicas if "redis" in replica]
+        self.health_addresses = [replica["health"] for replica in replicas if "health" in replica]
 
     @property
     def has_ended(self) -> bool:

@@ -13,7 +13,9 @@ from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.admin.cluster_control import get_statuses, is_listening
 from engine.kv.admin.startup_progress import ReplicaProgress, StartupProgress
 from engine.kv.cluster_config import ReplicaInfo
-from engine.runtime.stderr_log import log_line
+from engine.runtime.health import Health
+from engine.runtime.stderr_log import log_info, log_warning
+from engine.runtime.systemd import SystemdNotifier
 
 if TYPE_CHECKING:
     from engine.kv.admin.supervisor import ReplicaSupervisor
@@ -71,7 +73,8 @@ def run_until_signal(
 ) -> None:
     """Run a cluster until SIGINT or SIGTERM, and call `on_leader` once it has a leader. Raises
     EngineError if the startup fails."""
-    with SignalReceiver() as signals:
+    health = Health("waiting for a leader")
+    with SignalReceiver() as signals, SystemdNotifier(health) as systemd:
         start: ClusterStart | None = ClusterStart(supervisor)
         while not (received := signals.pop_received()) & {signal.SIGINT, signal.SIGTERM}:
             if signal.SIGHUP in received:
@@ -82,7 +85,14 @@ def run_until_signal(
                 if start.has_leader():
                     on_leader(supervisor)
                     start = None
+                    log_info(f"started: supervisor of {supervisor.folder}, pid {os.getpid()}")
+                    systemd.ready()
+            if start is None:
+                running = sum(1 for child in supervisor.children.values() if child.pid)
+                health.report(True, f"{running} of {len(supervisor.children)} replicas run")
             supervisor.wait(seconds, signals.wakeup_fd)
+        systemd.stopping()
+        log_info("stopping: the supervisor has received a signal")
 
 
 class ClusterStart:
@@ -140,7 +150,7 @@ class ClusterStart:
             )
         if now >= self._next_message_at:
             self._next_message_at = now + MESSAGE_SECONDS
-            log_line(f"no leader yet, after {waited:.0f} s: {summary}")
+            log_warning(f"no leader yet, after {waited:.0f} s: {summary}")
 
     def _progress_of(self, replica: ReplicaInfo, statuses: dict[int, Status]) -> ReplicaProgress:
         child = self._supervisor.children[replica.id]

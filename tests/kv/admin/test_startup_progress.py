@@ -30,7 +30,7 @@ class StartHarness:
         for number, child in self.children.items():
             child.process = SimpleNamespace(pid=1000 + number)  # type: ignore[assignment]
         monkeypatch.setattr(lifecycle, "monotonic", lambda: self.now)
-        monkeypatch.setattr(lifecycle, "log_line", self.notes.append)
+        monkeypatch.setattr(lifecycle, "log_warning", self.notes.append)
         monkeypatch.setattr(lifecycle, "get_statuses", lambda _: self.statuses)
         monkeypatch.setattr(lifecycle, "is_listening", lambda replica: replica.id in self.statuses)
         monkeypatch.setattr(ReplicaProgress, "of_process", self.of_process)

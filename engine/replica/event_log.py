@@ -1,0 +1,163 @@
+"""Log lines of a replica for its operator; docs/running.md lists them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from engine.raft.config import MILLISECOND
+from engine.raft.leader import Leader
+from engine.raft.membership import Member
+from engine.raft.node import NO_NODE, Raft
+from engine.runtime.stderr_log import ThrottledLog, log_error, log_info, log_warning
+from engine.sansio import SECOND, Nanos
+from engine.storage.recovery import Finding
+
+LONG_DELAY: Nanos = 100 * MILLISECOND
+"""An fsync or an iteration of the event loop that takes longer is a warning: it is close to the
+election timeout."""
+HUNG_FSYNC: Nanos = 5 * SECOND
+"""Time after which an fsync is logged although it has not finished."""
+SETTLE_TIME: Nanos = SECOND
+"""Time for which a peer must be unreachable, or a full disk have space, before that is logged."""
+
+
+def log_findings(findings: Iterable[Finding]) -> None:
+    """Log what the recovery of the write-ahead log has found."""
+    for finding in findings:
+        if finding.damage:
+            log_error(f"log damaged: no vote until the leader has sent what is missing: {finding}")
+        else:
+            log_info(f"torn write dropped: it was never acknowledged: {finding}")
+
+
+class EventLog:
+    """Logs the changes of a Raft node. `is_connected` tests the connection to a peer's address."""
+
+    def __init__(self, raft: Raft, is_connected: Callable[[str], bool]) -> None:
+        self._raft, self._is_connected = raft, is_connected
+        self._leader = self._last_leader = (NO_NODE, 0)
+        """Leader and term: the current ones, and the last that were known."""
+        self._members = raft.membership.current
+        self._full_at: Nanos | None = None
+        """Time when the disk was last seen full; None once its free space was logged."""
+        self._silent_since: dict[int, Nanos] = {}
+        self._unreachable: dict[int, bool] = {}
+        """Peers that were logged as unreachable, and whether their connection has closed."""
+        self._errors: frozenset[str] = frozenset()
+        self._fsync_hangs = False
+        self._short_stalls, self._long_stalls = ThrottledLog(log_info), ThrottledLog()
+        self._taken, self._slow_fsyncs = ThrottledLog(log_info), ThrottledLog()
+
+    # --- events ----------------------------------------------------------------------------------
+
+    def on_leader_change(self) -> None:
+        """Log the loss or the election of a leader, if there was one."""
+        raft = self._raft
+        (leader, term), self._leader = self._leader, (raft.leader, raft.term)
+        if (leader, term) == self._leader:
+            return
+        if leader == raft.node_id:
+            log_warning(f"leader lost: member {leader} stepped down in term {raft.term}")
+        elif leader and not raft.leader:
+            log_warning(f"leader lost: member {leader} was the leader in term {term}")
+        if not raft.leader:
+            return
+        event = "leader reachable again" if self._leader == self._last_leader else "leader elected"
+        verb = "became leader" if raft.leader == raft.node_id else "is the leader"
+        log_info(f"{event}: member {raft.leader} {verb} in term {raft.term}")
+        self._last_leader = self._leader
+
+    def on_disk_full(self, now: Nanos) -> None:
+        if self._full_at is None:
+            log_error("disk full: new entries are refused")
+        self._full_at = now
+
+    def on_snapshot(self, *, from_leader: bool) -> None:
+        """Log the newest snapshot."""
+        snapshot = self._raft.snapshots.retained[0]
+        details = f"up to entry {snapshot.last}, {snapshot.size} bytes"
+        if from_leader:
+            log_info(f"snapshot installed: {details}")
+        else:
+            self._taken.log(f"snapshot taken: {details}")
+
+    def on_slow_iteration(self, duration: Nanos) -> None:
+        stalls = self._long_stalls if duration > LONG_DELAY else self._short_stalls
+        stalls.log(f"event loop blocked for {duration / MILLISECOND:.0f} ms", duration)
+
+    def on_fsyncs(self, longest: Nanos, unfinished: Nanos) -> None:
+        """Log the longest of the latest fsyncs and the one in progress, if they are slow."""
+        if longest > LONG_DELAY:
+            self._slow_fsyncs.log(f"slow fsync: took {longest / MILLISECOND:.0f} ms", longest)
+        if unfinished > HUNG_FSYNC and not self._fsync_hangs:
+            log_error(f"slow fsync: not finished after {unfinished / MILLISECOND:.0f} ms")
+        self._fsync_hangs = unfinished > HUNG_FSYNC
+
+    def on_connection_errors(self, errors: Iterable[str]) -> None:
+        """Log each of the current connection or authentication errors once."""
+        before, self._errors = self._errors, frozenset(filter(None, errors))
+        for text in sorted(self._errors - before):
+            log_warning(text)
+
+    # --- regular checks --------------------------------------------------------------------------
+
+    def check(self, now: Nanos) -> None:
+        """Log changes of the disk, the members and the peers, and events that were held back."""
+        raft = self._raft
+        if raft.disk_full:
+            self.on_disk_full(now)
+        elif self._full_at is not None and now - self._full_at > SETTLE_TIME:
+            self._full_at = None
+            log_info("disk space available again")
+        self._check_members()
+        for member in raft.membership.current.members:
+            if member.id != raft.node_id:
+                self._check_peer(member, now)
+        for throttled in self._throttled_logs():
+            throttled.flush()
+
+    def close(self) -> None:
+        """Log all events that were held back."""
+        self._check_members()
+        for throttled in self._throttled_logs():
+            throttled.flush(force=True)
+
+    def _throttled_logs(self) -> tuple[ThrottledLog, ...]:
+        return self._short_stalls, self._long_stalls, self._taken, self._slow_fsyncs
+
+    def _check_members(self) -> None:
+        """Log a membership change once it is committed."""
+        membership = self._raft.membership
+        if membership.current is self._members or membership.index > self._raft.commit_index:
+            return
+        before, self._members = self._members, membership.current
+        for member in self._members.members:
+            if (old := before.member(member.id)) != member:
+                event = "member added" if old is None else "member changed"
+                log_info(f"{event}: member {member.id} at {member.address}, {member.role}")
+        for member in before.members:
+            if self._members.member(member.id) is None:
+                log_info(f"member removed: member {member.id} at {member.address}")
+
+    def _check_peer(self, peer: Member, now: Nanos) -> None:
+        """Log that a peer is unreachable, or reachable again. Only a leader expects replies, so
+        others go by the connection."""
+        raft, role, name = self._raft, self._raft.role, f"member {peer.id} at {peer.address}"
+        is_closed = not self._is_connected(peer.address)
+        if is_closed or (isinstance(role, Leader) and not role.is_alive(peer.id)):
+            if peer.id in self._unreachable:
+                self._unreachable[peer.id] |= is_closed
+            elif now - self._silent_since.setdefault(peer.id, now) > SETTLE_TIME:
+                self._unreachable[peer.id] = is_closed
+                log_warning(
+                    f"peer unreachable: {name}: no {'connection' if is_closed else 'reply'}"
+                )
+            return
+        self._silent_since.pop(peer.id, None)
+        # A connection stays open for a while after the network has failed, which proves nothing.
+        has_replied = role.match_index(peer.id) if isinstance(role, Leader) else 0
+        if peer.id in self._unreachable and (
+            self._unreachable[peer.id] or has_replied or raft.leader == peer.id
+        ):
+            del self._unreachable[peer.id]
+            log_info(f"peer reachable again: {name}")
