@@ -10,6 +10,7 @@ from time import monotonic_ns
 
 from engine.runtime.gc_control import GcControl
 from engine.runtime.limits import raise_descriptor_limit
+from engine.runtime.self_restart import RestartRequested
 from engine.runtime.stderr_log import log_line
 from engine.sansio import Environment, Nanos, Server
 from engine.static_typing import Protocol
@@ -58,6 +59,10 @@ def run(
                 if collections.due:
                     collections.collect()
                 environment.wait(wake_at)
+    except RestartRequested as restart:
+        if not ended:  # a signal to stop takes precedence
+            restart.addresses = details
+            raise
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
