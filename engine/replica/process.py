@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -27,16 +27,15 @@ from engine.replica.config import GROUP, ReplicaConfig
 from engine.replica.event_log import EventLog, log_findings
 from engine.replica.readiness import Readiness
 from engine.replica.replica_server import ReplicaServer
+from engine.replica.reporting import Reporting, reporting
 from engine.replica.request_handler import RequestHandler
 from engine.replica.server import recover
 from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
 from engine.runtime.health import Health
-from engine.runtime.probe_server import ProbeServer
 from engine.runtime.process_activity import own_usage
 from engine.runtime.server_loop import new_incarnation, run
 from engine.runtime.stderr_log import log_error, log_info
-from engine.runtime.systemd import SystemdNotifier
 from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
 from engine.storage.member_dir import MemberDirectory
 from engine.storage.snapshots import SnapshotStore
@@ -246,12 +245,9 @@ def serve(
     listeners: list[ClientListener] = []
     environment: DurableEnvironment | None = None
     trace: Trace | None = None
-    health, reporters, addresses = Health("loading"), ExitStack(), {}
+    reporters = ExitStack()
     try:
-        systemd = reporters.enter_context(SystemdNotifier(health))
-        if config.health is not None:
-            probes = ProbeServer(config.health, health, reuse_port=config.health_is_reserved)
-            addresses["health"] = reporters.enter_context(closing(probes)).address
+        reports = reporters.enter_context(reporting(config, "loading"))
         log = open_log(member_dir, config)
         snapshots = SnapshotStore(member_dir.log, GROUP)
         recovered, retained = recover(GROUP, log, snapshots)
@@ -266,6 +262,7 @@ def serve(
         state = None
         if retained:
             state = request_handler.read_snapshot(snapshot_chunks(snapshots, retained[0].last))
+        addresses = {"health": reports.probe_address} if reports.probe_address else {}
         for name, advertised in zip(ENDPOINTS, config.advertised, strict=True):
             endpoint = _open_listener(name, member_dir, config, request_handler.bulk_kind)
             listeners.append(endpoint)
@@ -296,8 +293,8 @@ def serve(
             event_trace.attach_trace(replica, trace)
         replica.restore_newest_snapshot(state)
         log_findings(log.findings)
-        replica.monitor(health)
-        _run(replica, systemd, addresses, config.as_json)
+        replica.monitor(reports.health)
+        _run(replica, reports, addresses, config.as_json)
         if trace is not None:
             trace.close()
     except OSError as error:
@@ -316,19 +313,19 @@ def serve(
 
 
 def _run(
-    replica: ReplicaProcess, systemd: SystemdNotifier, addresses: dict[str, str], as_json: bool
+    replica: ReplicaProcess, reports: Reporting, addresses: dict[str, str], as_json: bool
 ) -> None:
     """Announce a replica that has loaded its data, and run it until a signal arrives."""
     raft, member = replica.raft, replica.raft.node_id
 
     def on_started() -> None:
-        probes = f", probes at http://{addresses['health']}" if "health" in addresses else ""
+        probes = reports.probe_address and f", probes at http://{reports.probe_address}"
         log_info(
             f"started: member {member}, version {__version__}, pid {os.getpid()}, term "
             f"{raft.term}, log up to entry {raft.log.last}{probes}"
         )
         # Without waiting for a leader: the first replica of a group starts alone.
-        systemd.ready()
+        reports.systemd.ready()
 
     name, peers = f"member {member} serves", addresses["peers"]
     try:
@@ -348,7 +345,7 @@ def _run(
     finally:
         replica.health.suspend("stopping")
         replica.event_log.close()
-    systemd.stopping()
+    reports.systemd.stopping()
     log_info(f"stopping: member {member} has received a signal")
 
 
