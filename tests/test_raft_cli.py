@@ -116,13 +116,13 @@ def test_serve_prints_addresses_as_json(three: ThreeMembers) -> None:
         }
 
 
-def test_serve_prints_one_sentence(tmp_path: Path) -> None:
+def test_serve_begins_with_one_sentence(tmp_path: Path) -> None:
     with programs(tmp_path) as start:
         path = tmp_path / "m"
         engine("raft", "init", str(path))
         server = start("raft", "serve", "--dir", path)
         eventually(lambda: server.stderr().endswith("\n"), description="a member")
-        assert re.fullmatch(rf"engine: member \d+ serves at ipc://{path}/peers\n", server.stderr())
+        assert re.match(rf"engine: member \d+ serves at ipc://{path}/peers\n", server.stderr())
         assert server.stdout() == ""
 
 

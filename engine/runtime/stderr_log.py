@@ -48,9 +48,6 @@ def _log_event(level: str, text: str) -> None:
     log_line(f"{now} {level} {' '.join(text.splitlines())}")
 
 
-log_event = log_warning
-
-
 class ThrottledLog:
     """Log of one kind of event that may repeat often: at most one line in `REPEAT_SECONDS`."""
 
