@@ -1,56 +1,122 @@
-"""Restart of a group whose members all have new addresses."""
+"""Members that move to other addresses, as processes. Each test continues with the same group."""
 
 from __future__ import annotations
 
+import shutil
 import signal
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from harness import Program, programs
-from support import engine, eventually, scaled_timeout
-from test_raft_cli import ThreeMembers
+from support import eventually, scaled_timeout
+
+from engine.errors import ConnectionFailed
+from engine.replica.client import AdminClient, CommandClient
+from engine.replica.client_messages import Status
+from engine.storage.member_dir import create_member_dir
 
 pytestmark = pytest.mark.processes
 
-
-def test_members_with_new_addresses_find_each_other(tmp_path: Path) -> None:
-    """The logs contain the old addresses; `--via` maps them until the configuration is updated."""
-    new = tmp_path / "new"
-    new.mkdir(mode=0o700)
-    with programs(tmp_path) as start:
-        three = ThreeMembers(tmp_path, start)
-        end(list(three.servers.values()))
-        addresses = {path: f"ipc://{new}/{path[-1]}" for path in three.paths}
-        initial = ",".join(
-            f"{three.members[path]}={address}" for path, address in addresses.items()
-        )
-        via = [f"--via=ipc://{path}/peers={address}" for path, address in addresses.items()]
-
-        def start_moved(*more: str) -> list[Program]:
-            return [
-                start(
-                    "raft", "serve", "--dir", path, "--listen", address, "--initial", initial, *more
-                )
-                for path, address in addresses.items()
-            ]
-
-        unreachable = start_moved()
-        for server in unreachable:
-            eventually(lambda server=server: "serves at" in server.stderr(), description="a member")
-        end(unreachable)
-        connected = start_moved(*via)
-        options = ("--cluster", three.cluster, "--timeout", str(scaled_timeout(30)))
-        assert engine("raft", "submit", "second", *options) == (0, "2\n", "")
-        adds = [f"--add={three.members[path]}={address}" for path, address in addresses.items()]
-        assert engine("raft", "members", *adds, *options).code == 0
-        assert engine("raft", "submit", "third", *options) == (0, "3\n", "")
-        end(connected)
-        start_moved()
-        assert engine("raft", "submit", "fourth", *options) == (0, "4\n", "")
+NAMES = "abc"
 
 
-def end(servers: list[Program]) -> None:
-    for server in servers:
-        server.process.send_signal(signal.SIGTERM)
-    for server in servers:
-        assert server.wait(20) == 0, server.stderr()
+class MovingGroup:
+    """Three members of `engine raft serve`; `places` are the names of their sockets for peers."""
+
+    def __init__(self, folder: Path, start: Any) -> None:
+        self.folder, self.start_program = folder, start
+        self.ids = {name: create_member_dir(str(folder / name)) for name in NAMES}
+        self.places = {name: f"{name}0" for name in NAMES}
+        self.servers: dict[str, Program] = {}
+        self.commands = 0
+        self.start(NAMES, self.initial())
+        self.check()
+
+    def address(self, place: str) -> str:
+        return f"ipc://{self.folder}/{place}"
+
+    def initial(self) -> str:
+        members = [f"{self.ids[name]}={self.address(self.places[name])}" for name in NAMES]
+        return "--initial=" + ",".join(members)
+
+    def serve(self, name: str, place: str, *flags: str) -> Program:
+        words = ("--dir", str(self.folder / name), "--listen", self.address(place), *flags)
+        server: Program = self.start_program("raft", "serve", *words)
+        return server
+
+    def start(self, names: str, *flags: str) -> None:
+        for name in names:
+            self.servers[name] = self.serve(name, self.places[name], *flags)
+
+    def stop(self, names: str) -> None:
+        for name in names:
+            self.servers[name].process.send_signal(signal.SIGTERM)
+        for name in names:
+            assert self.servers[name].wait(20) == 0, self.servers[name].stderr()
+
+    def status(self, name: str) -> Status | None:
+        try:
+            with AdminClient(self.address(f"{name}/admin"), timeout=1) as client:
+                return client.status()
+        except ConnectionFailed:
+            return None
+
+    def check(self, recorded: dict[str, str] | None = None) -> None:
+        """Wait until all members have all commands, one more included, and these addresses."""
+        clients = [self.address(f"{name}/clients") for name in NAMES]
+        places = recorded or self.places
+        addresses = {self.ids[name]: self.address(places[name]) for name in NAMES}
+
+        def all_agree() -> bool:
+            return all(
+                status is not None
+                and status.leader
+                and status.commands == self.commands
+                and {seat.id: seat.address for seat in status.seats} == addresses
+                for status in map(self.status, NAMES)
+            )
+
+        eventually(all_agree, 30, description=f"the addresses {addresses}")
+        with CommandClient(clients, timeout=scaled_timeout(30)) as client:
+            self.commands += 1
+            assert client.submit(b"command") == self.commands
+        eventually(all_agree, 30, description="the command on all members")
+
+
+@pytest.fixture(scope="module")
+def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MovingGroup]:
+    folder = tmp_path_factory.mktemp("m")
+    folder.chmod(0o700)
+    with programs(folder) as start:
+        yield MovingGroup(folder, start)
+
+
+def test_all_members_move_and_two_swap_their_addresses(group: MovingGroup) -> None:
+    group.stop(NAMES)
+    group.places = {"a": group.places["b"], "b": group.places["a"], "c": "c1"}
+    group.start(NAMES, group.initial())
+    group.check()
+    assert any("addresses recorded" in server.stderr() for server in group.servers.values())
+
+
+def test_one_member_moves_with_outdated_initial_and_its_copy_is_refused(group: MovingGroup) -> None:
+    outdated = group.initial()
+    group.stop("c")
+    shutil.copytree(group.folder / "c", group.folder / "copy")
+    old_place, group.places["c"] = group.places["c"], "c2"
+    group.start("c", outdated)
+    group.check()
+    copy = group.serve("copy", old_place, outdated)
+    assert copy.wait(30) == 6
+    assert f"already running at {group.address('c2')}" in copy.stderr()
+    group.check()
+
+
+def test_via_reaches_moved_members_without_changing_the_log(group: MovingGroup) -> None:
+    group.stop(NAMES)
+    recorded, group.places = group.places, {name: f"{name}3" for name in NAMES}
+    ways = [(group.address(recorded[name]), group.address(group.places[name])) for name in NAMES]
+    group.start(NAMES, group.initial(), *[f"--via={old}={new}" for old, new in ways])
+    group.check(recorded)

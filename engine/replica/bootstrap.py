@@ -87,7 +87,7 @@ def latest_configuration(recovered: RecoveredLog) -> Configuration:
     return decode_configuration(body)
 
 
-def check_members(member_dir: MemberDirectory, _: ReplicaConfig, recovered: RecoveredLog) -> None:
+def check_members(member_dir: MemberDirectory, recovered: RecoveredLog) -> None:
     """Refuse to start if entries are missing and no other member can supply them."""
     voters = latest_configuration(recovered).voters
     if recovered.missing_until is not None and voters == (member_dir.member,):

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 
 from engine.raft.config import MILLISECOND
 from engine.raft.leader import Leader
-from engine.raft.membership import Member
 from engine.raft.node import NO_NODE, Raft
 from engine.runtime.stderr_log import ThrottledLog, log_error, log_info, log_warning
 from engine.sansio import SECOND, Nanos
@@ -110,9 +109,8 @@ class EventLog:
             self._full_at = None
             log_info("disk space available again")
         self._check_members()
-        for member in raft.membership.current.members:
-            if member.id != raft.node_id:
-                self._check_peer(member, now)
+        for peer in raft.membership.peers:
+            self._check_peer(peer, raft.membership.links[peer].principal, now)
         for throttled in self._throttled_logs():
             throttled.flush()
 
@@ -139,25 +137,25 @@ class EventLog:
             if self._members.member(member.id) is None:
                 log_info(f"member removed: member {member.id} at {member.address}")
 
-    def _check_peer(self, peer: Member, now: Nanos) -> None:
+    def _check_peer(self, peer: int, address: str, now: Nanos) -> None:
         """Log that a peer is unreachable, or reachable again. Only a leader expects replies, so
         others go by the connection."""
-        raft, role, name = self._raft, self._raft.role, f"member {peer.id} at {peer.address}"
-        is_closed = not self._is_connected(peer.address)
-        if is_closed or (isinstance(role, Leader) and not role.is_alive(peer.id)):
-            if peer.id in self._unreachable:
-                self._unreachable[peer.id] |= is_closed
-            elif now - self._silent_since.setdefault(peer.id, now) > SETTLE_TIME:
-                self._unreachable[peer.id] = is_closed
+        raft, role, name = self._raft, self._raft.role, f"member {peer} at {address}"
+        is_closed = not self._is_connected(address)
+        if is_closed or (isinstance(role, Leader) and not role.is_alive(peer)):
+            if peer in self._unreachable:
+                self._unreachable[peer] |= is_closed
+            elif now - self._silent_since.setdefault(peer, now) > SETTLE_TIME:
+                self._unreachable[peer] = is_closed
                 log_warning(
                     f"peer unreachable: {name}: no {'connection' if is_closed else 'reply'}"
                 )
             return
-        self._silent_since.pop(peer.id, None)
+        self._silent_since.pop(peer, None)
         # A connection stays open for a while after the network has failed, which proves nothing.
-        has_replied = role.match_index(peer.id) if isinstance(role, Leader) else 0
-        if peer.id in self._unreachable and (
-            self._unreachable[peer.id] or has_replied or raft.leader == peer.id
+        has_replied = role.match_index(peer) if isinstance(role, Leader) else 0
+        if peer in self._unreachable and (
+            self._unreachable[peer] or has_replied or raft.leader == peer
         ):
-            del self._unreachable[peer.id]
+            del self._unreachable[peer]
             log_info(f"peer reachable again: {name}")

@@ -18,6 +18,7 @@ from engine.errors import EngineError
 from engine.raft.config import MILLISECOND, RaftConfig
 from engine.raft.leader import Leader
 from engine.raft.validation import ValidatingRaft
+from engine.replica.address_handler import AddressHandler
 from engine.replica.apply_loop import snapshot_chunks
 from engine.replica.batching import ALL_ACKS, BUSY_BATCH, deferrable_acks
 from engine.replica.bootstrap import check_members, open_log
@@ -74,13 +75,14 @@ class ReplicaProcess(ReplicaServer):
     """Replica that runs as a process of its own, with an address for `clients`."""
 
     environment: DurableEnvironment
+    address_handler: AddressHandler
     started_at: Nanos
     clients = ""
     gateway: Gateway | None = None
     iterations = slow_iterations = elections_won = 0
     _check_at: Nanos = 0
     _error_check_at: Nanos = 0
-    _membership: Any = None
+    _links: Any = None
     _role: Any = None
     _leader = 0
     _may_busy_poll = True
@@ -120,11 +122,15 @@ class ReplicaProcess(ReplicaServer):
         if not is_waiting and (acks := deferrable_acks(self.raft)):
             self.environment.defer_wakeup(peers=acks == ALL_ACKS)
 
+    def filter_events(self, events: list[Any]) -> list[Any]:
+        now = self.environment.now()
+        return super().filter_events(self.address_handler.filter_events(events, now))
+
     def apply_ready(self, ready: Ready) -> None:
         super().apply_ready(ready)
         raft, membership = self.raft, self.raft.membership
-        if self._membership is not membership.current:
-            self._membership = membership.current
+        if self._links is not membership.links:
+            self._links = membership.links
             peers = [membership.links[member].principal for member in membership.peers]
             self.environment.keep_connected(peers)
         if raft.role is not self._role or raft.leader != self._leader:
@@ -251,7 +257,7 @@ def serve(
         log = open_log(member_dir, config)
         snapshots = SnapshotStore(member_dir.log, GROUP)
         recovered, retained = recover(GROUP, log, snapshots)
-        check_members(member_dir, config, recovered)
+        check_members(member_dir, recovered)
         member, incarnation = member_dir.member, new_incarnation()
         settings = RaftConfig(member, GROUP, config.timeouts, replication_delay=REPLICATION_DELAY)
         settings = settings._replace(snapshots_kept=config.snapshots_kept)
@@ -283,6 +289,8 @@ def serve(
         )
         replica = ReplicaProcess(raft, environment, log, snapshots, request_handler, config.limits)
         replica.started_at, replica.clients = monotonic_ns(), addresses["clients"]
+        former = member_dir.former_member
+        replica.address_handler = AddressHandler(replica, config, addresses["peers"], former)
         if gateway is not None:
             replica.gateway, addresses["redis"] = gateway, gateway.address
             gateway.attach(replica)

@@ -28,16 +28,22 @@ def serve(
     """Run a replica until a signal stops it, with the gateway that `gateway_factory` creates, if
     any, and the request handler that `make_handler` creates. Raises NotFoundError, RefusedError,
     UsageError or another EngineError."""
+    check_quarantine(config.folder)
     path = os.path.join(relative_to_cwd(config.folder), QUARANTINE)
-    if os.path.lexists(path):
-        with open(path, encoding="utf-8", errors="replace") as file:
-            raise _quarantine_error(config.folder, file.read(1000).strip())
 
     def quarantine(reason: str) -> None:
         write_atomically(path, reason.encode() + b"\n", mode=0o600)
         raise _quarantine_error(config.folder, reason)
 
     serve_member(config, make_handler(KvStateMachine(GROUP), quarantine), gateway_factory)
+
+
+def check_quarantine(folder: str) -> None:
+    """Raise RefusedError if the replica of a folder is in quarantine."""
+    path = os.path.join(relative_to_cwd(folder), QUARANTINE)
+    if os.path.lexists(path):
+        with open(path, encoding="utf-8", errors="replace") as file:
+            raise _quarantine_error(folder, file.read(1000).strip())
 
 
 def _quarantine_error(folder: str, why: str) -> RefusedError:
