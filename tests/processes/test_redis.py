@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import subprocess
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -22,6 +23,7 @@ from redis_scripts import INCREMENT_EXISTING
 from support import ci_or_full, eventually, import_or_skip, scaled_timeout
 
 from engine.kv.client.store import Store
+from engine.kv.commands import ROWS_MAX
 from engine.redis.inline_commands import split_args
 
 pytestmark = pytest.mark.processes
@@ -74,6 +76,45 @@ def test_replies_match_redis(
             if got != expected:
                 different.append((line.strip(), expected, got))
         assert not different, "\n".join(map(str, different))
+
+
+def test_command_categories_match_redis(gateways: Addresses, redis_path: str) -> None:
+    """Redis gives categories to subcommands, which the gateway does not list."""
+
+    def names(wire: RawRedisClient, *options: str) -> set[bytes]:
+        return set(wire.call("command", "list", *options).split(b"\r\n")[2::2])
+
+    with RawRedisClient(redis_path) as theirs, RawRedisClient(gateways[1]) as ours:
+        compared = names(ours) - {name.split(b"|")[0] for name in names(theirs) if b"|" in name}
+        categories = theirs.call("acl", "cat").decode().split("\r\n")[2::2]
+        for option in [("pattern", "ge*"), *[("aclcat", name) for name in categories]]:
+            found = [names(wire, "filterby", *option) & compared for wire in (theirs, ours)]
+            assert found[0] == found[1], option
+
+
+def test_client_list_has_the_fields_of_redis(gateways: Addresses, redis_path: str) -> None:
+    def fields(wire: RawRedisClient, *command: str) -> dict[str, str]:
+        line = wire.call("client", *command).decode().split("\r\n")[1]
+        assert line.count("\n") == 1
+        return dict(field.split("=") for field in line.split())
+
+    with (
+        RawRedisClient(redis_path) as theirs,
+        RawRedisClient(gateways[1]) as ours,
+        RawRedisClient(gateways[1]) as other,
+    ):
+        own = fields(other, "info")
+        assert own.keys() >= fields(theirs, "info").keys()
+        assert (own["cmd"], own["laddr"]) == ("client|info", "{}:{}".format(*gateways[1]))
+        listed = "list", "id", own["id"]
+        eventually(lambda: fields(ours, *listed)["idle"] != "0")
+        other.call("GET", "k")
+        found = fields(ours, *listed)
+        assert (found["cmd"], found["flags"]) == ("get", "N")
+        assert int(found["idle"]) < int(found["age"])
+        other.call("multi")
+        assert fields(ours, *listed)["flags"] == "x"
+        assert b"\r\n+SETNAME <name>\r\n" in ours.call("client", "help")
 
 
 # --- Redis tools ----------------------------------------------------------------------------------
@@ -283,6 +324,34 @@ def test_leases_of_deleted_keys_are_revoked(gateways: Addresses, group: Cluster)
         assert int(wire.call("ttl", "day4")[1:-2]) > 86_000
 
 
+def test_renamed_key_expires(gateways: Addresses) -> None:
+    with RawRedisClient(gateways[1]) as wire:
+        for command in ("multi", "set brief v px 200", "rename brief renamed"):
+            wire.call(*command.split())
+        assert wire.call("exec") == b"*2\r\n+OK\r\n+OK\r\n"
+        eventually(lambda: wire.call("exists", "brief", "renamed") == b":0\r\n")
+        wire.call("set", "stored", "v", "ex", "5000")
+        earliest = time.time() + 4000
+        assert wire.call("rename", "stored", "renamed") == b"+OK\r\n"
+        assert earliest < int(wire.call("expiretime", "renamed")[1:]) <= time.time() + 5001
+
+
+def test_flushdb_deletes_more_keys_than_one_request_may(
+    gateways: Addresses, group: Cluster
+) -> None:
+    with Store(group.dir) as store, RawRedisClient(list(gateways.values())[1]) as wire:
+        for first in range(0, ROWS_MAX + 900, 900):
+            pairs = [word for n in range(first, first + 900) for word in (f"many{n}", "v")]
+            assert wire.call("mset", *pairs) == b"+OK\r\n"
+        wire.call("set", "expiring", "v", "ex", "86400")
+        lease = store.lease(86400)
+        store.put(b"\xff\xffnative", b"v", lease=lease.id)
+        assert wire.call("flushdb") == b"+OK\r\n"
+        assert store.info().keys == 0
+        eventually(lambda: store.info().leases == 1, description="only the native lease to remain")
+        lease.revoke()
+
+
 # --- random commands ------------------------------------------------------------------------------
 
 
@@ -306,6 +375,7 @@ def random_command(rng: random.Random) -> list[str]:
             ["decr", one], ["incrby", one, whole], ["decrby", one, whole], ["type", one],
             ["setex", one, "1000", value], ["ttl", one], ["persist", one],
             ["expire", one, str(rng.choice([rng.randrange(2000, 9000), 0, -5])), *flag.split()],
+            ["rename", one, two], ["renamenx", one, two],
             ["getex", one, *rng.choice(["", "persist", "ex 3000", "px x"]).split()],
             ["multi"], ["multi"], ["exec"], ["exec"], ["exec"], ["discard"], ["watch", "w"],
             ["unwatch"], ["set", "w", value], ["incr", "w"], ["get", "w"], ["append", "w", "1"],

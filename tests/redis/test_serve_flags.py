@@ -93,6 +93,36 @@ def test_groups_of_a_sharded_store_have_ports_of_their_own(flags: ServeFlags) ->
         kv_redis.flags_of_group(flags.parse("--redis", "65500"), 2)
 
 
+def test_announced_address_is_a_name_or_an_address_with_an_optional_port(flags: ServeFlags) -> None:
+    remote = ["--redis", "0.0.0.0:0", *flags.tls, *flags.keys, "--redis-cluster"]
+    for given, of_second_group in (
+        ("db1", "db1"),
+        ("db-1.example.org:7000", "db-1.example.org:7100"),
+        ("10.0.0.1:10", "10.0.0.1:110"),
+        ("[fd00::1]", "[fd00::1]"),
+        ("[fd00::1]:7000", "[fd00::1]:7100"),
+    ):
+        found = kv_redis.flags_of_group(flags.parse(*remote, "--redis-announce", given), 2)
+        assert found[2:4] == ["--redis-announce", of_second_group]
+    for given in (
+        "",
+        "db1:",
+        "db1:0",
+        "db1:65536",
+        ":1",
+        "a b",
+        "db1\n",
+        "fd00::1",
+        "rediss://db1",
+    ):
+        flags.assert_refused(UsageError, "is neither HOST", *remote, "--redis-announce", given)
+    for given in ("0.0.0.0", "[::]:1", "6379", "10.0.0.256", "[1:2]"):
+        flags.assert_refused(UsageError, "cannot connect to", *remote, "--redis-announce", given)
+    flags.assert_refused(UsageError, "only valid with --redis", "--redis-announce", "db1")
+    with pytest.raises(UsageError, match="no port 65600 for group 2"):
+        kv_redis.flags_of_group(flags.parse(*remote, "--redis-announce", "db1:65500"), 2)
+
+
 def test_invalid_flags_and_files_are_refused(flags: ServeFlags) -> None:
     certificate, key = flags.authority.paths
     both = ["--redis", "0", *flags.tls]
