@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
-from raw_redis_client import RawRedisClient, encode_command, require_program
+from raw_redis_client import RawRedisClient, encode_command
+from redis_packages import interpreter
 from shards.running_store import move_shard, sharded_store
 from support import engine, eventually, import_or_skip, run
 from test_redis import redis_cli
@@ -294,7 +294,6 @@ def test_cluster_client_covers_all_nodes(cluster: RedisStore) -> None:
     assert [line for line in lines if "Redirected" not in line] == ["OK", "OK", "1", "2"]
 
 
-IOREDIS = "ioredis@6.2.0"
 IOREDIS_PROGRAM = """
 const {Cluster} = require("ioredis");
 const [host, port] = process.argv.slice(1);
@@ -310,12 +309,10 @@ const keys = Array.from({length: 100}, (_, number) => `key${number}`);
 """
 
 
-def test_ioredis(cluster: RedisStore, tmp_path: Path) -> None:
-    npm, node = require_program("npm", "npm"), require_program("node", "nodejs")
-    installed = run([npm, "install", "--no-audit", "--no-fund", IOREDIS], cwd=tmp_path)
-    assert installed.code == 0, installed.err
+def test_ioredis(cluster: RedisStore) -> None:
+    node, environment = interpreter(".js")
     host, port = cluster.addresses[1]
-    ran = run([node, "-e", IOREDIS_PROGRAM, host, str(port)], cwd=tmp_path)
+    ran = run([*node, "-e", IOREDIS_PROGRAM, host, str(port)], env=environment)
     assert ran.code == 0, ran.err
     assert json.loads(ran.out) == [
         [f"value of key{n}" for n in range(100)],

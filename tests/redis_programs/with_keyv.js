@@ -1,0 +1,24 @@
+// keyv and @keyv/redis: values in a namespace, an iterator, and `clear()`.
+const assert = require("node:assert/strict");
+const {createKeyv} = require("@keyv/redis");
+
+async function main(url) {
+  const [users, pages] = ["users", "pages"].map((namespace) =>
+    createKeyv(url, {namespace, throwOnErrors: true}),
+  );
+  await users.set("alice", {age: 30}, 3_600_000);
+  await users.setMany([{key: "bob", value: 1}, {key: "carol", value: 2}]);
+  await pages.set("home", "hello");
+  assert.deepEqual(await users.get(["alice", "bob", "dave"]), [{age: 30}, 1, undefined]);
+  assert.ok(await users.delete("bob"));
+  const names = [];
+  for await (const [name] of users.iterator()) names.push(name);
+  assert.deepEqual(names.sort(), ["alice", "carol"]);
+  await users.clear();
+  assert.equal(await users.has("alice"), false);
+  assert.equal(await pages.get("home"), "hello");
+  await Promise.all([users.disconnect(), pages.disconnect()]);
+  console.log("ok");
+}
+
+main(process.argv[2]);
