@@ -220,6 +220,7 @@ class RoutingCore:
         request.routing_key = key
         if self.configuration is None:
             self._undecided.append(request)
+            self.now = now  # the probe's timeout counts from it, and there may have been no step
             self.find_out_whether_sharded(timeout)
         else:
             self._route(request)
