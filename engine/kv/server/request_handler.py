@@ -327,7 +327,11 @@ class KvRequestHandler(RequestHandler):
 
     def _answer_reads(self) -> None:
         """Answer confirmed reads, up to `ITERATION_ANSWER_BYTES`."""
-        answers = answer_frames(self.store.read, self._confirmed_reads, ITERATION_ANSWER_BYTES)
+        store = self.store
+        if store.next_deadline() is not None and self._is_leader:
+            store.idle_time = self.replicated_time(self.replica.environment.now()) - store.time
+        answers = answer_frames(store.read, self._confirmed_reads, ITERATION_ANSWER_BYTES)
+        store.idle_time = 0
         count = len(answers)
         batch, self._confirmed_reads = self._confirmed_reads[:count], self._confirmed_reads[count:]
         self._read_round_active = bool(self._confirmed_reads)

@@ -1,0 +1,178 @@
+"""Reads of several requests against state machines, some of which answer as an older release."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from engine.errors import RefusedError
+from engine.kv import commands as c
+from engine.kv.client import operations, reads
+from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.shard_operations import (
+    divide,
+    earlier_revision,
+    find_shard,
+    merge,
+    pack_revisions,
+)
+from engine.kv.state import old_revisions
+from engine.kv.state.event_history import Compacted
+from engine.kv.state.leases import ALL_SHARDS_LEASE
+from engine.kv.state.state_machine import KvStateMachine
+from engine.shards.group_state import split_store
+from engine.shards.log_commands import EnableSharding
+
+SECOND = 1_000_000_000
+
+
+def write(machine: KvStateMachine, *commands: c.Command) -> None:
+    frames = [(0, c.pack_frame(1, c.request(b"", 1, command))) for command in commands]
+    for frame in machine.apply(c.pack_entry(1, 5, frames)):
+        assert c.unpack_answers(frame)[1][0][0] == c.OK
+
+
+class OlderRelease(KvStateMachine):
+    """Replica that ignores the second forms of RANGE and LEASES."""
+
+    def read(self, frame: bytes) -> bytes:
+        command = c.unpack_answers(frame)[1][0]
+        if command[0] == c.RANGE:
+            command = (*command[:4], command[4] & ~c.AT_REVISION)
+        elif command[0] == c.LEASES:
+            command = c.leases(min(command[1], c.ROWS_MAX))
+        return super().read(c.pack_frame(1, command))
+
+
+def run(request: PreparedRequest, *shards: KvStateMachine) -> Any:
+    def read(machine: KvStateMachine, command: c.Command) -> Any:
+        return c.unpack_answers(machine.read(c.pack_frame(1, command)))[1][0]
+
+    shard = find_shard(request.command, len(shards))
+    if shard is not None:
+        return request.decode(read(shards[shard], request.command), 1)
+    parts = divide(request.command, len(shards), random.Random(1))
+    return request.decode(merge(request.command, list(map(read, shards, parts))), 1)
+
+
+def all_leases(*shards: KvStateMachine) -> list[Any]:
+    leases, after = [], 0
+    while after is not None:
+        found, after = run(operations.leases_after(after), *shards)
+        leases += found
+    return leases
+
+
+def get_many(machine: KvStateMachine, keys: list[bytes], between: Callable[[], None]) -> list[Any]:
+    """Read keys, and call `between` after each response."""
+    steps = reads.get_many(keys, None, lambda: 1, local=False)
+    try:
+        requests = next(steps)
+        while True:
+            requests = steps.send([(run(one, machine), between())[0] for one in requests])
+    except StopIteration as stop:
+        return list(stop.value)
+
+
+# --- leases ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("shard_count", [1, 3])
+def test_pages_of_leases_have_each_lease_once(
+    shard_count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(c, "ROWS_MAX", 4)
+    rng, shards = random.Random(1), [KvStateMachine() for _ in range(shard_count)]
+    own, shared = rng.sample(range(1, 99), 40), [ALL_SHARDS_LEASE + n for n in range(9, 0, -1)]
+    for lease in (*shared, *own):
+        for machine in shards if lease in shared else [rng.choice(shards)]:
+            write(machine, c.lease_grant(9000, lease), c.put(b"%d" % lease, b"", lease))
+    expected = [(lease, 9, 9, shard_count if lease in shared else 1) for lease in own + shared]
+    assert all_leases(*shards) == sorted(expected)
+
+
+def test_remaining_time_of_lease_shrinks_without_entries() -> None:
+    machine = KvStateMachine()
+    write(machine, c.lease_grant(9000))
+    machine.idle_time = 4 * SECOND
+    assert all_leases(machine) == [(1, 9, 5, 0)]
+    machine.idle_time = 10 * SECOND
+    assert all_leases(machine) == [(1, 9, 0.001, 0)]
+
+
+# --- older releases -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_older_release_lists_all_leases_or_is_named(
+    others: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(c, "ROWS_MAX", 2)
+    shards = [OlderRelease(), *[KvStateMachine() for _ in range(others)]]
+    write(shards[0], c.lease_grant(9000, 7), c.lease_grant(9000, 3))
+    assert [lease.id for lease in all_leases(*shards)] == [3, 7]
+    write(shards[0], c.lease_grant(9000, 5))
+    with pytest.raises(RefusedError, match="older release, which cannot list more than 2 leases"):
+        all_leases(*shards)
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_older_release_never_gives_current_value_for_a_revision(others: int) -> None:
+    shards = [*[KvStateMachine() for _ in range(others)], OlderRelease()]
+    write(shards[-1], c.put(b"k", b"v"))
+    with pytest.raises(RefusedError, match="older release, which cannot read keys at an earlier"):
+        run(operations.page("", "", revision=0), *shards)
+
+
+# --- revisions ------------------------------------------------------------------------------------
+
+
+def test_get_many_reads_one_moment_while_keys_change() -> None:
+    machine, keys = KvStateMachine(), [b"%d" % number for number in range(20)]
+    write(machine, *[c.put(key, b"first") for key in keys[::2]])
+    expected, rng = [run(operations.get(key), machine) for key in keys], random.Random(1)
+
+    def change() -> None:
+        key = rng.choice(keys)
+        write(machine, rng.choice([c.put(key, b"later"), c.delete(key)]))
+
+    assert get_many(machine, keys, change) == expected
+
+
+def test_value_older_than_history_is_readable_until_a_snapshot_is_loaded() -> None:
+    machine, restored = KvStateMachine(), KvStateMachine()
+    write(machine, c.put(b"old", b"1"), c.compact(1), c.put(b"new", b"2"))
+    write(machine, c.delete(b"old"), c.delete(b"new"))
+    assert run(reads.get_at("old", 2), machine).value == b"1"
+    restored.restore(filter(None, machine.snapshot_chunks()))
+    machine.replace_state(restored)
+    assert run(reads.get_at("new", 2), machine).value == b"2"
+    with pytest.raises(Compacted, match="the oldest one available is 3"):
+        run(reads.get_at("old", 2), machine)
+
+
+def test_replaced_records_survive_sharding() -> None:
+    machine, keys = KvStateMachine(), [b"%d" % number for number in range(9)]
+    write(machine, *[c.put(key, key) for key in keys], c.compact(9), c.delete_range(b"", b""))
+    group = split_store(machine, EnableSharding(5, 1, 3, (), True))
+    assert group is not None
+    shards = [served.machine for served in group.serving.values()]
+    assert [run(reads.get_at(key, 9), *shards).value for key in keys] == keys
+
+
+def test_read_looks_back_a_limited_number_of_events(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(old_revisions, "EVENTS_MAX", 3)
+    machine = KvStateMachine()
+    write(machine, *[c.put(b"k", b"%d" % number) for number in range(1, 10)])
+    assert run(reads.get_at("k", 6), machine).value == b"6"
+    with pytest.raises(Compacted, match="the oldest one available is 6"):
+        run(reads.get_at("k", 5), machine)
+
+
+def test_earlier_revision_is_taken_for_each_shard() -> None:
+    assert earlier_revision(7, 5) == 5
+    first, second = pack_revisions([1, 90, 3]), pack_revisions([2, 8, 3])
+    assert earlier_revision(first, second) == pack_revisions([1, 8, 3])
