@@ -14,7 +14,7 @@ from contextlib import suppress
 from operator import indexOf, itemgetter
 
 from engine.kv.state.event_history import DELETE, Compacted, HistoryEvent, matches
-from engine.kv.state.key_table import unpack_head
+from engine.kv.state.key_table import HEAD, unpack_head
 from engine.kv.state.store_state import StoreState
 
 EVENTS_MAX = 1 << 16
@@ -43,7 +43,7 @@ def changed_records(
     if lost or revision < oldest:
         raise Compacted(max(lost, default=oldest))
     return {
-        key: event[3] if event and unpack_head(event[3]).mod <= revision else None
+        key: event[3] if event and HEAD.unpack_from(event[3])[1] <= revision else None
         for key, event in changed.items()
     }
 

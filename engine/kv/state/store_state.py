@@ -22,6 +22,9 @@ Arguments = tuple[Any, ...]
 EXPIRE_KEYS_MAX = 250
 """Maximum number of keys that expiring leases delete for one entry, which takes about a
 millisecond; a lease without keys counts as one."""
+REPLACED_SLACK = 256
+"""Number of compacted revisions whose replaced records are dropped together, which is cheaper than
+dropping them with every entry."""
 
 
 class StateInfo(Record):
@@ -132,8 +135,9 @@ class StoreState:
 
     def trim_history(self) -> None:
         """Remove the oldest events until the history is within its limits."""
-        limits, replaced = self.limits, self.replaced
-        self.history.trim(limits.history_events, limits.history_bytes)
-        if replaced.events:
-            replaced.compact(self.history.compacted)
+        limits, history, replaced = self.limits, self.history, self.replaced
+        history.trim(limits.history_events, limits.history_bytes)
+        is_due = history.compacted >= min(replaced.compacted + REPLACED_SLACK, self.revision)
+        if is_due or replaced.bytes > limits.history_bytes:
+            replaced.compact(history.compacted)
             replaced.trim(limits.history_events, limits.history_bytes)

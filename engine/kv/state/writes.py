@@ -188,6 +188,7 @@ def compact(state: StoreState, arguments: Arguments) -> Answer:
         return commands.INVALID, "revision"
     state.trim_history()
     state.history.compact(arguments[0])
+    state.replaced.compact(arguments[0])
     return commands.OK, state.revision, state.history.compacted
 
 

@@ -23,6 +23,7 @@ from engine.kv.state import old_revisions
 from engine.kv.state.event_history import Compacted
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.store_state import REPLACED_SLACK
 from engine.shards.group_state import split_store
 from engine.shards.log_commands import EnableSharding
 
@@ -170,6 +171,19 @@ def test_read_looks_back_a_limited_number_of_events(monkeypatch: pytest.MonkeyPa
     assert run(reads.get_at("k", 6), machine).value == b"6"
     with pytest.raises(Compacted, match="the oldest one available is 6"):
         run(reads.get_at("k", 5), machine)
+
+
+def test_replaced_records_are_dropped_with_the_history() -> None:
+    machine = KvStateMachine()
+    machine.limits = machine.limits._replace(history_events=10, history_bytes=100_000)
+    for _ in range(1000):
+        write(machine, c.put(b"k", b"v"))
+    assert len(machine.replaced) <= 10 + REPLACED_SLACK
+    write(machine, c.put(b"a", bytes(60_000)), c.put(b"b", bytes(60_000)), c.compact(1002))
+    assert not machine.replaced
+    write(machine, c.delete(b"a"), c.delete(b"b"))
+    with pytest.raises(Compacted, match="the oldest one available is 1003"):
+        run(reads.get_at("a", 1002), machine)
 
 
 def test_earlier_revision_is_taken_for_each_shard() -> None:
