@@ -6,6 +6,7 @@ from argparse import Namespace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from engine.kv.client.json_bytes import bytes_to_json
 from engine_cmd.flags import (
     Parser,
     connection_options,
@@ -41,20 +42,10 @@ def connect(flags: Namespace) -> Store:
     return Store(cluster, **connection_options(flags))
 
 
-def json_text(data: bytes) -> str | dict[str, str]:
-    """Return text as a string, and other data as base64 in an object."""
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        from base64 import b64encode
-
-        return {"base64": b64encode(data).decode()}
-
-
 def key_value_json(found: KeyValue) -> dict[str, Any]:
     return {
-        "key": json_text(found.key),
-        "value": json_text(found.value),
+        "key": bytes_to_json(found.key),
+        "value": bytes_to_json(found.value),
         "created": found.created,
         "modified": found.modified,
         "version": found.version,

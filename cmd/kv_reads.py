@@ -10,8 +10,9 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
+from engine.kv.client.json_bytes import bytes_to_json
 from engine_cmd.flags import Parser, kv_parser, non_negative_int, print_json, print_result
-from engine_cmd.kv_client import connect, json_text, key_value_json, local_flag, parse_flags
+from engine_cmd.kv_client import connect, key_value_json, local_flag, parse_flags
 from engine_cmd.kv_values import text_bytes, write_value
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ def _get_rows(flags: Namespace) -> int:
     missing = [key for key, result in zip(flags.key, results, strict=True) if result is None]
     error = _not_found(missing, flags.revision) if missing else None
     if flags.json:
-        rows, names = map(key_value_json, found), map(json_text, map(text_bytes, missing))
+        rows, names = map(key_value_json, found), map(bytes_to_json, map(text_bytes, missing))
         print_json({"keys": list(rows), "missing": list(names), **_error_json(error)})
         return error.exit_code if error else 0
     _print_rows(flags, found, keys_only=False)
