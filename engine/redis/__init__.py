@@ -13,9 +13,11 @@ Redis' own source where there is one. In the order of reading:
 * `simple_commands`: commands that need one store request; `pending_command` collects its responses;
 * `optimistic_batches`, `txn_view`: commands that read before they write, with `strings` and
   `scripts` as their functions; `expire` maps times to live to leases;
-* `multi`: MULTI, EXEC and WATCH; `scan`: SCAN, KEYS and DBSIZE; `keyspace_commands`: those for all
-  keys that only a sharded store has; `key_pages` reads long lists of keys;
-* `connection_commands`, `info`: all commands that access no keys;
+* `script_commands`: EVAL and SCRIPT; `lua_process` sends `lua_jobs` to the child process
+  `lua_worker`, where `lua_sandbox` runs scripts with the globals of `sandbox.lua`;
+* `multi`: MULTI, EXEC and WATCH; `scan`: SCAN, KEYS and DBSIZE; `keyspace_commands`: FLUSHDB and
+  others for all keys; `key_pages` reads long lists of keys;
+* `connection_commands`, `client_commands`, `command_info`, `info`: commands that access no keys;
 * `leader_forwarder`: sends requests to the leader of the replica's own group and retries them;
   `request_buffers`, `in_flight_frame`: frames of requests before and after they are sent.
 

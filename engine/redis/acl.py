@@ -40,7 +40,7 @@ HELLO_REQUIRES_AUTH = (
 def find_unauthenticated_command(args: Sequence[bytes]) -> Command:
     """Look up a command as `find_command` does; raise CommandError unless it is allowed before
     AUTH."""
-    command = find_command(args, scripts=False)
+    command = find_command(args)
     if "no_auth" not in command.flags:
         raise CommandError(AUTH_REQUIRED)
     return command
@@ -49,15 +49,19 @@ def find_unauthenticated_command(args: Sequence[bytes]) -> Command:
 def find_read_only_command(args: Sequence[bytes]) -> Command:
     """Look up a command as `find_command` does; raise CommandError if it may write keys.
 
-    A command that accesses keys is refused unless it is marked as read-only.
+    A command that accesses keys is refused unless it is marked as read-only. So are those that
+    affect the scripts of other clients.
     """
-    command = find_command(args, scripts=False)
+    command = find_command(args)
     accesses_keys = command.run is not None or command.first_key or "movablekeys" in command.flags
     accesses_keys = accesses_keys or "write" in command.flags
     if accesses_keys and command.name != "watch" and "readonly" not in command.flags:
         name = command.name
-        raise CommandError(f"NOPERM this user has no permissions to run the '{name}' command")
-    return command
+    elif command.name == "script" and args[1].lower() in (b"flush", b"kill"):
+        name = f"script|{args[1].lower().decode()}"
+    else:
+        return command
+    raise CommandError(f"NOPERM this user has no permissions to run the '{name}' command")
 
 
 def user_name(client: Client) -> str:

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any
 
 from engine.record import Record
 from engine.redis import strings
 from engine.redis.replies import CommandError
-from engine.redis.scripts import SCRIPTS, script_digest
 from engine.redis.txn_view import TxnView
 
 CommandFunction = Callable[[TxnView, Sequence[bytes]], Any]
+EVAL_COMMANDS = {"eval", "evalsha", "eval_ro", "evalsha_ro"}
 
 
 class Command(Record):
@@ -35,7 +34,7 @@ class Command(Record):
 
     def keys(self, args: Sequence[bytes]) -> list[bytes]:
         """Return the keys among the words of a command that `find_command` has accepted."""
-        if self.name in ("eval", "evalsha"):
+        if self.name in EVAL_COMMANDS:
             count = int(args[2]) if args[2].isdigit() and len(args[2]) < 10 else 0
             return list(args[3 : 3 + count]) if 3 + count <= len(args) else []
         if not self.first_key:
@@ -92,6 +91,8 @@ _COMMANDS = (
     _ttl_command("persist", 2, "write fast", strings.persist),
     Command("evalsha", -3, "noscript movablekeys"),
     Command("eval", -3, "noscript movablekeys"),
+    Command("evalsha_ro", -3, "readonly noscript movablekeys"),
+    Command("eval_ro", -3, "readonly noscript movablekeys"),
     Command("script", -2, "noscript"),
     Command("scan", -2, "readonly"),
     Command("keys", 2, "readonly"),
@@ -125,10 +126,10 @@ _COMMANDS = (
 COMMANDS = {command.name: command for command in _COMMANDS}
 
 
-def find_command(args: Sequence[bytes], *, scripts: bool = True) -> Command:
-    """Return the command that these words call, and with `scripts` what its script does.
+def find_command(args: Sequence[bytes]) -> Command:
+    """Return the command that these words call.
 
-    Raises CommandError if there is no such command or script, or if the number of words is wrong.
+    Raises CommandError if there is no such command, or if the number of words is wrong.
     """
     name = args[0].decode("latin-1")
     command = COMMANDS.get(name.lower())
@@ -138,8 +139,6 @@ def find_command(args: Sequence[bytes], *, scripts: bool = True) -> Command:
     value_missing = command.name in ("mset", "msetnx") and count % 2 == 0
     if (command.arity > 0 and count != command.arity) or count < -command.arity or value_missing:
         raise wrong_argument_count(command.name)
-    if scripts and command.name in ("eval", "evalsha"):
-        return _find_script(command, args)
     return command
 
 
@@ -164,20 +163,3 @@ def unknown_subcommand(name: str, args: Sequence[bytes], known: Sequence[str] = 
     if subcommand.upper() in known:
         return wrong_argument_count(f"{name}|{subcommand.lower()}")
     return CommandError(f"ERR unknown subcommand '{subcommand[:128]}'. Try {name.upper()} HELP.")
-
-
-def _find_script(command: Command, args: Sequence[bytes]) -> Command:
-    """Return EVAL or EVALSHA with the function of a known script.
-
-    EVAL of an unknown text is returned unchanged, without a function, and refused when executed.
-    """
-    by_text = command.name == "eval"
-    digest = script_digest(args[1]) if by_text else args[1].decode("latin-1").lower()
-    script = SCRIPTS.get(digest)
-    if script is None:
-        if by_text:
-            return command
-        raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
-    if args[2] != b"1" or len(args) != 4 + script.arguments:
-        raise CommandError("ERR Wrong number of keys or arguments for this script")
-    return command._replace(run=partial(script.call, digest), uses_ttl=script.uses_ttl)

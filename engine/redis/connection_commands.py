@@ -13,7 +13,6 @@ from engine.redis.cluster_commands import run_cluster_command
 from engine.redis.command_info import run_command_info
 from engine.redis.command_table import unknown_subcommand, wrong_argument_count
 from engine.redis.replies import SYNTAX_ERROR, CommandError, SimpleString, VerbatimString
-from engine.redis.scripts import SCRIPTS, script_digest
 from engine.redis.strings import parse_integer
 
 if TYPE_CHECKING:
@@ -147,25 +146,6 @@ def _config(gateway: CommandGateway, client: Client, args: Args) -> Any:
     return found
 
 
-def _reject_script(_: CommandGateway, __: Client, args: Args) -> Any:
-    """Refuse an unknown script."""
-    raise CommandError(
-        "ERR scripts are not supported, except those of redis-py's locks and the others that "
-        "docs/redis.md lists"
-    )
-
-
-def _script(gateway: CommandGateway, client: Client, args: Args) -> Any:
-    """Answer SCRIPT LOAD and SCRIPT EXISTS: a known script is always loaded."""
-    subcommand = args[1].upper()
-    if subcommand == b"LOAD" and len(args) == 3:
-        digest = script_digest(args[2])
-        return digest.encode() if digest in SCRIPTS else _reject_script(gateway, client, args)
-    if subcommand == b"EXISTS" and len(args) > 2:
-        return [int(argument.decode("latin-1").lower() in SCRIPTS) for argument in args[2:]]
-    raise unknown_subcommand("script", args, ("LOAD", "EXISTS"))
-
-
 def _unwatch(_: CommandGateway, client: Client, args: Args) -> Any:
     client.watched = {}
     return OK
@@ -193,7 +173,5 @@ _HANDLERS: dict[str, Callable[[CommandGateway, Client, Args], Any]] = {
     "readonly": _ok,
     "readwrite": _ok,
     "asking": _ok,
-    "eval": _reject_script,
-    "script": _script,
     "unwatch": _unwatch,
 }

@@ -2,8 +2,9 @@
 
 Commands on the fast path are handled by `engine.kernels.resp` and never reach this module. Of the
 others, some need one request to the store (`simple_commands`), some read before they write
-(`optimistic_batches`), some go through many keys (`scan`), and most are about the connection
-(`connection_commands`). The commands of a connection are executed one after the other.
+(`optimistic_batches`), some go through many keys (`scan`), some run scripts (`script_commands`),
+and most are about the connection (`connection_commands`). The commands of a connection are executed
+one after the other.
 """
 
 from __future__ import annotations
@@ -20,13 +21,15 @@ from engine.kernels.resp import CommandBatch, ProtocolError
 from engine.kv.messages import ClientResponse
 from engine.redis import keyspace_commands, multi, replies
 from engine.redis.acl import Acl
-from engine.redis.command_table import Command, unknown_command
+from engine.redis.command_table import EVAL_COMMANDS, Command, unknown_command
 from engine.redis.connection_commands import run_connection_command
 from engine.redis.inline_commands import split_args
-from engine.redis.networking import Client, RespListener
+from engine.redis.lua_process import LuaProcess
+from engine.redis.networking import Client, RespListener, format_address
 from engine.redis.replies import CommandError, EncodedReply
 from engine.redis.request_buffers import new_request_buffer
 from engine.redis.scan import ScanCommands
+from engine.redis.script_commands import ScriptCommands
 from engine.redis.simple_commands import StoreRequest
 from engine.redis.store_access import StoreAccess
 from engine.redis.store_part import StorePart
@@ -58,7 +61,8 @@ class Gateway:
     of the token file for endpoints on TCP. `listener_factory` makes the listener. `users` may log
     in; None accepts every client. If the store is sharded, `redirects` sends clients to the
     replicas that serve their keys, as in Redis Cluster. `awaits_shards` refuses clients until the
-    store is sharded. Raises EngineError if it cannot listen.
+    store is sharded. `announce` is the address that CLUSTER and MOVED return, with port 0 for the
+    one that it listens at. Raises EngineError if it cannot listen.
     """
 
     roles = frozenset({ROLE})
@@ -75,9 +79,14 @@ class Gateway:
         listener_factory: Callable[..., RespListener] = RespListener,
         redirects: bool = False,
         awaits_shards: bool = False,
+        announce: tuple[str, int] | None = None,
     ) -> None:
         self.request_buffer, self._token = new_request_buffer(), token
-        whole_store = WholeStore(self.request_buffer, member_endpoints, token, self._on_batch_done)
+        self._lua = LuaProcess()
+        self._scripts = ScriptCommands(self, self._lua)
+        whole_store = WholeStore(
+            self.request_buffer, member_endpoints, token, self._on_batch_done, self._lua.run
+        )
         self.store: StoreAccess = whole_store
         self._attach_store = whole_store.attach
         self.scan_commands = ScanCommands(self)
@@ -89,7 +98,8 @@ class Gateway:
             reuse_port=reuse_port,
         )
         host, port = self.listener.address
-        self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self.address = format_address(host, port)
+        self.announced = format_address(announce[0], announce[1] or port) if announce else ""
         self.acl = None if users is None else Acl(users, self.listener)
         has_checks = users is not None or listener_factory is not RespListener
         self._timer_at: Nanos | None = 0 if has_checks else None
@@ -109,7 +119,7 @@ class Gateway:
     # --- listener interface -----------------------------------------------------------------------
 
     def pollables(self) -> tuple[Any, ...]:
-        return (self.listener.fileno(), *self.store.pollables())
+        return (self.listener.fileno(), self._lua.fileno(), *self.store.pollables())
 
     @property
     def counts(self) -> dict[str, int]:
@@ -119,6 +129,7 @@ class Gateway:
             "commands": self.commands,
             **self.listener.counts,
             **self.store.counts,
+            **self._lua.counts,
         }
 
     @property
@@ -133,7 +144,7 @@ class Gateway:
         if self._must_use_shards:
             return 0
         timer_at = self._timer_at if self.listener.connection_count else None
-        return earliest(self.store.next_wakeup, timer_at)
+        return earliest(self.store.next_wakeup, self._lua.next_wakeup, timer_at)
 
     @property
     def warning(self) -> str:
@@ -148,6 +159,7 @@ class Gateway:
         if self._must_use_shards:
             self._use_shards()
         self.store.receive(now)
+        self._lua.poll(now)
         if self._timer_at is not None and now >= self._timer_at:
             self._on_timer(now)
         self.listener.read_ready(now / SECOND)
@@ -173,6 +185,7 @@ class Gateway:
 
     def close(self, linger_ms: int = 0) -> None:
         self.listener.close()
+        self._lua.close()
         self.store.close()
 
     def _on_batch_done(
@@ -216,7 +229,8 @@ class Gateway:
             self.request_buffer,
             self._token,
             self._on_batch_done,
-            self.address,
+            self._lua.run,
+            self.announced or self.address,
             redirects=self._redirects,
         )
         self.scan_commands = ScanCommands(self)
@@ -292,8 +306,16 @@ class Gateway:
             command = client.find_command(args)
             if command.sharded and not self.store.is_sharded:
                 raise unknown_command(args)
-            if client.queue is not None and command.name not in multi.NEVER_QUEUED:
+            if command.name in EVAL_COMMANDS:
+                script = self._scripts.resolve(client, command, args)
+                if client.queue is None:
+                    self._scripts.evaluate(client, script, args)
+                else:
+                    multi.queue_command(self, client, script, args)
+            elif client.queue is not None and command.name not in multi.NEVER_QUEUED:
                 multi.queue_command(self, client, command, args)
+            elif command.name == "script":
+                self._scripts.script(client, args)
             elif command.run is not None:
                 self._run_key_command(client, command, args)
             elif command.name in self.scan_commands.commands:

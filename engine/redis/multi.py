@@ -12,6 +12,7 @@ from engine.kv.messages import READ
 from engine.redis import replies
 from engine.redis.command_table import Command
 from engine.redis.connection_commands import OK, run_connection_command
+from engine.redis.lua_jobs import LuaCall
 from engine.redis.optimistic_batches import TRANSACTION_KEYS_MAX, Transaction
 from engine.redis.replies import CommandError, EncodedReply
 from engine.redis.simple_commands import StoreRequest
@@ -31,7 +32,7 @@ QUEUED_BYTES_MAX = 1 << 20
 
 
 def queue_command(
-    gateway: CommandGateway, client: Client, command: Command, args: Sequence[bytes]
+    gateway: CommandGateway, client: Client, command: Command | LuaCall, args: Sequence[bytes]
 ) -> None:
     """Queue a command after MULTI. Raises CommandError if it cannot be queued; EXEC then fails."""
     assert client.queue is not None
@@ -40,6 +41,10 @@ def queue_command(
     keys = command.keys(args)
     if keys:
         gateway.store.find_part(keys)
+    if type(command) is LuaCall and command.name.startswith("evalsha"):
+        # Each text counts once, because the queue keeps it even if the cache drops it.
+        digests = (one.digest for one, _ in client.queue if type(one) is LuaCall)
+        client.queued_bytes += 0 if command.digest in digests else len(command.text)
     client.queue.append((command, args))
     client.queued_bytes += sum(map(len, args))
     client.queued_keys.update(keys)
@@ -72,7 +77,7 @@ def exec_(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> Non
     client.end_transaction()
     if queue_failed:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    key_commands = [(command, args) for command, args in queued if command.run is not None]
+    key_commands = [(command, args) for command, args in queued if _uses_store(command)]
 
     def on_done(result: Any) -> None:
         if type(result) is list:
@@ -91,17 +96,21 @@ def exec_(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> Non
         gateway.reply(client, _merge_replies(gateway, client, queued, []))
 
 
+def _uses_store(command: Command | LuaCall) -> bool:
+    return isinstance(command, LuaCall) or command.run is not None
+
+
 def _merge_replies(
     gateway: CommandGateway,
     client: Client,
-    queued: Sequence[tuple[Command, Any]],
+    queued: Sequence[tuple[Command | LuaCall, Any]],
     key_replies: list[Any],
 ) -> list[Any]:
     """Insert the replies of commands without keys between those of the transaction."""
     remaining = iter(key_replies)
     merged: list[Any] = []
     for command, args in queued:
-        if command.run is not None:
+        if _uses_store(command):
             merged.append(next(remaining))
             continue
         try:

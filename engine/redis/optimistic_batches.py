@@ -4,12 +4,15 @@ A batch reads all its keys at one moment, computes the commands' effects here, a
 one store transaction that succeeds only if the keys are unchanged. Otherwise the whole batch is
 retried. So the store needs no INCR, yet each one is applied exactly once. Transactions that use the
 same keys wait for each other and then share a batch, for example many INCRs of one key.
+
+The effects of a batch with Lua scripts are computed in the Lua process. It defers a transaction to
+a later batch if its script needs a key or a time to live that was not read.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -18,11 +21,21 @@ from engine.kv import commands
 from engine.kv.commands import EQUAL, MOD, NOT_FOUND, OK, TOO_LARGE, TXN_OPS_MAX
 from engine.kv.messages import READ, WRITE
 from engine.redis import replies
-from engine.redis.command_table import Command
+from engine.redis.command_table import Command, CommandFunction
 from engine.redis.expire import LeaseIds
+from engine.redis.lua_jobs import (
+    NOT_RUNNING,
+    Deferred,
+    JobFailure,
+    JobResult,
+    JobTransaction,
+    LuaCall,
+    LuaJob,
+    RunJob,
+)
 from engine.redis.pending_command import PendingCommand, Submit
 from engine.redis.replies import REPLY_BYTES_MAX, CommandError, EncodedReply, reply_size
-from engine.redis.txn_view import ABSENT, NO_EXPIRY, ReadValue, TxnView
+from engine.redis.txn_view import ABSENT, NO_EXPIRY, PendingWrite, ReadValue, TxnView
 from engine.sansio import SECOND, Nanos
 
 TRANSACTION_TIMEOUT: Nanos = 5 * SECOND
@@ -31,6 +44,7 @@ TRANSACTION_KEYS_MAX = TXN_OPS_MAX
 BATCH_TRANSACTIONS_MAX = 512
 BATCH_BYTES_MAX = 1 << 20
 """Maximum bytes of the arguments of all commands in a batch."""
+TOO_MANY_SCRIPT_KEYS = f"ERR a script may use at most {TRANSACTION_KEYS_MAX} keys"
 
 
 class Transaction:
@@ -43,7 +57,7 @@ class Transaction:
 
     def __init__(
         self,
-        queued: Sequence[tuple[Command, Sequence[bytes]]],
+        queued: Sequence[tuple[Command | LuaCall, Sequence[bytes]]],
         watched: dict[bytes, int] | None,
         on_done: Callable[[Any], None],
         now: Nanos,
@@ -52,17 +66,34 @@ class Transaction:
         self.deadline = now + TRANSACTION_TIMEOUT
         keys = [key for command, args in queued for key in command.keys(args)]
         self.keys = frozenset([*keys, *(watched or ())])
-        self.uses_ttl = any(command.uses_ttl for command, _ in queued)
+        self.uses_ttl = any(type(command) is Command and command.uses_ttl for command, _ in queued)
+        self.uses_lua = any(type(command) is LuaCall for command, _ in queued)
         self.size = sum([len(arg) for _, args in queued for arg in args])
         self.unbatched = False
         """Set if the store has refused a batch that it was in: it then gets a batch of its own."""
 
+    def run(self, view: TxnView) -> list[Any] | None:
+        """Apply a transaction without Lua to the view; see `run_commands`."""
+        functions = []
+        for command, args in self.commands:
+            assert type(command) is Command
+            assert command.run is not None
+            functions.append((command.run, args))
+        return run_commands(functions, self.watched, view)
+
+    def for_lua_process(self) -> JobTransaction:
+        calls = [(one if type(one) is LuaCall else None, args) for one, args in self.commands]
+        return JobTransaction(calls, self.watched, self.keys)
+
 
 class OptimisticBatch:
-    """Transactions that are executed together."""
+    """Transactions that are executed together, in the Lua process if `uses_lua`."""
 
-    def __init__(self, owner: OptimisticBatches) -> None:
+    def __init__(self, owner: OptimisticBatches, uses_lua: bool) -> None:
+        self.uses_lua = uses_lua
         self.transactions: list[Transaction] = []
+        self.deferred: list[Transaction] = []
+        """Transactions that have left this batch, and are added again when it is done."""
         self.keys: set[bytes] = set()
         self.size = 0
         self._owner = owner
@@ -79,6 +110,7 @@ class OptimisticBatch:
         """Return whether the transaction fits into this batch."""
         return (
             not (transaction.unbatched or self.transactions[0].unbatched)
+            and (self.uses_lua or not transaction.uses_lua)
             and len(self.transactions) < BATCH_TRANSACTIONS_MAX
             and self.size + transaction.size <= BATCH_BYTES_MAX
             and len(self.keys | transaction.keys) <= TRANSACTION_KEYS_MAX
@@ -144,18 +176,45 @@ class OptimisticBatch:
     # --- executing and writing --------------------------------------------------------------------
 
     def _execute(self) -> None:
-        view = TxnView(self._read_values, self._owner.wall_clock_ms())
-        self._replies = [run_transaction(transaction, view) for transaction in self.transactions]
+        now = self._owner.wall_clock_ms()
+        if any(transaction.uses_lua for transaction in self.transactions):
+            transactions = [transaction.for_lua_process() for transaction in self.transactions]
+            self._owner.run_lua(LuaJob(transactions, self._read_values, now), self._on_lua_result)
+            return
+        view = TxnView(self._read_values, now)
+        self._replies = [transaction.run(view) for transaction in self.transactions]
         results = zip(self.transactions, self._replies, strict=True)
         too_long = [one for one, reply in results if reply_size(reply) > REPLY_BYTES_MAX]
         if too_long:
             self._fail(too_long, replies.REPLY_TOO_LONG, self._execute)
+        else:
+            self._write(view.write_set, view.read_set)
+
+    def _on_lua_result(self, result: JobResult | JobFailure) -> None:
+        if isinstance(result, JobFailure):
+            index = result.transaction
+            failed = self.transactions if index == NOT_RUNNING else [self.transactions[index]]
+            self._fail(failed, result.error, self._execute)
             return
-        if not view.write_set and self._read_atomically:
+        results = zip(self.transactions, result.replies, strict=True)
+        self.transactions, self._replies = [], []
+        for transaction, reply in results:
+            if type(reply) is Deferred:
+                transaction.keys = transaction.keys.union(reply.keys)
+                transaction.uses_ttl |= reply.uses_ttl
+                self.deferred.append(transaction)
+            else:
+                self.transactions.append(transaction)
+                self._replies.append(reply)
+        self._write(result.write_set, result.read_set)
+
+    def _write(self, write_set: dict[bytes, PendingWrite], read_set: set[bytes]) -> None:
+        """Write the effects, provided that the keys on which they depend are unchanged."""
+        if not self.transactions or (not write_set and self._read_atomically):
             self._finish()
             return
         grants, ops = [], []
-        for key, write in view.write_set.items():
+        for key, write in write_set.items():
             if write.value is None:
                 ops.append(commands.delete(key))
                 continue
@@ -165,7 +224,7 @@ class OptimisticBatch:
                 grants.append(commands.lease_grant(write.ttl, lease))
             ops.append(commands.put(key, write.value, lease))
         compares = []
-        for key in view.read_set.union(*[one.watched or () for one in self.transactions]):
+        for key in read_set.union(*[one.watched or () for one in self.transactions]):
             compares.append(commands.compare(key, MOD, EQUAL, self._read_values[key].mod_revision))
         self._call(WRITE, [*grants, commands.txn(compares, ops)], self._on_written)
 
@@ -225,17 +284,20 @@ class OptimisticBatch:
         self._owner.call(mode, PendingCommand(len(packed), on_done), packed)
 
 
-def run_transaction(transaction: Transaction, view: TxnView) -> Any:
-    """Apply the transaction to the view and return its replies; None if a watched key has
-    changed."""
-    for key, mod_revision in (transaction.watched or {}).items():
+def run_commands(
+    functions: Sequence[tuple[CommandFunction, Sequence[bytes]]],
+    watched: dict[bytes, int] | None,
+    view: TxnView,
+) -> list[Any] | None:
+    """Apply the commands of a transaction to the view and return their replies; None if a watched
+    key has changed."""
+    for key, mod_revision in (watched or {}).items():
         if view.read_values[key].mod_revision != mod_revision or key in view.write_set:
             return None
     results: list[Any] = []
-    for command, args in transaction.commands:
-        assert command.run is not None
+    for run, args in functions:
         try:
-            results.append(command.run(view, args))
+            results.append(run(view, args))
         except CommandError as error:
             results.append(error)
     return results
@@ -245,7 +307,9 @@ class OptimisticBatches:
     """Batches of a gateway, and the transactions that wait for their keys.
 
     `call` sends requests to the store; `now` is a monotonic clock, `wall_clock_ms` the Unix time.
-    `on_unstarted` is called when there is another batch to start.
+    `on_unstarted` is called when there is another batch to start. `run_lua` sends a job to the Lua
+    process. In a sharded store, `find_batches` returns the batches of the shard that has some keys,
+    or raises CommandError.
     """
 
     def __init__(
@@ -254,10 +318,13 @@ class OptimisticBatches:
         leases: LeaseIds,
         now: Callable[[], Nanos],
         wall_clock_ms: Callable[[], int],
+        run_lua: RunJob,
         on_unstarted: Callable[[], None] = lambda: None,
+        find_batches: Callable[[Collection[bytes]], OptimisticBatches] | None = None,
     ) -> None:
         self.call, self.leases, self.now, self.wall_clock_ms = call, leases, now, wall_clock_ms
-        self._on_unstarted = on_unstarted
+        self.run_lua, self._on_unstarted = run_lua, on_unstarted
+        self._find_batches = find_batches or (lambda keys: self)
         self._unstarted: list[OptimisticBatch] = []
         self._locked_keys: set[bytes] = set()
         """Keys of the batches that are being executed."""
@@ -271,13 +338,15 @@ class OptimisticBatches:
             return
         keys = transaction.keys
         sharing = [batch for batch in self._unstarted if not batch.keys.isdisjoint(keys)]
-        targets = sharing or self._unstarted[-1:]
+        # Commands on other keys do not join scripts, for which they would have to wait.
+        uses_lua = transaction.uses_lua
+        targets = sharing or [one for one in self._unstarted[-2:] if one.uses_lua == uses_lua][-1:]
         if len(targets) == 1 and targets[0].has_room_for(transaction):
             targets[0].add(transaction)
         elif sharing:
             self._blocked.append(transaction)
         else:
-            newest = OptimisticBatch(self)
+            newest = OptimisticBatch(self, uses_lua)
             newest.add(transaction)
             self._unstarted.append(newest)
             self._on_unstarted()
@@ -295,8 +364,22 @@ class OptimisticBatches:
         return bool(self._unstarted)
 
     def on_batch_done(self, batch: OptimisticBatch, retry: Sequence[Transaction] = ()) -> None:
-        """Unlock the keys of a batch, and add the blocked transactions and those in `retry`."""
+        """Unlock the keys of a batch, and add its deferred transactions, those in `retry` and the
+        blocked ones."""
         self._locked_keys -= batch.keys
         blocked, self._blocked = self._blocked, deque()
+        for transaction in batch.deferred:
+            self._add_deferred(transaction)
         for transaction in (*retry, *blocked):
             self.add(transaction)
+
+    def _add_deferred(self, transaction: Transaction) -> None:
+        """Add a transaction whose scripts may have used keys that they did not declare."""
+        try:
+            if len(transaction.keys) > TRANSACTION_KEYS_MAX:
+                raise CommandError(TOO_MANY_SCRIPT_KEYS)
+            batches = self._find_batches(transaction.keys)
+        except CommandError as error:
+            transaction.on_done(error)
+        else:
+            batches.add(transaction)

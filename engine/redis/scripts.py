@@ -1,7 +1,7 @@
 """Lua scripts of client libraries, known by their SHA-1 digests and rewritten in Python.
 
-The gateway has no Lua interpreter. A release of a client library always sends the same texts, so
-the digest of a text selects the function to run.
+A release of a client library always sends the same texts, so the digest of a text selects the
+function to run. These scripts need neither lupa nor the Lua process.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ class Script(Record):
     """A known script with one key. `run` is called with that key and `arguments` more arguments.
 
     `line` is the line of the text whose command can fail; Redis names it in the error. `uses_ttl`
-    means the same as for `engine.redis.command_table.Command`.
+    means the same as for `engine.redis.command_table.Command`. With `disconnects`, a failure of the
+    store closes the connection, because the library would misread an error reply.
     """
 
     run: Callable[[TxnView, bytes, Argv], Any]
     arguments: int
     line: int
     uses_ttl: bool = True
+    disconnects: bool = False
 
     def call(self, digest: str, view: TxnView, args: Sequence[bytes]) -> Any:
         """Run the script with the words of EVAL or EVALSHA. Errors are worded as in Redis 7."""
@@ -42,6 +44,17 @@ class Script(Record):
 def script_digest(text: bytes) -> str:
     """Return the digest by which EVALSHA names a script."""
     return hashlib.sha1(text, usedforsecurity=False).hexdigest()
+
+
+def find_known_script(args: Sequence[bytes]) -> tuple[str, Script] | None:
+    """Return the digest and the script if the words of EVAL or EVALSHA call a known one, with the
+    numbers of keys and arguments that its library uses."""
+    by_text = args[0].lower() == b"eval"
+    digest = script_digest(args[1]) if by_text else args[1].decode("latin-1").lower()
+    script = SCRIPTS.get(digest)
+    if script is None or args[2] != b"1" or len(args) != 4 + script.arguments:
+        return None
+    return digest, script
 
 
 # --- locks ---------------------------------------------------------------------------------------
@@ -115,6 +128,12 @@ def increment_existing(view: TxnView, key: bytes, argv: Argv) -> int | None:
     return None if view.value(key) is None else increment(view, key, argv)
 
 
+def _counter_script(run: Callable[[TxnView, bytes, Argv], Any], line: int) -> Script:
+    """Return a script of django-redis. It takes every error reply for an overflow and repeats the
+    increment with GET and SET, which would lose the increments of other clients."""
+    return Script(run, 1, line, uses_ttl=False, disconnects=True)
+
+
 SCRIPTS: dict[str, Script] = {
     # redis-py: lock.release; lock.extend and lock.reacquire before 8.2; the same two since 8.2.
     "c3f8721cbb97f72bc19e972846bd7aaf91901658": Script(release, 1, 6),
@@ -125,7 +144,7 @@ SCRIPTS: dict[str, Script] = {
     # redlock-py 1.0: unlock.
     "4e92fdc63815b3a0a2dd1c1df3694de73607c88d": Script(release, 1, 3),
     # django-redis 7.0: cache.incr of a key that has to exist, and with ignore_key_check.
-    "f4a7da3e5d8ea3b46642af08427151cae0190400": Script(increment_existing, 1, 4, uses_ttl=False),
-    "4d15273b16b10c15e1d9202cbe93c959ab7d250b": Script(increment, 1, 2, uses_ttl=False),
+    "f4a7da3e5d8ea3b46642af08427151cae0190400": _counter_script(increment_existing, 4),
+    "4d15273b16b10c15e1d9202cbe93c959ab7d250b": _counter_script(increment, 2),
 }
 """Known scripts by the SHA-1 digest of their text."""

@@ -16,6 +16,7 @@ from engine.redis.cluster_nodes import ClusterNodes
 from engine.redis.divided_batch import DividedBatches
 from engine.redis.divided_command import DIVISIBLE, run_divided
 from engine.redis.group_connections import GroupConnections
+from engine.redis.lua_jobs import RunJob
 from engine.redis.replies import CommandError
 from engine.redis.shard_forwarder import ShardForwarder
 from engine.redis.shard_leases import LeasesOfShard, ShardLeases
@@ -48,6 +49,7 @@ class ShardedStore:
         request_buffer: RequestBuffer,
         token: str | None,
         on_batch_done: BatchCallback,
+        run_lua: RunJob,
         address: str,
         *,
         redirects: bool,
@@ -57,6 +59,7 @@ class ShardedStore:
         self._replica, self._shard_count = replica, handler.group_state.shard_count
         handler.redis_address = address
         self._buffer, self._on_batch_done = request_buffer, on_batch_done
+        self._run_lua = run_lua
         self._connections = GroupConnections(replica, token)
         self._forwarder = ShardForwarder(replica, self._connections, on_batch_done)
         self.nodes: ClusterNodes | None = None
@@ -142,7 +145,9 @@ class ShardedStore:
             part = self._parts[shard] = StorePart(
                 partial(self._forwarder.submit, shard),
                 LeasesOfShard(self._leases, shard),
+                self._run_lua,
                 partial(self._on_unstarted, shard),
+                lambda keys: self.find_part(keys).batches,
             )
         return part
 
@@ -150,6 +155,8 @@ class ShardedStore:
         self._unstarted.add(shard)
 
     def find_part(self, keys: Collection[bytes]) -> StorePart:
+        if not keys:
+            return self._part(0)  # a script without keys sends no request
         if len({slot_of(key) for key in keys}) > 1:
             raise CommandError(CROSS_SLOT)
         shard = self._find_shard(next(iter(keys)))

@@ -4,7 +4,7 @@ one shard. `StorePart` runs the commands whose keys are all in it."""
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -14,6 +14,7 @@ from engine.kv.messages import READ
 from engine.redis import replies
 from engine.redis.command_table import Command
 from engine.redis.expire import LeaseIds
+from engine.redis.lua_jobs import RunJob
 from engine.redis.optimistic_batches import TRANSACTION_KEYS_MAX, OptimisticBatches, Transaction
 from engine.redis.pending_command import PendingCommand, ResponsesCallback, Submit
 from engine.redis.replies import CommandError, EncodedReply
@@ -33,15 +34,20 @@ class ReplyBudget:
 
 
 class StorePart:
-    """Runs commands on keys of one state machine. `submit` sends requests to it; for
-    `on_unstarted` see `OptimisticBatches`."""
+    """Runs commands on keys of one state machine. `submit` sends requests to it; for the
+    other arguments see `OptimisticBatches`."""
 
     def __init__(
-        self, submit: Submit, leases: LeaseIds, on_unstarted: Callable[[], None] = lambda: None
+        self,
+        submit: Submit,
+        leases: LeaseIds,
+        run_lua: RunJob,
+        on_unstarted: Callable[[], None] = lambda: None,
+        find_batches: Callable[[Collection[bytes]], OptimisticBatches] | None = None,
     ) -> None:
         self.leases = leases
         self.batches = OptimisticBatches(
-            submit, leases, time.monotonic_ns, wall_clock_ms, on_unstarted
+            submit, leases, time.monotonic_ns, wall_clock_ms, run_lua, on_unstarted, find_batches
         )
         self._submit = submit
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from engine.kernels.resp import CommandBatch, RequestBuffer
 from engine.redis.expire import KeyLeases
 from engine.redis.leader_forwarder import LeaderForwarder
+from engine.redis.lua_jobs import RunJob
 from engine.redis.request_buffers import SESSION_IDLE_SECONDS
 from engine.redis.store_access import BatchCallback
 from engine.redis.store_part import StorePart
@@ -25,8 +26,8 @@ if TYPE_CHECKING:
 
 
 class WholeStore:
-    """Implements `engine.redis.store_access.StoreAccess`; see `LeaderForwarder` for the
-    arguments."""
+    """Implements `engine.redis.store_access.StoreAccess`; see `LeaderForwarder` and `StorePart` for
+    the arguments."""
 
     is_sharded = False
     nodes: ClusterNodes | None = None
@@ -38,11 +39,12 @@ class WholeStore:
         member_endpoints: Callable[[], Mapping[int, str]],
         token: str | None,
         on_batch_done: BatchCallback,
+        run_lua: RunJob,
     ) -> None:
         self._buffer = request_buffer
         self._forwarder = LeaderForwarder(request_buffer, member_endpoints, token, on_batch_done)
         self._leases = KeyLeases(request_buffer.submit, os.urandom, time.monotonic_ns)
-        self._part = StorePart(request_buffer.submit, self._leases)
+        self._part = StorePart(request_buffer.submit, self._leases, run_lua)
 
     def attach(self, replica: ReplicaProcess) -> None:
         """Set the replica that the gateway serves for."""

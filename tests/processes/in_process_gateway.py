@@ -90,7 +90,7 @@ class InProcessGateway:
     def _run(self) -> None:
         try:
             while not self._ended.is_set():
-                ready, _, _ = select.select([self.listener.fileno()], [], [], 0.002)
+                ready, _, _ = select.select(self.gateway.pollables(), [], [], 0.002)
                 if ready or self.gateway.needs_polling:  # as in a replica's event loop
                     self.run_once()
         except BaseException as error:

@@ -29,6 +29,10 @@ Request = tuple[str, int, bytes]
 """Server, mode and frame."""
 
 
+def no_lua(*job: object) -> None:
+    raise AssertionError("these tests run no Lua scripts")
+
+
 class Connections:
     """Connections of the gateway in group 1 to itself and to the other group."""
 
@@ -82,7 +86,7 @@ class ShardedHarness:
         )
         self.buffer = new_request_buffer()
         self.store = ShardedStore(
-            replica, self.buffer, None, self._on_batch_done, "127.0.0.1:1", redirects=False
+            replica, self.buffer, None, self._on_batch_done, no_lua, "127.0.0.1:1", redirects=False
         )
         self.connections: Any = Connections()
         self.store._connections = self.store._forwarder._connections = self.connections

@@ -3,27 +3,76 @@
 from __future__ import annotations
 
 import random
+from functools import cache, partial
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 import pytest
-from support import ci_or_full
+from support import ci_or_full, import_or_skip
 
 from engine.kernels.resp import RequestBuffer
 from engine.kv import commands
 from engine.kv.commands import KEYS_ONLY, get, key_range, pack_entry, pack_frame, put, request
 from engine.kv.messages import READ, WRITE
 from engine.kv.state.state_machine import KvStateMachine
-from engine.redis.command_table import find_command
+from engine.redis.command_table import Command, find_command
 from engine.redis.expire import KeyLeases
+from engine.redis.lua_jobs import (
+    JobResult,
+    LuaCall,
+    LuaJob,
+    pack_job,
+    pack_result,
+    unpack_job,
+    unpack_result,
+)
 from engine.redis.optimistic_batches import TRANSACTION_KEYS_MAX, OptimisticBatches, Transaction
 from engine.redis.replies import CommandError, EncodedReply, encode_store_error
+from engine.redis.scripts import SCRIPTS
 from engine.redis.simple_commands import make_store_request
 from engine.redis.store_part import PendingCommand, is_truncated
 from engine.sansio import SECOND
 
 INCREMENT = "4d15273b16b10c15e1d9202cbe93c959ab7d250b"
 """The script with which django-redis adds to a counter."""
+LUA_SCRIPTS = {
+    b"add": b"""
+        local count = (redis.call('get', KEYS[1]) or 0) + 1
+        redis.call('set', KEYS[1], count)
+        return count""",
+    b"undeclared": b"return redis.call('incr', ARGV[1])",
+    b"register": b"""
+        local id = redis.call('incr', KEYS[1])
+        redis.call('set', 'item' .. id, id, 'nx', 'ex', 100)
+        return id""",
+}
+
+
+def resolve(words: list[bytes]) -> Command | LuaCall:
+    """Return the command of a line, in which EVAL has the name of one of `LUA_SCRIPTS`."""
+    command = find_command(words)
+    if command.name == "eval":
+        return LuaCall("eval", words[1].decode(), LUA_SCRIPTS[words[1]], int(words[2]), False, 0)
+    if command.name == "evalsha":
+        return command._replace(run=partial(SCRIPTS[INCREMENT].call, INCREMENT))
+    return command
+
+
+@cache
+def sandbox() -> Any:
+    import_or_skip("lupa", "test")
+    from engine.redis.lua_sandbox import Sandbox
+
+    return Sandbox()
+
+
+def run_lua(job: LuaJob) -> JobResult:
+    """Run a job as the Lua process does, but in this one."""
+    interpreter = sandbox()
+    from engine.redis.lua_worker import run_job
+
+    result = run_job(interpreter, unpack_job(pack_job(job)), lambda index: None)
+    return unpack_result(pack_result(result))
 
 
 class SimulatedStore:
@@ -43,19 +92,22 @@ class SimulatedStore:
         ]
         self.gateways = [
             OptimisticBatches(
-                request_buffer.submit, leases, lambda: self.now, lambda: self.now // 1_000_000
+                request_buffer.submit,
+                leases,
+                lambda: self.now,
+                lambda: self.now // 1_000_000,
+                lambda job, on_done: self.lua_jobs.append((job, on_done)),
             )
             for request_buffer, leases in zip(self.request_buffers, self.leases, strict=True)
         ]
         self.batches: list[Any] = []
+        self.lua_jobs: list[Any] = []
         del self.request_buffers[gateways:], self.gateways[gateways:]
 
     def submit(self, gateway: int, *lines: str, watched: Any = None) -> list[Any]:
         """Submit a transaction; the returned list gets its result once it is finished."""
         replies: list[Any] = []
-        requests = [
-            (find_command(words), words) for words in [line.encode().split() for line in lines]
-        ]
+        requests = [(resolve(words), words) for words in [line.encode().split() for line in lines]]
         self.gateways[gateway].add(Transaction(requests, watched, replies.append, self.now))
         return replies
 
@@ -66,6 +118,9 @@ class SimulatedStore:
             groups.start_batches()
             for mode in (WRITE, READ):
                 self.batches += [one for one in request_buffer.take(mode) if len(one)]
+        if self.lua_jobs and self.rng.randrange(2):
+            job, on_done = self.lua_jobs.pop(0)
+            on_done(run_lua(job))
         if self.batches:
             batch = self.batches.pop(self.rng.randrange(len(self.batches)))
             for owner, raw in batch.on_response(self._respond(batch))[1]:
@@ -83,7 +138,7 @@ class SimulatedStore:
             self.step()
             waits = [one.pending(mode) for one in self.request_buffers for mode in (WRITE, READ)]
             waits += [groups.has_unstarted for groups in self.gateways]
-            if not self.batches and not any(waits):
+            if not self.batches and not self.lua_jobs and not any(waits):
                 return
         raise AssertionError("it does not end")
 
@@ -95,7 +150,16 @@ class SimulatedStore:
         return found[0] if type(found) is list and len(lines) == 1 else found
 
 
-@pytest.mark.parametrize("increment", ["incr {}", f"evalsha {INCREMENT} 1 {{}} 1"])
+@pytest.mark.parametrize(
+    "increment",
+    [
+        "incr {}",
+        f"evalsha {INCREMENT} 1 {{}} 1",
+        "eval add 1 {}",
+        "eval undeclared 0 {}",
+        "eval register 1 {}",
+    ],
+)
 @pytest.mark.parametrize("seed", range(ci_or_full(10, 500)))
 def test_concurrent_increments_are_applied_once(seed: int, increment: str) -> None:
     store = SimulatedStore(seed)
@@ -106,7 +170,8 @@ def test_concurrent_increments_are_applied_once(seed: int, increment: str) -> No
         for _ in range(store.rng.randrange(4)):
             store.step()
     store.run_until_idle()
-    values = sorted(found[0] for (found,) in replies)
+    numbers = [found[0] for (found,) in replies]
+    values = sorted(one if type(one) is int else int(one[1:]) for one in numbers)
     first, second = int(store.run("get a")), int(store.run("get b"))
     assert values == sorted([*range(1, first + 1), *range(1, second + 1)])
     assert first + second == 60

@@ -1,8 +1,10 @@
-"""Known scripts of client libraries, sent by redis-py to a gateway whose clock hardly moves."""
+"""Known scripts of client libraries, sent by redis-py to a gateway without lupa whose clock hardly
+moves."""
 
 from __future__ import annotations
 
 import hashlib
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -26,6 +28,12 @@ from engine.redis import scripts
 Send = Callable[..., Any]
 GONE, FOREVER = -2, -1
 INT64_MAX = (1 << 63) - 1
+NEEDS_LUA = r"needs Lua: install engine\[lua\]"
+
+
+@pytest.fixture(autouse=True)
+def without_lupa(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "lupa", None)
 
 
 @pytest.fixture(params=[2, 3])
@@ -191,28 +199,25 @@ def test_script_load_and_exists(client: Any) -> None:
     for digest, text in SCRIPTS.items():
         assert client.script_load(text) == digest
         assert client.script_exists(digest, digest.upper(), "f" * 40) == [True, True, False]
-    with pytest.raises(redis.ResponseError, match="scripts are not supported"):
+    with pytest.raises(redis.ResponseError, match=NEEDS_LUA):
         client.script_load("return 1")
 
 
 def test_unknown_scripts_are_refused(client: Any) -> None:
     redis = import_or_skip("redis", "test")
     for text in ("return 1", "", INCREMENT + " "):
-        with pytest.raises(redis.ResponseError, match="scripts are not supported"):
+        with pytest.raises(redis.ResponseError, match=NEEDS_LUA):
             client.eval(text, 1, "count", 1)
     with pytest.raises(redis.exceptions.NoScriptError):
         client.evalsha("f" * 40, 1, "count", 1)
     assert client.get("count") is None
 
 
-def test_known_script_with_other_arguments_is_refused(client: Any, send: Send) -> None:
+def test_known_script_with_other_arguments_needs_lua(client: Any) -> None:
     redis = import_or_skip("redis", "test")
-    for args in (["count"], ["count", 1, 2]):
-        with pytest.raises(redis.ResponseError, match="Wrong number of keys or arguments"):
-            send(INCREMENT, *args)
-    for keys in (0, 2, "x"):
-        with pytest.raises(redis.ResponseError, match="Wrong number of keys or arguments"):
-            client.eval(INCREMENT, keys, "count", 1)
+    for args in ([1, "count"], [1, "count", 1, 2], [0, "count", 1], [2, "count", 1]):
+        with pytest.raises(redis.ResponseError, match=NEEDS_LUA):
+            client.eval(INCREMENT, *args)
     assert client.get("count") is None
 
 
@@ -220,7 +225,8 @@ def test_scripts_in_a_transaction(client: Any) -> None:
     redis = import_or_skip("redis", "test")
     with client.pipeline() as pipe:
         pipe.set("count", 1).eval(INCREMENT_EXISTING, 1, "count", 1).get("count")
-        pipe.eval("return 1", 0).incr("count")
-        done = pipe.execute(raise_on_error=False)
-    assert [*done[:3], done[4]] == [True, 2, b"2", 3]
-    assert isinstance(done[3], redis.ResponseError)
+        assert pipe.execute() == [True, 2, b"2"]
+        pipe.incr("count").eval("return 1", 0)
+        with pytest.raises(redis.ResponseError, match=NEEDS_LUA):
+            pipe.execute()
+    assert client.get("count") == b"2"
