@@ -13,7 +13,7 @@ from engine.kernels.request_frames import slot_of
 from engine.kv.commands import SLOTS
 from engine.raft.node import NO_NODE
 from engine.record import Record
-from engine.redis.cluster_nodes import ClusterNode, NodeGroup, single_node
+from engine.redis.cluster_nodes import ClusterNode, NodeGroup, parse_node, single_node
 from engine.redis.command_table import unknown_subcommand
 from engine.redis.replies import VerbatimString
 
@@ -47,8 +47,11 @@ def _view(gateway: CommandGateway, client: Client) -> ClusterView:
     nodes = gateway.store.nodes
     if nodes is not None:
         return ClusterView(nodes.myself, nodes.groups(), nodes.configuration_number)
-    # The node's address is the one at which the client has reached it.
-    myself = ClusterNode(gateway.replica.raft.node_id, *client.socket.getsockname()[:2])
+    member = gateway.replica.raft.node_id
+    if gateway.announced:
+        myself = parse_node(member, gateway.announced)
+    else:  # the address at which the client has reached this replica
+        myself = ClusterNode(member, *client.local_address[:2])
     return ClusterView(myself, single_node(myself), 1)
 
 

@@ -18,6 +18,7 @@ class CommandGateway(Protocol):
     """Part of `engine.redis.gateway.Gateway` that commands use; see there for the methods."""
 
     acl: Acl | None
+    announced: str
     listener: RespListener
     store: StoreAccess
     replica: ReplicaProcess
