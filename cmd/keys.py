@@ -26,7 +26,8 @@ examples, on each of the hosts n1, n2 and n3:
   engine kv serve --dir n1 --keys keys --listen tcp://10.0.0.1:7000 …
 
 Roles: replicas and coordinators are servers; workers join a coordinator; clients read and write;
-admins also read the status of replicas and change members. Each server must list its own key.
+readers only read from a store; admins also read the status of replicas and change members. Each
+server must list its own key.
 """
 
 HEAD = """\
@@ -193,10 +194,9 @@ def _update_allowed(folder: str, change: Callable[[dict[str, Allowed]], None]) -
         change(after)
         lines = []
         for line in text.removesuffix("\n").split("\n"):
-            words = line.split(" ")
-            known = not line.startswith("#") and len(words) > 1 and words[1] in before
-            lines.append(str(after[words[1]]) if known else line)
-        lines += [str(entry) for key, entry in after.items() if key not in before]
+            words = keyring.entry_text(line).split(" ")
+            lines.append(after[words[1]].line if len(words) > 1 else line)
+        lines += [entry.line for key, entry in after.items() if key not in before]
         write_file(path, "".join(f"{line}\n" for line in lines).encode(), 0o600)
 
 

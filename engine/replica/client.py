@@ -27,6 +27,7 @@ from engine.replica.client_messages import (
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner, Client, ClientOptions
 from engine.sansio import SECOND, Link, Nanos
+from engine.wire.read_only import READ_ONLY_KEY
 
 LEADER_RETRY_INTERVAL: Nanos = SECOND // 50
 """Delay before the next attempt if no leader is known."""
@@ -120,6 +121,9 @@ class LeaderCall(RetryingCall):
             self._handle_rejection(now, message)
 
     def _handle_rejection(self, now: Nanos, message: Rejected) -> None:
+        if message.reason == READ_ONLY_KEY:
+            self.fail(RefusedError(f"Nothing was done: {message.reason}."))
+            return
         if message.unknown and not self.repeatable:
             self.fail(OutcomeUnknown(f"{message.reason}: it may have been done, or may still be."))
             return

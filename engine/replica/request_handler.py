@@ -21,9 +21,17 @@ from engine.raft.messages import (
 )
 from engine.record import Record
 from engine.replica.batching import AdaptiveBatching
-from engine.replica.client_messages import AdminReply, GetStatus, Reconfigure, RequestTransfer
+from engine.replica.client_messages import (
+    AdminReply,
+    GetCount,
+    GetStatus,
+    Reconfigure,
+    Rejected,
+    RequestTransfer,
+)
 from engine.replica.state_machine import StateMachine
 from engine.sansio import NEVER, Link, LinkChanged, Nanos, ReadState, Received, RequestBatch, Send
+from engine.wire.read_only import READ_ONLY_KEY, FromReader
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
@@ -83,6 +91,8 @@ class RequestHandler(StateMachine):
     """Kind number of the messages that clients send in bulk."""
     peer_message_classes: frozenset[type] = frozenset()
     """Classes of the messages that request handlers of different replicas exchange."""
+    reader_message_classes: frozenset[type] = frozenset({GetCount})
+    """Classes of the requests that change nothing, which readers may send too."""
 
     def __init__(self) -> None:
         self.malformed = 0
@@ -113,6 +123,14 @@ class RequestHandler(StateMachine):
 
     def handle_request(self, link: Link, request: Any) -> list[Any]:
         """Handle another request of a client or administrator; return events for the Raft node."""
+        return []
+
+    def handle_reader_request(self, link: Link, request: Any) -> list[Any]:
+        """Handle a request of a client that may only read, or refuse it."""
+        if type(request) in self.reader_message_classes:
+            return self.handle_request(link, request)
+        if type(number := getattr(request, "number", None)) is int:
+            self.send(link, Rejected(self.replica.raft.node_id, (number,), READ_ONLY_KEY, 0, False))
         return []
 
     def periodic_events(self, now: Nanos) -> list[Any]:
@@ -212,6 +230,8 @@ class RequestHandler(StateMachine):
 
     def _handle_request(self, link: Link, request: Any) -> list[Any]:
         kind = type(request)
+        if kind is FromReader:
+            return self.handle_reader_request(link, request.message)
         if link.role == "admin":
             if kind is GetStatus:
                 self.send(link, self.status(request.number))

@@ -88,6 +88,10 @@ class ShardRequestHandler(KvRequestHandler):
         ShardPart,
         TakeoverStates,
     }
+    reader_message_classes = KvRequestHandler.reader_message_classes | {
+        GetConfiguration,
+        GetShards,
+    }
 
     part_bytes = PART_BYTES
     """Size of the parts in which shards are copied."""

@@ -26,6 +26,7 @@ from engine.record import Record
 from engine.wire import addresses
 from engine.wire.keyring import ROLE_PERMISSIONS, Keyring, check_curve_support, new_key_pair
 from engine.wire.monitored_socket import STATUS_FULL, count_refused, retry_interrupted
+from engine.wire.read_only import READER
 
 HANDLER = "inproc://zeromq.zap.01"
 DOMAIN = b"engine"
@@ -263,11 +264,20 @@ class CurveServer:
         entry = self.keyring.allowed.find(key)
         if why or entry is None:
             return "", why or "stranger"
-        return entry.name, "" if role in ROLE_PERMISSIONS[entry.role] else "claim"
+        return entry.name, "" if self._link_role(role) in ROLE_PERMISSIONS[entry.role] else "claim"
+
+    def _link_role(self, role: str) -> str:
+        """Return the role that the current sender gets for a hello as `role`."""
+        entry = self.keyring.allowed.find(self.sender.key)
+        return READER if role == "client" and entry is not None and entry.role == READER else role
 
     def bind_link(self, number: int, role: str) -> None:
         """Bind a link to the key of the current sender."""
-        self._links[number] = self.sender.key, role, self.sender.fd
+        self._links[number] = self.sender.key, self._link_role(role), self.sender.fd
+
+    def is_reader(self, number: int) -> bool:
+        """Return whether a link may only read. It is dropped when the role of its key changes."""
+        return number in self._links and self._links[number][1] == READER
 
     def release_link(self, number: int) -> None:
         self._links.pop(number, None)

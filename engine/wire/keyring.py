@@ -12,22 +12,27 @@ Grammar, version 1::
 
     public  = "engine-public 1 " name " " key LF
     secret  = "engine-secret 1 " name " " key LF
-    allowed = *( *1( "#" text | entry ) LF )
+    allowed = *( *1( "#+ " entry | "#" text | entry ) LF )
     entry   = role " " key " " name *( " member=" number | " at=" host *1( ":" port ) )
-    role    = "replica" | "coordinator" | "worker" | "client" | "admin" | "revoked"
+    role    = "replica" | "coordinator" | "worker" | "client" | "reader" | "admin" | "revoked"
     key     = 64 hexadecimal digits, of 32 bytes of Curve25519
     name    = 1*64( letter | digit | "." | "_" | "-" )
 
-Worked example, an `allowed` of two replicas and one client (keys shortened)::
+Worked example, an `allowed` of two replicas and two clients (keys shortened)::
 
     replica 3b1f…09 n1 member=7214 at=10.0.0.1
     replica 90cc…4e n2 member=9921 at=10.0.0.2:7000
     client 5d20…aa alice
+    #+ reader 77c0…1d reports
     revoked e1f2…77 mallory
 
 `member` binds a replica's key to its member ID (`engine raft init`): messages that it sends under
 another member ID are refused. `at` restricts the addresses of a server; without it, any address is
 accepted. Revoked keys stay listed, so that they are not allowed again by mistake.
+
+Entries of the role `reader`, and only those, may begin with `#+ `, and are written so. A release
+without that role skips them as comments and refuses the key; a role that it does not know would
+make it refuse all keys.
 """
 
 from __future__ import annotations
@@ -38,22 +43,26 @@ import stat
 
 from engine.errors import NotFoundError, RefusedError, UsageError, unreadable_file
 from engine.record import Record
+from engine.wire.read_only import READER
 
 ALLOWED = "allowed"
 SECRET, PUBLIC = ".secret", ".public"
 KEY_BYTES = 32
 FILE_MAX = 1 << 20
 REVOKED = "revoked"
+READER_MARK = "#+ "
 ROLE_PERMISSIONS = {
     "replica": frozenset({"replica", "server", "client"}),
     "coordinator": frozenset({"coordinator", "worker"}),
     "worker": frozenset({"worker"}),
     "client": frozenset({"client"}),
+    READER: frozenset({READER}),
     "admin": frozenset({"admin", "client"}),
     REVOKED: frozenset[str](),
 }
 """Handshake roles that a key of each role may use. The workers of a coordinator use its key, and
-a replica forwards the requests of Redis clients to the leader as a client."""
+a replica forwards the requests of Redis clients to the leader as a client. A reader connects as a
+client, where the listener accepts readers."""
 ROLES = tuple(role for role in ROLE_PERMISSIONS if role != REVOKED)
 
 _KEY = re.compile(r"[0-9a-f]{64}", re.ASCII)
@@ -75,6 +84,11 @@ class Allowed(Record):
         words += [f"member={self.member}"] if self.member else []
         return " ".join([*words, *(f"at={address}" for address in self.at)])
 
+    @property
+    def line(self) -> str:
+        """Return the entry as it is written to the list."""
+        return f"{READER_MARK if self.role == READER else ''}{self}"
+
 
 class KeyFileError(ValueError):
     """A line of a key file does not match the grammar; the text says why."""
@@ -91,13 +105,20 @@ def parse_allowed(text: str) -> dict[str, Allowed]:
     """Parse the list of allowed keys into a dict by key. Raises `KeyFileError`."""
     entries: dict[str, Allowed] = {}
     for number, line in enumerate(text.split("\n"), 1):
-        if not line or line.startswith("#"):
+        if not (words := entry_text(line)):
             continue
-        entry = _parse_entry(line, number)
+        entry = _parse_entry(words, number)
         if entry.key in entries:
             raise KeyFileError(f"line {number}: duplicate key")
         entries[entry.key] = entry
     return entries
+
+
+def entry_text(line: str) -> str:
+    """Return the entry in a line of the list, or "" if the line is a comment."""
+    if line.startswith(f"{READER_MARK}{READER} "):
+        return line.removeprefix(READER_MARK)
+    return "" if line.startswith("#") else line
 
 
 def _parse_entry(line: str, number: int) -> Allowed:

@@ -18,6 +18,7 @@ from engine.wire.codec import DecodeError
 from engine.wire.envelope import PREFIX_BYTES
 from engine.wire.frames import decode_body, decode_plain_frame, encode_frame
 from engine.wire.monitored_socket import MonitoredSocket, count_refused
+from engine.wire.read_only import READER, FromReader
 
 if TYPE_CHECKING:
     from engine.wire.curve_server import CurveServer
@@ -51,7 +52,8 @@ class Listener(Closeable):
     `ipc://*` creates a private directory, removed by `close`; `address` is then the real address.
     `token` is the path of a token file or of keys, for TCP. `cluster` 0 draws a random number.
     Roles not listed are refused. Messages of `batched_kind` are not decoded: all of one `poll` are
-    returned as one `RequestBatch`. Raises RefusedError, UsageError.
+    returned as one `RequestBatch`. With `readers`, keys of that role may connect as clients, and
+    their messages are returned as `FromReader`. Raises RefusedError, UsageError.
 
     If another program removes the file of an ipc socket, `check_socket` creates it again.
     """
@@ -64,6 +66,7 @@ class Listener(Closeable):
         token: str | None = None,
         roles: Sequence[str] = ("worker",),
         batched_kind: int | None = None,
+        readers: bool = False,
     ) -> None:
         self._directory = ""
         if address == "ipc://*":
@@ -79,7 +82,7 @@ class Listener(Closeable):
         self._curve: CurveServer | None = None
         self.roles = frozenset(roles)
         if token is not None and address.startswith("tcp://"):
-            self._load_credentials(token)
+            self._load_credentials(token, self.roles | {READER} if readers else self.roles)
         self._batched_kind = batched_kind
         self._batched_requests: list[tuple[Link, bytes]] = []
         self._links_by_header: dict[bytes, tuple[bytes, Link]] = {}
@@ -110,12 +113,12 @@ class Listener(Closeable):
         if self._curve is not None:
             self._curve.set_address(self.address)
 
-    def _load_credentials(self, token: str) -> None:
+    def _load_credentials(self, token: str, key_roles: frozenset[str]) -> None:
         """Load keys or a token, depending on what the path names."""
         if token_auth.is_keyring_path(token):
             from engine.wire.curve_server import CurveServer  # 4 ms, only needed with keys
 
-            self._curve = CurveServer(token, self.roles, self._counts)
+            self._curve = CurveServer(token, key_roles, self._counts)
         else:
             self._token = token_auth.read_token(token)
 
@@ -251,7 +254,7 @@ class Listener(Closeable):
             if cluster not in (0, self.cluster):
                 self._refuse(route, "cluster", "This server belongs to another job or cluster.")
                 return
-            is_batched = number and kind == self._batched_kind
+            is_batched = number and kind == self._batched_kind and not self._is_reader(number)
             value = bytes(body) if is_batched else decode_body(kind, body)
         except envelope.VersionError as error:
             self._refuse(route, "version", f"The server does not support {error}.")
@@ -281,7 +284,11 @@ class Listener(Closeable):
             self._batched_requests.append((peer.link, value))
         elif not isinstance(value, handshake.Resume):
             self._counts["received"] += 1
-            self._events.append(Received(peer.link, value))
+            message = FromReader(value) if self._is_reader(number) else value
+            self._events.append(Received(peer.link, message))
+
+    def _is_reader(self, number: int) -> bool:
+        return self._curve is not None and self._curve.is_reader(number)
 
     def _handle_handshake(self, route: bytes, value: Any) -> None:
         if isinstance(value, handshake.Hello):
@@ -407,7 +414,8 @@ class Listener(Closeable):
     def _mark_up(self, route: bytes, number: int, peer: _Peer) -> None:
         """Record that a client is connected, over this route."""
         if self._batched_kind is not None:
-            self._links_by_header[self._header_prefix(number)] = route, peer.link
+            if not self._is_reader(number):
+                self._links_by_header[self._header_prefix(number)] = route, peer.link
             self._routes[peer.link] = route, number
         if peer.route != route or not peer.up:
             self._peers[number] = peer._replace(route=route, up=True)

@@ -28,6 +28,9 @@ from engine.kv.messages import (
     LOCAL,
     READ,
     WRITE,
+    ClientRequest,
+    ClientRequests,
+    ClientResponse,
     GetTime,
     GetWatchStatus,
     StateDigest,
@@ -38,6 +41,7 @@ from engine.kv.messages import (
 )
 from engine.kv.server.corruption_check import DIGEST_INTERVAL, CorruptionChecker
 from engine.kv.server.maintenance import Maintenance
+from engine.kv.server.read_only import allowed_frame, refusal_frame
 from engine.kv.server.replicated_store import ReplicatedStore, WatchServer
 from engine.kv.server.slowlog import SlowLog
 from engine.kv.server.watchers import Watchers
@@ -79,6 +83,7 @@ class KvRequestHandler(RequestHandler):
 
     bulk_kind = CLIENT_REQUEST
     peer_message_classes = frozenset({StateDigest, AnnounceMember, GetStartState})
+    reader_message_classes = frozenset({GetTime, Watch, GetWatchStatus})
     is_sharded = False
     """Set if the store is a group of a sharded one."""
     digest_interval = DIGEST_INTERVAL
@@ -174,6 +179,19 @@ class KvRequestHandler(RequestHandler):
             self.send(link, WatchStatus(node_id, request.number, *status))
         elif link.role == "admin":
             self.maintenance.handle_request(link, request)
+        return []
+
+    def handle_reader_request(self, link: Link, request: Any) -> list[Any]:
+        if type(request) not in (ClientRequest, ClientRequests):
+            return super().handle_reader_request(link, request)
+        for frame in request.frames if type(request) is ClientRequests else (request.frame,):
+            if (allowed := allowed_frame(request.mode, frame)) is not None:
+                self.add_requests([(link, msgpack.packb((request.mode, allowed)))])
+            elif (refusal := refusal_frame(frame)) is not None:
+                self.outcomes["rejected"] += 1
+                self.send(link, ClientResponse(self.replica.raft.node_id, (refusal,)))
+            else:
+                self.malformed += 1
         return []
 
     def on_disconnect(self, link: Link) -> None:

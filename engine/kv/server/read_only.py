@@ -1,0 +1,55 @@
+"""Request frames of clients that may only read."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kv import commands
+from engine.kv.messages import WRITE
+from engine.kv.validation import READS, well_formed_read, well_formed_write
+from engine.wire.read_only import READ_ONLY_KEY
+
+
+def allowed_frame(mode: int, frame: bytes) -> bytes | None:
+    """Return the frame to carry out for a reader, or None if it could change something.
+
+    Transactions are sent as writes even if they only read. Those are carried out without their
+    session, which the store would otherwise keep.
+    """
+    message = _unpack(frame)
+    if mode != WRITE:
+        return frame if well_formed_read(message) else None
+    if not well_formed_write(message):
+        return None
+    requests = [request[2:] for request in message[1:]]
+    if not all(map(_is_reading_txn, requests)):
+        return None
+    return commands.pack_frame(message[0], *[commands.request(b"", 1, one) for one in requests])
+
+
+def refusal_frame(frame: bytes) -> bytes | None:
+    """Return the answer frame that refuses all requests of a frame, or None if it is malformed."""
+    message = _unpack(frame)
+    if type(message) is not tuple or not 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1:
+        return None
+    if type(message[0]) is not int:
+        return None
+    return commands.pack_frame(
+        message[0], *[(commands.REFUSED, READ_ONLY_KEY)] * (len(message) - 1)
+    )
+
+
+def _is_reading_txn(command: commands.Command) -> bool:
+    if command[0] != commands.TXN:
+        return False
+    _, _, then, otherwise = command
+    return all(operation[0] in READS for operation in (*then, *otherwise))
+
+
+def _unpack(frame: bytes) -> Any:
+    try:
+        return msgpack.unpackb(frame, use_list=False, max_ext_len=0)
+    except (ValueError, TypeError):
+        return None
