@@ -8,7 +8,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
 from engine.kv.messages import WRITE
-from engine.kv.validation import READS, well_formed_read, well_formed_write
+from engine.kv.validation import READS, UNPACK_ERRORS, well_formed_read, well_formed_write
 from engine.wire.read_only import READ_ONLY_KEY
 
 
@@ -51,5 +51,5 @@ def _is_reading_txn(command: commands.Command) -> bool:
 def _unpack(frame: bytes) -> Any:
     try:
         return msgpack.unpackb(frame, use_list=False, max_ext_len=0)
-    except (ValueError, TypeError):
+    except UNPACK_ERRORS:
         return None

@@ -66,7 +66,7 @@ class Leader:
     def status(self, number: int, commands: int, digest: int) -> Status:
         entry: Any = dict.fromkeys(Status._fields, 0)
         entry["counters"] = tuple(self.handler.outcomes.items())
-        return Status(**entry)
+        return Status(**entry | {"figures": ()})
 
     def step(self, at: int, *queries: tuple[Link, int, bytes], synced_index: int = 0) -> list[Any]:
         """Run one iteration at a time in ms and return the events for the Raft node. Entries are
