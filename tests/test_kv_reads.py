@@ -13,6 +13,7 @@ import pytest
 from kv.running_cluster import cluster
 from shards.running_store import sharded_store
 from support import CommandResult, eventually, scaled_timeout
+from test_documentation import code_blocks
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.aio import AsyncStore
@@ -188,6 +189,15 @@ def test_value_from_before_the_history_can_be_read_after_a_mistake(store: Store,
     if store.is_sharded:
         with pytest.raises(UsageError, match="in different shards"):
             store.get_many(["a", "b"], revision=mistake)
+
+
+def test_documented_reads_work(
+    store: Store, folder: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (example,) = code_blocks("docs/store.md", "Reads")
+    exec(example.replace('"store"', repr(folder)), {})
+    printed = capsys.readouterr().out.splitlines()[1:]
+    assert printed == ["b'done' None b'report/03' [b'report/02', b'report/03']", "b'done'"]
 
 
 def test_asynchronous_client_has_the_same_reads(store: Store, folder: str) -> None:

@@ -1,10 +1,11 @@
 """Blocking client of the store (`Store`), and the protocol logic that it shares with `AsyncStore`.
 
-`store.py` has the public classes. `operations.py` builds each request and its decoder, and
-`reads.py` has the reads that take several requests. `core.py` is the I/O-free core: batching,
-retries, leader redirects and sessions against duplicate requests; `pending_requests.py` has its
-records. `watch.py` is the client side of a watch, and `watch_registry.py` finds lost watch
-messages. `txn_json.py` reads the transactions of the command line.
+`store.py` has the public classes. `operations.py` builds each request and its decoder,
+`response_errors.py` converts result codes to errors, and `reads.py` has the reads that take several
+requests. `core.py` is the I/O-free core: batching, retries, leader redirects and sessions against
+duplicate requests; `pending_requests.py` has its records. `watch.py` is the client side of a watch,
+and `watch_registry.py` finds lost watch messages. `txn_json.py` reads the transactions of the
+command line.
 
 The public names are imported on first use, since the core does not need ZeroMQ.
 """

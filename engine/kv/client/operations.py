@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from engine.errors import EngineError, NotFoundError, OutcomeUnknown, RefusedError, UsageError
+from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
+from engine.kv.client.response_errors import CompareFailed as CompareFailed
+from engine.kv.client.response_errors import older_release_error, unwrap
 from engine.kv.messages import LOCAL, READ, WRITE
-from engine.kv.state.event_history import Compacted
 from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.validation import well_formed_read, well_formed_write
 from engine.record import Record
@@ -73,20 +74,6 @@ class LeaseInfo(Record):
     ttl: float
     remaining: float
     keys: int
-
-
-class CompareFailed(EngineError):
-    """The key is not as expected; nothing was done. `modified` and `version` are those of the
-    key, or 0 if it does not exist."""
-
-    exit_code = 3
-
-    def __init__(self, modified: int, version: int) -> None:
-        now = "the key does not exist"
-        if version:
-            now = f"it has version {version} of revision {modified}"
-        super().__init__(f"The key is not as expected: {now}.")
-        self.modified, self.version = modified, version
 
 
 class VersionUnknown(OutcomeUnknown):
@@ -164,70 +151,19 @@ def _validated(mode: int, command: commands.Command) -> commands.Command:
 
 # --- decoding of responses ------------------------------------------------------------------------
 
-_LIMIT_MESSAGES = {
-    "key": "the key is too long",
-    "value": "the value is too long",
-    "request": "the request is too large",
-    "space": "the store is full: delete something, or raise its limit",
-    "answer": "the response would be too large: read fewer keys at a time",
-}
-
-
-def _unwrap(answer: tuple[Any, ...], attempts: int) -> tuple[Any, ...]:
-    """Return the fields of a successful response, or raise the error that its code stands for."""
-    code, *rest = answer
-    if code == commands.OK:
-        return tuple(rest)
-    if code == commands.COMPARE_FAILED:
-        raise CompareFailed(rest[1], rest[2])
-    if code == commands.NOT_FOUND:
-        raise NotFoundError("The key or lease does not exist.")
-    if code in (commands.STALE, commands.SESSION_EXPIRED):
-        if attempts <= 1:
-            raise RefusedError("Nothing was done: the session has expired.")
-        raise OutcomeUnknown(
-            "The session has expired meanwhile, so the write may have been carried out."
-        )
-    if code in (commands.COMPACTED, commands.FUTURE):
-        raise _revision_error(code, rest[-1])
-    reason = str(rest[0]) if rest else ""
-    if code == commands.TOO_LARGE:
-        reason = _LIMIT_MESSAGES.get(reason, reason)
-    elif code == commands.TOO_MANY:
-        reason = f"the store has reached its limit of {reason}"
-    elif code != commands.REFUSED:
-        raise UsageError(f"The store rejects the request as invalid: {reason}.")
-    raise RefusedError(f"Nothing was done: {reason}.")
-
-
-def _revision_error(code: int, nearest: int) -> EngineError:
-    """Return the error for a revision that cannot be read, which names the nearest one that can."""
-    from decimal import Decimal  # `str` refuses the long revision of thousands of shards
-
-    text = Decimal(nearest)
-    if code == commands.FUTURE:
-        return RefusedError(f"This revision does not exist yet: the latest one is {text}.")
-    return Compacted(nearest, f"This revision is compacted: the oldest one available is {text}.")
-
-
-def _older_release(action: str) -> RefusedError:
-    return RefusedError(
-        f"A replica runs an older release, which cannot {action}: upgrade all replicas."
-    )
-
 
 def _decode_revision(answer: tuple[Any, ...], attempts: int) -> int:
-    return int(_unwrap(answer, attempts)[0])
+    return int(unwrap(answer, attempts)[0])
 
 
 def _decode_count(answer: tuple[Any, ...], attempts: int) -> int:
-    return int(_unwrap(answer, attempts)[1])
+    return int(unwrap(answer, attempts)[1])
 
 
 def _decode_success(answer: tuple[Any, ...], attempts: int) -> bool:
     if answer[0] == commands.COMPARE_FAILED:
         return False
-    _unwrap(answer, attempts)
+    unwrap(answer, attempts)
     return True
 
 
@@ -296,7 +232,7 @@ def put_version(key: Text, value: Text, version: int) -> PreparedRequest:
             raise VersionUnknown(
                 "The version has changed, by an earlier attempt of this put or by another write."
             )
-        return int(_unwrap(answer, attempts)[1])
+        return int(unwrap(answer, attempts)[1])
 
     command = commands.put_version(as_bytes(key), as_bytes(value), version)
     return PreparedRequest(WRITE, _validated(WRITE, command), False, decode)
@@ -308,7 +244,7 @@ def txn(
     otherwise: Sequence[commands.Command] = (),
 ) -> PreparedRequest:
     def decode(answer: tuple[Any, ...], attempts: int) -> Txn:
-        revision, succeeded, answers = _unwrap(answer, attempts)
+        revision, succeeded, answers = unwrap(answer, attempts)
         return Txn(revision, succeeded, answers)
 
     for name, part in (("compares", compares), ("operations", then), ("operations", otherwise)):
@@ -342,7 +278,7 @@ def get(key: Text, *, local: bool = False) -> PreparedRequest:
     def decode(answer: tuple[Any, ...], attempts: int) -> KeyValue | None:
         if answer[0] == commands.NOT_FOUND:
             return None
-        return KeyValue(name, *_unwrap(answer, attempts)[1:])
+        return KeyValue(name, *unwrap(answer, attempts)[1:])
 
     return _read(commands.get(name), decode, local=local)
 
@@ -357,9 +293,9 @@ def page(
     revision: int | None = None,
 ) -> PreparedRequest:
     def decode(answer: tuple[Any, ...], attempts: int) -> Page:
-        current, more, total, rows, *read_at = _unwrap(answer, attempts)
+        current, more, total, rows, *read_at = unwrap(answer, attempts)
         if revision is not None and not read_at:
-            raise _older_release("read keys at an earlier revision")
+            raise older_release_error("read keys at an earlier revision")
         found = tuple([KeyValue(*row) for row in rows])
         return Page(current if revision is None else revision, found, more, total)
 
@@ -375,11 +311,11 @@ def page(
 
 
 def info() -> PreparedRequest:
-    return _read(commands.get_info(), lambda answer, attempts: Info(*_unwrap(answer, attempts)))
+    return _read(commands.get_info(), lambda answer, attempts: Info(*unwrap(answer, attempts)))
 
 
 def limits() -> PreparedRequest:
-    return _read(commands.get_limits(), lambda answer, attempts: _unwrap(answer, attempts)[1])
+    return _read(commands.get_limits(), lambda answer, attempts: unwrap(answer, attempts)[1])
 
 
 def configure(values: Sequence[int | None]) -> PreparedRequest:
@@ -407,7 +343,7 @@ def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
         )
 
     def decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, float]:
-        _, number, milliseconds = _unwrap(answer, attempts)
+        _, number, milliseconds = unwrap(answer, attempts)
         return number, milliseconds / 1000
 
     command = commands.lease_grant(max(1, round(ttl * 1000)), lease)
@@ -422,7 +358,7 @@ def lease_keep_alive(lease: int) -> PreparedRequest:
     """Renew a lease; the result is its remaining time in seconds. Raises NotFoundError if it has
     ended."""
     command = _validated(WRITE, commands.lease_keep_alive(lease))
-    return _write(command, lambda answer, attempts: _unwrap(answer, attempts)[1] / 1000)
+    return _write(command, lambda answer, attempts: unwrap(answer, attempts)[1] / 1000)
 
 
 def lease_time_to_live(lease: int) -> PreparedRequest:
@@ -430,7 +366,7 @@ def lease_time_to_live(lease: int) -> PreparedRequest:
     Raises NotFoundError."""
 
     def decode(answer: tuple[Any, ...], attempts: int) -> tuple[float, float, int]:
-        _, ttl, remaining, keys = _unwrap(answer, attempts)
+        _, ttl, remaining, keys = unwrap(answer, attempts)
         return ttl / 1000, remaining / 1000, keys
 
     return _read(_validated(READ, commands.lease_get(lease)), decode)
@@ -441,9 +377,9 @@ def leases_after(after: int) -> PreparedRequest:
     of the next page or None)."""
 
     def decode(answer: tuple[Any, ...], attempts: int) -> tuple[list[LeaseInfo], int | None]:
-        _, more, rows, *is_paged = _unwrap(answer, attempts)
+        _, more, rows, *is_paged = unwrap(answer, attempts)
         if more and not is_paged:
-            raise _older_release(f"list more than {commands.ROWS_MAX} leases")
+            raise older_release_error(f"list more than {commands.ROWS_MAX} leases")
         found = [
             LeaseInfo(number, ttl / 1000, remaining / 1000, keys)
             for number, ttl, remaining, keys in sorted(rows)
