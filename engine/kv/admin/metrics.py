@@ -96,6 +96,8 @@ REDIS_COUNTERS = {
         "handshakes": "TLS handshakes completed",
         "wrong_secrets": "Authentications with a wrong secret",
         "dismissed": "Connections closed because their user was removed",
+        "lua_starts": "Lua processes started",
+        "lua_failures": "Lua processes that crashed or were killed",
     }.items()
 } | {
     name: f"Not a counter: use {PREFIX}{gauge}." for name, (gauge, _) in COUNTERS_AS_GAUGES.items()
