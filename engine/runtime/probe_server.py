@@ -97,7 +97,7 @@ class ProbeServer:
 
     def _run(self) -> None:
         while not self._closed.wait(PAUSE_SECONDS):
-            readable = [fd for fd, _ in self._poll.poll(1000 if self._connections else None)]
+            readable = [fd for fd, _ in self._poll.poll(250 if self._connections else None)]
             for fd, connection in list(self._connections.items()):
                 if fd in readable:
                     self._read(fd)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import random
 import socket
 from contextlib import closing, suppress
 from typing import Self
@@ -65,7 +66,16 @@ class NotifySocket:
         )
 
 
-def free_port() -> int:
-    """Return a port of the loopback interface that is free at this moment."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
+def free_ports(count: int = 1) -> int:
+    """Return the first of consecutive free ports. They lie below those that the system assigns to
+    connections, so that they stay free."""
+
+    def try_range() -> int:
+        first = random.SystemRandom().randrange(10_000, 30_000)
+        with suppress(OSError):
+            for port in range(first, first + count):
+                socket.create_server(("127.0.0.1", port)).close()
+            return first
+        return 0
+
+    return eventually(try_range, description="free ports")
