@@ -366,4 +366,5 @@ def _open_listener(
         token=config.token,
         roles=(ENDPOINTS[name],),
         batched_kind=bulk_kind if name == "clients" else None,
+        readers=name == "clients",
     )
