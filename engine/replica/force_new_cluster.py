@@ -13,7 +13,9 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from time import monotonic_ns
 
+from engine.closeable import Closeable
 from engine.errors import EngineError, RefusedError
+from engine.raft.log import LogView
 from engine.raft.membership import Configuration, Membership, decode_configuration
 from engine.raft.messages import AppendEntries, AppendReply
 from engine.replica.address_messages import FindMember, MemberFound
@@ -34,7 +36,7 @@ from engine.sansio import POLL_BYTES_MAX, POLL_FRAMES_MAX, SECOND, Nanos, Receiv
 from engine.storage.entries import COMMAND, Entry, LogEnd
 from engine.storage.member_dir import FORCED, MemberDirectory, draw_member_id
 from engine.storage.snapshots import SnapshotStore
-from engine.storage.wal import WriteAheadLog
+from engine.storage.wal import WalConfig, WriteAheadLog
 
 REPLY_TIMEOUT: Nanos = 2 * SECOND
 """Time after which the other members count as lost."""
@@ -85,36 +87,65 @@ def force_new_cluster(config: ReplicaConfig, rebuild: Rebuild = rebuild_commands
         ) from error
 
 
-def _replace_group(member_dir: MemberDirectory, config: ReplicaConfig, rebuild: Rebuild) -> None:
-    former = member_dir.member
-    with closing(WriteAheadLog.open(member_dir.log, config.log, draw_salt)) as log:
-        snapshots = SnapshotStore(member_dir.log, GROUP)
-        recovered, retained = recover(GROUP, log, snapshots)
+class SurvivorLog(Closeable):
+    """Open log of a stopped member, with its `end` and its latest `members`."""
+
+    def __init__(self, member_dir: MemberDirectory, settings: WalConfig) -> None:
+        """Raises RefusedError if the log is damaged or empty; OSError."""
+        self._log = WriteAheadLog.open(member_dir.log, settings, draw_salt)
+        self._snapshots = SnapshotStore(member_dir.log, GROUP)
+        try:
+            self._recover(member_dir.path)
+        except BaseException:
+            self.close()
+            raise
+
+    def _recover(self, path: str) -> None:
+        recovered, retained = recover(GROUP, self._log, self._snapshots)
         if recovered.missing_until is not None:
             raise RefusedError(
-                f"The log in {member_dir.path} is damaged and lacks entries up to "
+                f"The log in {path} is damaged and lacks entries up to "
                 f"{recovered.missing_until.last}: use --force-new-cluster on another survivor, or "
                 "restore a backup."
             )
-        base, terms = recovered.base, [recovered.base.term, *recovered.terms]
-        end, members = (
-            LogEnd(terms[-1], base.last + len(terms) - 1),
-            latest_configuration(recovered),
-        )
-        chunks, first = None, 1
+        log = LogView(recovered.base.last, recovered.base.term, recovered.terms, recovered.sizes)
+        self.end, self.members = log.end, latest_configuration(recovered)
+        self._snapshot_index = 0
         if retained:
-            last, term, snapshot_config, _ = retained[0]
-            chunks, first = snapshot_chunks(snapshots, last), last + 1
-            if last > end.last or terms[last - base.last] != term:
+            self._snapshot_index, term, members, _ = retained[0]
+            if log.term(self._snapshot_index) != term:
                 # The process ended while it replaced its log by a snapshot from the leader.
-                end, members = LogEnd(term, last), decode_configuration(snapshot_config)
-        if not end.last:
+                self.end = LogEnd(term, self._snapshot_index)
+                self.members = decode_configuration(members)
+        if not self.end.last:
             raise RefusedError(
-                f"{member_dir.path} has no data: --force-new-cluster is for the surviving member "
-                "of a group, so start this one without it."
+                f"{path} has no data: --force-new-cluster is for the surviving member of a group, "
+                "so start this one without it."
             )
+
+    def snapshot_chunks(self) -> Iterator[bytes] | None:
+        """Return the chunks of the newest snapshot; None if there is none."""
+        index = self._snapshot_index
+        return snapshot_chunks(self._snapshots, index) if index else None
+
+    def entries(self) -> Iterator[Entry]:
+        """Yield all entries after the newest snapshot."""
+        first, last = self._snapshot_index + 1, self.end.last
+        while first <= last:
+            entries = self._log.entries(GROUP, first, min(last, first + APPLY_ENTRIES), READ_BYTES)
+            yield from entries
+            first += len(entries)
+
+    def close(self) -> None:
+        self._log.close()
+
+
+def _replace_group(member_dir: MemberDirectory, config: ReplicaConfig, rebuild: Rebuild) -> None:
+    former = member_dir.member
+    with SurvivorLog(member_dir, config.log) as log:
+        end, members = log.end, log.members
         _check_majority_is_lost(former, end, members, config)
-        state = rebuild(chunks, _read_entries(log, first, end.last))
+        state = rebuild(log.snapshot_chunks(), log.entries())
         member = draw_member_id()
         address = own_address(member_dir, config, members)
         write_first_snapshot(member_dir.begin_next_log(), end, {member: address}, state, config.log)
@@ -128,13 +159,6 @@ def _replace_group(member_dir: MemberDirectory, config: ReplicaConfig, rebuild: 
         "again; add new ones with empty data directories. Where a key is allowed with --member "
         f"{former}, allow it with --member {member}. The old log is kept in {former_path}"
     )
-
-
-def _read_entries(log: WriteAheadLog, first: int, last: int) -> Iterator[Entry]:
-    while first <= last:
-        entries = log.entries(GROUP, first, min(last, first + APPLY_ENTRIES), READ_BYTES)
-        yield from entries
-        first += len(entries)
 
 
 def _check_majority_is_lost(
