@@ -4,16 +4,16 @@
 `ipc://*`                  a socket in a new directory that only its owner can enter
 `ipc://PATH`               a socket in an existing directory, which must be as private
 `tcp://127.0.0.1:PORT`     loopback, PORT may be `*`; needs a token (`engine.wire.token_auth`)
-                           or keys
-`tcp://ADDRESS:PORT`       any other address; needs keys (`engine.wire.keyring`) and is encrypted
+                           or keys. `localhost` is the same, whatever the resolver says
+`tcp://HOST:PORT`          any other address; needs keys (`engine.wire.keyring`) and is encrypted
 =========================  ====================================================================
 
 `ipc://@NAME` is refused: for ZeroMQ it is an abstract socket, which has no directory and no
 permissions, so every user of the machine could listen there or connect.
 
-A server listens at the IP address of an interface, 0.0.0.0 for all, and never at a host name;
-clients may use host names. An IPv6 address stands in [brackets]. Anything else is refused for
-servers and clients alike: unencrypted messages must not leave the machine.
+HOST is a name (`engine.wire.host_names`) or an IP address, for a server also 0.0.0.0 for all. An
+IPv6 address stands in [brackets]. Anything else is refused for servers and clients alike:
+unencrypted messages must not leave the machine.
 """
 
 from __future__ import annotations
@@ -32,6 +32,25 @@ IPC_PATH_MAX = 107 if sys.platform == "linux" else 103
 """Maximum bytes of a Unix socket's path, from `struct sockaddr_un`."""
 
 _LOOPBACK = "tcp://127.0.0.1:"
+
+
+def without_localhost(address: str) -> str:
+    """Return an address with 127.0.0.1 in place of `localhost`, which a resolver could map to
+    another machine."""
+    return re.sub(r"^tcp://localhost:", _LOOPBACK, address, flags=re.IGNORECASE)
+
+
+def host_name_in(address: str) -> str:
+    """Return the name that has to be resolved for an address; "" if there is none."""
+    if not address.startswith("tcp://"):
+        return ""
+    host = without_localhost(address).removeprefix("tcp://").rpartition(":")[0]
+    return "" if re.fullmatch(r"[0-9.]+|\[.*", host) else host
+
+
+def with_host(address: str, host: str) -> str:
+    """Return a TCP address with another host."""
+    return f"tcp://{host}:{address.rpartition(':')[2]}"
 
 
 def private_address() -> str:
@@ -137,7 +156,7 @@ def _check_address(address: str, token: str | None, *, allow_wildcard: bool) -> 
             )
         return
     host, _, port = address.removeprefix("tcp://").rpartition(":")
-    if not address.startswith(_LOOPBACK):
+    if not without_localhost(address).startswith(_LOOPBACK):
         has_keys = token is not None and token_auth.is_keyring_path(token)
         if not (has_keys and address.startswith("tcp://")):
             raise RefusedError(
@@ -163,7 +182,7 @@ def _check_host(address: str, host: str, *, listens: bool) -> None:
     try:
         ip = ipaddress.ip_address(host.removeprefix("[").removesuffix("]"))
     except ValueError:
-        if not re.fullmatch(r"[A-Za-z0-9._-]{1,253}", host, re.ASCII):
+        if not re.fullmatch(r"(?![0-9.]+$)[A-Za-z0-9._-]{1,253}", host, re.ASCII):
             raise UsageError(f"{address} does not name a host: use tcp://HOST:PORT.") from None
         return
     if (ip.version == 6) != host.startswith("["):

@@ -54,6 +54,8 @@ class Connection:
     ) -> None:
         addresses.check_dial(address, token)
         self.address, self.cluster = address, cluster
+        self._target = addresses.without_localhost(address)
+        """Address that ZeroMQ connects to; "" while a host name is not resolved."""
         self.link: Link | None = None
         self._hello = handshake.Hello(role, node, incarnation, os.urandom(token_auth.NONCE_BYTES))
         self._token: str | None = None
@@ -70,7 +72,6 @@ class Connection:
                 (zmq.RECONNECT_IVL, RECONNECT_MS),
                 (zmq.RECONNECT_IVL_MAX, RECONNECT_MAX_MS),
                 *(_TCP if address.startswith("tcp://") else ()),
-                (zmq.IPV6, int(address.startswith("tcp://["))),
             ),
             context,
             events=zmq.EVENT_HANDSHAKE_FAILED_AUTH if curve is None else curve.monitored_events,
@@ -105,16 +106,21 @@ class Connection:
         """Connect the socket. Raises UsageError for an address that ZeroMQ rejects."""
         if self._curve is not None:
             self._curve.configure_socket(self._socket)
+        if not self._target:
+            return
         try:
-            self._socket.connect(self.address)
+            self._socket.setsockopt(zmq.IPV6, int(self._target.startswith("tcp://[")))
+            self._socket.connect(self._target)
         except zmq.ZMQError as error:
             self.close()
             raise UsageError(f"Cannot connect to {self.address!a}: {error.strerror}.") from None
 
     def _disconnect(self) -> None:
         """Disconnect the socket, before it connects again."""
+        if not self._target:
+            return
         try:
-            retry_interrupted(self._socket.disconnect, self.address)
+            retry_interrupted(self._socket.disconnect, self._target)
         except zmq.ZMQError as error:
             if error.errno != errno.ENOENT:
                 raise

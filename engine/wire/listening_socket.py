@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Collection
 from contextlib import suppress
 from time import monotonic
 from typing import Any
@@ -18,6 +18,7 @@ import zmq
 from engine.errors import EngineError, RefusedError
 from engine.kernels.accept import ConnectionLimit
 from engine.wire import addresses
+from engine.wire.host_names import HostName
 from engine.wire.monitored_socket import STATUS_FULL, count_refused
 
 BACKLOG = 100
@@ -29,17 +30,21 @@ be opened when no connection is possible."""
 TOUCH_SECONDS = 3600.0
 """Interval of updating the file's times: programs that clean /tmp remove files unused for days."""
 CHECK_SECONDS, RETRY_SECONDS = 0.5, 10.0
-"""Seconds between two checks of the file, and after it could not be created again."""
+"""Seconds between two checks of the file, and after it could not be created again or between two
+lookups of a host name."""
+WAITING_ROLES = frozenset({"replica", "client", "admin"})
+"""Roles of the listeners of services, which wait for a host name that does not resolve yet."""
 
 
 class ListeningSocket:
     """Listens at `address` for a ZeroMQ socket; `mechanism` is that of its handshake.
 
-    `warning` tells operators what happened to the file of an ipc socket; "" if there is no problem.
+    `warning` tells operators what happened to the file of an ipc socket, or to the host name; "" if
+    there is no problem.
     """
 
     def __init__(
-        self, owner: zmq.Socket[bytes], address: str, roles: Iterable[str], mechanism: bytes
+        self, owner: zmq.Socket[bytes], address: str, roles: Collection[str], mechanism: bytes
     ) -> None:
         """Start to listen. Raises RefusedError if the address is in use or is not on this
         machine."""
@@ -51,7 +56,27 @@ class ListeningSocket:
         self._path = address.removeprefix("ipc://") if address.startswith("ipc://") else ""
         self._identity: tuple[int, int] | None = None
         self._refused_counted = self._removals = 0
-        self._next_check = self._next_touch = 0.0
+        self._next_check = self._next_touch = self._next_lookup = 0.0
+        name = addresses.host_name_in(address)
+        self._host = HostName(name) if name else None
+        self._bound_ips: set[str] = set()
+        self.address = address
+        if self._host is None:
+            self._listen_or_refuse(addresses.without_localhost(address))
+        else:
+            self._host.look_up()
+            if not self._host.addresses:
+                if address.endswith(":*") or not set(roles) & WAITING_ROLES:
+                    raise RefusedError(self._host.error)
+                self.warning = self._host.error
+                return
+            self._listen_or_refuse(addresses.with_host(address, self._host.addresses[0]))
+            self._bound_ips.add(self._host.addresses[0])
+        self.address = owner.getsockopt_string(zmq.LAST_ENDPOINT)
+        if address != addresses.without_localhost(address) or name:
+            self.address = addresses.with_host(self.address, name or "localhost")
+
+    def _listen_or_refuse(self, address: str) -> None:
         try:
             self._listen(address)
         except (OSError, zmq.ZMQError) as error:
@@ -59,7 +84,6 @@ class ListeningSocket:
             if error.errno == zmq.EADDRINUSE:
                 why = f"{addresses.describe_listener(address)} listens there already"
             raise RefusedError(f"Cannot listen at {address}: {why}.") from None
-        self.address: str = owner.getsockopt_string(zmq.LAST_ENDPOINT)
 
     def count_refused(self, counts: dict[str, int]) -> None:
         """Add the connections refused since the last call because there were too many."""
@@ -70,15 +94,19 @@ class ListeningSocket:
 
     def check_file(self) -> None:
         """Listen again if the socket file was removed, and update its times so that it does not
-        look unused.
+        look unused. With a host name, listen at its address if that is new.
 
         Existing connections continue in either case. To be called about once a second, or more
         often.
         """
         now = monotonic()
-        if not self._path or now < self._next_check:
+        if now < self._next_check:
             return
         self._next_check = now + CHECK_SECONDS
+        if self._host is not None:
+            self._follow_host_name(self._host, now)
+        if not self._path:
+            return
         if self._file_exists():
             if self._next_touch <= now:
                 self._touch(now)
@@ -118,6 +146,19 @@ class ListeningSocket:
         if self._path:
             self._identity = _identity(self._path)
             self._next_touch = monotonic() + TOUCH_SECONDS
+
+    def _follow_host_name(self, host: HostName, now: float) -> None:
+        ips = host.addresses
+        if ips and self._bound_ips.isdisjoint(ips):
+            try:
+                self._listen_or_refuse(addresses.with_host(self.address, ips[0]))
+                self._bound_ips.add(ips[0])
+                self.warning = ""
+            except RefusedError as error:
+                self.warning = str(error)
+        if self.warning or now >= self._next_lookup:
+            self._next_lookup = now + RETRY_SECONDS
+            host.refresh()
 
     def _file_exists(self) -> bool:
         return self._identity is not None and _identity(self._path) == self._identity

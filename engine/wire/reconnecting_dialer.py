@@ -10,18 +10,24 @@ from typing import TYPE_CHECKING, Any
 
 import zmq
 
-from engine.errors import EngineError
+from engine.errors import ConnectionFailed, EngineError
 from engine.sansio import POLL_FRAMES_MAX, Event, LinkChanged, Nanos, Received, earliest, peer
+from engine.wire.addresses import host_name_in, with_host
 from engine.wire.connection import Connection, too_many_connections
 from engine.wire.monitored_socket import FULL
 
 if TYPE_CHECKING:
     from engine.wire.curve_client import CurveClient
+    from engine.wire.host_names import HostName
 
 HELLO_RETRY: Nanos = 250_000_000
 """Interval between hellos: one may be lost, and a listener that refused may accept later."""
 RECONNECT_DELAY: Nanos = 250_000_000
 """Delay after a listener refused because it is full: ZeroMQ does not reconnect by itself."""
+NAME_CHECK_MIN, NAME_CHECK_MAX = 1_000_000, 250_000_000
+"""Intervals between looks at the addresses of a host name, which double while it is unreachable."""
+NEXT_ADDRESS_DELAY: Nanos = 2_500_000_000
+"""Time without a connection after which the next address of a host name is tried."""
 
 
 class ReconnectingDialer(Connection):
@@ -29,7 +35,8 @@ class ReconnectingDialer(Connection):
 
     Messages and events name the peer `name` (`engine.sansio.peer`); `address` is where we connect.
     If the listener restarted or expired the link, the handshake is repeated. `last_error` is why
-    the listener refused us, or None while it accepts us.
+    the listener refused us, or None while it accepts us. A host name is resolved again and again
+    while there is no connection.
     """
 
     def __init__(self, address: str, *, name: str = "", **identity: Any) -> None:
@@ -41,7 +48,16 @@ class ReconnectingDialer(Connection):
         self._hello_sent_at: Nanos = 0
         self._reconnect_at: Nanos | None = None
         self._events: list[Event] = []
-        self._dial()
+        self._host: HostName | None = None
+        self._name_check_at = self._next_address_at = 0
+        self._name_check_interval = NAME_CHECK_MIN
+        if name := host_name_in(address):
+            from engine.wire.host_names import host_name  # only needed with names
+
+            self._host, self._target = host_name(name), ""
+            self._follow_host_name(self._host)
+        else:
+            self._dial()
         self.wake_at = self._next_wakeup()
         """Time at which to call `poll` even if nothing arrives."""
 
@@ -49,8 +65,10 @@ class ReconnectingDialer(Connection):
         if self._reconnect_at is not None:
             return self._reconnect_at
         waiting = self._connected and self.link is None
-        hello_at = self._hello_sent_at + HELLO_RETRY if waiting else None
-        return hello_at if self._curve is None else earliest(hello_at, self._curve.wake_at)
+        wake_at = self._hello_sent_at + HELLO_RETRY if waiting else None
+        if self._host is not None and not self._connected:
+            wake_at = self._name_check_at
+        return wake_at if self._curve is None else earliest(wake_at, self._curve.wake_at)
 
     def poll(self, frames: int = POLL_FRAMES_MAX) -> list[Event]:
         """Return received messages, up to `frames`, and link changes."""
@@ -58,6 +76,8 @@ class ReconnectingDialer(Connection):
             self._drop_link()
             self._connected = event == zmq.EVENT_HANDSHAKE_SUCCEEDED
             self._hello_sent_at = 0
+            if self._connected:
+                self._next_address_at = 0
             if event == FULL:
                 self.last_error = too_many_connections(self.address)
                 self._reconnect_at = monotonic_ns() + RECONNECT_DELAY
@@ -69,6 +89,8 @@ class ReconnectingDialer(Connection):
             self._dial()
         if self._curve is not None:
             self._check_server_key(self._curve)
+        if self._host is not None and not self._connected:
+            self._follow_host_name(self._host)
         while frames > 0 and (value := self._receive_nowait()) is not None:
             self._events.append(Received(self.peer, value))
             frames -= 1
@@ -91,6 +113,29 @@ class ReconnectingDialer(Connection):
         if curve_client.reconnect_at is not None and now >= curve_client.reconnect_at:
             self._disconnect()
             self._dial()
+
+    def _follow_host_name(self, host: HostName) -> None:
+        """Connect to another address if the name has lost this one, or if this one is silent."""
+        now = monotonic_ns()
+        if now < self._name_check_at:
+            return
+        self._name_check_at = now + self._name_check_interval
+        self._name_check_interval = min(2 * self._name_check_interval, NAME_CHECK_MAX)
+        self._next_address_at = self._next_address_at or now + NEXT_ADDRESS_DELAY
+        host.refresh()
+        targets = [with_host(self.address, ip) for ip in host.addresses]
+        if not targets:
+            self.last_error = ConnectionFailed(host.error) if host.error else None
+            return
+        if self._target not in targets:
+            target, self.last_error = targets[0], None
+        elif len(targets) > 1 and now >= self._next_address_at:
+            target = targets[targets.index(self._target) - len(targets) + 1]
+        else:
+            return
+        self._disconnect()
+        self._target, self._next_address_at = target, 0
+        self._dial()
 
     def _dial(self) -> None:
         self._reconnect_at = None

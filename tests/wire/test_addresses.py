@@ -66,7 +66,7 @@ def test_non_utf8_path_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         "tcp://0.0.0.0:1",
         "tcp://*:1",
         "tcp://192.0.2.1:80",
-        "tcp://localhost:80",
+        "tcp://localhost.example.org:80",
         "tcp://[::1]:80",
         "udp://127.0.0.1:1",
         "inproc://x",

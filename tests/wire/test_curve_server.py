@@ -578,8 +578,8 @@ def test_remote_address_requires_keys(people: KeyFolders, tmp_path: Path) -> Non
             Listener("tcp://0.0.0.0:*", token=proof)
         with pytest.raises(RefusedError, match="not on this machine's loopback"):
             Dialer("tcp://10.0.0.1:80", role="worker", token=proof)
-    for host in ("localhost", "eth0", "*", "::1", "[10.0.0.1]", ""):
-        with pytest.raises(UsageError, match=r"interface|brackets"):
+    for host in ("10.0.1", "a b", "*", "::1", "[10.0.0.1]", ""):
+        with pytest.raises(UsageError, match=r"name a host|brackets"):
             Listener(f"tcp://{host}:*", token=people.path("n1"))
     for host in ("0.0.0.0", "[::]", "a b", "", "::1", "-" * 254):
         with pytest.raises(UsageError, match=r"wildcard address|does not name a host|brackets"):
