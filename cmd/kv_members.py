@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from engine.errors import UsageError
 from engine_cmd.flags import (
     kv_parser,
-    non_negative_int,
     print_result,
 )
+from engine_cmd.kv_hosts import change_hosts
 from engine_cmd.kv_operator import parse_flags, replica_json, resolve_endpoints
 
 if TYPE_CHECKING:
@@ -22,31 +22,46 @@ MEMBER_SECONDS = 60.0
 
 
 def member(argv: list[str]) -> int:
-    """add, remove and replace replicas, or transfer leadership"""
+    """add, remove, replace and move replicas, or transfer leadership"""
     parser = kv_parser("member", "Change the members of a cluster while it serves.")
-    parser.add_argument("what", choices=("list", "add", "remove", "replace", "lead"))
+    parser.add_argument("what", choices=("list", "add", "remove", "replace", "move", "lead"))
     help_text = "replica id as shown by `engine kv status`"
-    parser.add_argument(
-        "id", metavar="ID", type=non_negative_int, nargs="?", default=0, help=help_text
-    )
+    parser.add_argument("id", metavar="ID", nargs="?", default="", help=help_text)
+    help_text = "with a cluster file, for add, replace and move: the address of the replica"
+    parser.add_argument("host", metavar="HOST[:PORT]", nargs="?", default="", help=help_text)
     flags = parse_flags(parser, argv, timeout=MEMBER_SECONDS)
+    if flags.what == "add" and not flags.host:
+        flags.id, flags.host = "", flags.id
+    if flags.id and (flags.what == "add" or not flags.id.isdecimal() or len(flags.id) > 20):
+        parser.error(f"argument ID: {flags.id!r} is not the number of a replica")
+    flags.id = int(flags.id or 0)
     from engine.kv.admin import members
 
     endpoints = resolve_endpoints(flags)
     folder = endpoints.folder
-    if flags.what in ("remove", "replace") and not flags.id:
+    if flags.what in ("remove", "replace", "move") and not flags.id:
         raise UsageError(f"`engine kv member {flags.what}` needs the ID of a replica.")
-    if flags.what in ("add", "remove", "replace") and not folder:
-        raise UsageError(
-            f"`engine kv member {flags.what}` needs the folder of `engine kv up`, in which it "
-            "creates and starts replicas; for other clusters use `engine raft members`."
-        )
+    if flags.host and flags.what not in ("add", "replace", "move"):
+        raise UsageError(f"`engine kv member {flags.what}` takes no HOST.")
+    if flags.what not in ("list", "lead"):
+        if endpoints.file is not None:
+            change_hosts(flags, endpoints)
+            return 0
+        if not folder:
+            raise UsageError(
+                f"`engine kv member {flags.what}` needs the folder of `engine kv up` or of `engine "
+                "kv init`; for other clusters use `engine raft members`."
+            )
+        if flags.host or flags.what == "move":
+            raise UsageError(
+                f"The replicas of {folder} run on this machine: hosts need `engine kv init`."
+            )
     if flags.what == "lead":
         members.transfer_leadership(endpoints, flags.id, flags.timeout)
     elif flags.what != "list" and (new := _change_replicas(folder, flags)) is not None:
         print_result(flags, {"id": new.id, "member": new.member}, str(new.id))
         return 0
-    statuses = {} if folder else endpoints.statuses()
+    statuses = {} if folder or endpoints.file else endpoints.statuses()
     replicas = [
         replica_json(replica, statuses.get(replica.id))
         for replica in resolve_endpoints(flags).replicas

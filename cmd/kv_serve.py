@@ -7,7 +7,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, UsageError
-from engine_cmd import kv_redis
+from engine_cmd import kv_redis, kv_restart
 from engine_cmd.flags import (
     Parser,
     connection_flags,
@@ -34,27 +34,27 @@ def serve(argv: list[str]) -> int:
     add_replica_flags(parser)
     store_flags(parser)
     parent_flag(parser)
+    kv_restart.check_flag(parser)
     parser.flag("--json", "one JSON object when it serves")
     connection_flags(parser, "; created if missing")
     kv_redis.serve_flags(parser)
     flags = parser.parse_args(argv)
-    if flags.parent:
+    if flags.parent and not flags.check:
         exit_with_parent(flags.parent)
     from engine.kv.cluster_config import has_cluster_file
-    from engine.kv.server.process import serve as serve_replica
     from engine.replica.server import ServerLimits
-    from engine.shards.request_handler import ShardRequestHandler
 
     limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
     config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)
     if has_cluster_file(flags.dir):
-        config = _host_config(flags, config)
-    serve_replica(config, kv_redis.gateway_factory(flags), ShardRequestHandler)
+        _serve_host(flags, argv, config)
+    else:
+        kv_restart.serve_restartable(flags, argv, config, kv_redis.gateway_factory(flags))
     return 0
 
 
-def _host_config(flags: Namespace, given: ReplicaConfig) -> ReplicaConfig:
-    """Return the start parameters of the replica in the folder of a host."""
+def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None:
+    """Run the replica in the folder of a host."""
     from engine.kv.hosts import replica as host
 
     if given.initial_members or any(given.advertised):
@@ -65,9 +65,9 @@ def _host_config(flags: Namespace, given: ReplicaConfig) -> ReplicaConfig:
     cluster, replica = host.open_host_folder(flags.dir)
     config = host.host_config(cluster, replica, given)
     flags.token = config.token  # the Redis gateway uses the same keys, and the users beside them
-    host.prepare_data(config, replica)
-    host.follow_cluster_file(cluster)
-    return config
+    gateway_factory = kv_redis.gateway_factory(flags)
+    if flags.check or host.prepare_start(cluster, replica, config):
+        kv_restart.serve_restartable(flags, argv, config, gateway_factory)
 
 
 def store_flags(parser: Parser) -> None:

@@ -53,7 +53,10 @@ def need_namespaces() -> None:
 
 
 class Hosts:
-    """A context manager with `count` hosts, which reach each other at `address(n)`: 10.77.0.n."""
+    """A context manager with `count` hosts, which reach each other at `address(n)`: 10.77.0.n.
+
+    `set_names` gives them host names. Their processes have their own /etc/hosts, and no DNS server.
+    """
 
     def __init__(self, folder: Path, count: int) -> None:
         self.folder, self.count = folder, count
@@ -68,7 +71,22 @@ class Hosts:
     def address(self, host: int) -> str:
         return f"10.77.0.{host}"
 
+    def set_names(self, **addresses: str) -> None:
+        """Replace all host names, also for running processes."""
+        (self.folder / "etc-hosts").write_text(
+            "".join(f"{ip} {n}\n" for n, ip in addresses.items())
+        )
+
+    def entering(self, host: int) -> list[str]:
+        """Return the words before a command that run it on a host."""
+        # `ip netns exec` also creates a mount namespace, so the mounts are private.
+        mounts = 'mount --bind "$0-hosts" /etc/hosts && mount --bind "$0-resolv" /etc/resolv.conf'
+        script = ["sh", "-c", f'{mounts} && exec "$@"', str(self.folder / "etc")]
+        has_names = (self.folder / "etc-hosts").exists()
+        return ["ip", "netns", "exec", self.namespace(host), *(script if has_names else ())]
+
     def __enter__(self) -> Self:
+        (self.folder / "etc-resolv").write_text("nameserver 127.0.0.1\n")
         try:
             for host in range(self.count + 1):
                 ip("netns", "add", self.namespace(host))
@@ -103,7 +121,7 @@ class Hosts:
         """Start a process on a host; its output goes to `folder/name.out`."""
         with open(self.folder / f"{name}.out", "ab") as out:
             process = subprocess.Popen(
-                ["ip", "netns", "exec", self.namespace(host), *map(str, command)],
+                [*self.entering(host), *map(str, command)],
                 stdin=subprocess.DEVNULL, stdout=out, stderr=out,
             )  # fmt: skip
         self.processes.append(process)
@@ -111,8 +129,7 @@ class Hosts:
 
     def run(self, host: int, *command: object, **how: Any) -> CommandResult:
         """Run a command on a host to its end."""
-        where = ["ip", "netns", "exec", self.namespace(host)]
-        return run([*where, *map(str, command)], 30, **how)
+        return run([*self.entering(host), *map(str, command)], 30, **how)
 
     def engine(self, host: int, *arguments: object) -> CommandResult:
         return self.run(host, *PROGRAM, *arguments)

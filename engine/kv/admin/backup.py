@@ -12,8 +12,8 @@ from __future__ import annotations
 import os
 import secrets
 import select
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from math import inf
 from time import monotonic, time_ns
 
@@ -33,16 +33,20 @@ from engine.kv.admin.endpoints import AdminEndpoint, AnyReplica, ClusterEndpoint
 from engine.kv.admin.revision_bump import bump_revisions
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import ReplicaInfo, new_cluster, write_cluster
+from engine.kv.cluster_file import ClusterFile, HostAddress
+from engine.kv.hosts.data import founding_configuration, write_first_log
+from engine.kv.hosts.folders import RESTORED, create_cluster, host_folders, new_folder
+from engine.kv.hosts.folders import check_new_folder as check_new_folder
 from engine.kv.socket_directory import remove_socket_directory
 from engine.kv.state.snapshot_codec import HEAD
 from engine.raft.membership import encode_configuration, initial_configuration
 from engine.replica.client import AdminClient
 from engine.replica.config import GROUP
-from engine.storage.entries import HardState, SnapshotMarker
-from engine.storage.files import sync_directory, sync_file
+from engine.storage.entries import SnapshotMarker
+from engine.storage.files import sync_directory, sync_file, unlink_if_exists
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks, read_header
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.wal import WalConfig
 
 ATTEMPTS = 5
 POLL_MS = 20
@@ -69,11 +73,12 @@ class StoreAdminClient(AdminClient):
 
 
 def save(
-    endpoints: ClusterEndpoints, path: str, *, timeout: float | None = 60.0
+    endpoints: ClusterEndpoints, path: str, *, timeout: float | None = 60.0, replace: bool = False
 ) -> messages.SnapshotTaken:
     """Write a backup of a running cluster to a new file, with all writes that were acknowledged
-    before this call. Raises EngineError."""
-    if os.path.lexists(path):
+    before this call. With `replace` the file may exist, and stays as it is unless the backup is
+    complete. Raises EngineError."""
+    if os.path.lexists(path) and not (replace and os.path.isfile(path)):
         raise existing_file_error(path)
     statuses = endpoints.statuses().values()
     if any("shards" in dict(status.figures) for status in statuses):
@@ -88,25 +93,32 @@ def save(
     options = endpoints.connection_options
     with Store(clients, timeout=timeout, **options) as store:
         revision = store.info().revision
-    return fetch_snapshot(endpoints, path, revision, timeout)
+    return fetch_snapshot(endpoints, path, revision, timeout, replace=replace)
 
 
 def fetch_snapshot(
-    endpoints: ClusterEndpoints, path: str, revision: int, timeout: float | None
+    endpoints: ClusterEndpoints,
+    path: str,
+    revision: int,
+    timeout: float | None,
+    *,
+    replace: bool = False,
 ) -> messages.SnapshotTaken:
-    """Take a snapshot of a running cluster at this revision or a later one, and write it to a new
-    file. Raises EngineError."""
+    """Take a snapshot of a running cluster at this revision or a later one, and write it to a
+    file, which must be new without `replace`. Raises EngineError."""
     options = endpoints.connection_options
     for _ in range(ATTEMPTS):
         replica, _ = endpoints.wait_for_leader()
         with StoreAdminClient(replica.admin, timeout=timeout, **options) as client:
             snapshot = client.take_snapshot()
-            if snapshot.revision >= revision and _download(client, snapshot, path):
+            if snapshot.revision >= revision and _download(client, snapshot, path, replace):
                 return snapshot
     raise EngineError(f"No snapshot could be read completely in {ATTEMPTS} attempts: try again.")
 
 
-def _download(client: StoreAdminClient, snapshot: messages.SnapshotTaken, path: str) -> bool:
+def _download(
+    client: StoreAdminClient, snapshot: messages.SnapshotTaken, path: str, replace: bool
+) -> bool:
     temporary = f"{path}.{secrets.token_hex(4)}"
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -123,12 +135,16 @@ def _download(client: StoreAdminClient, snapshot: messages.SnapshotTaken, path: 
             sync_file(descriptor)
         if not _is_intact(temporary):
             return False
-        publish_file(temporary, path)
+        if replace:
+            os.replace(temporary, path)
+            sync_directory(os.path.dirname(os.path.abspath(path)))
+        else:
+            publish_file(temporary, path)
         return True
     except OSError as error:
         raise EngineError(f"{path} cannot be written: {error.strerror}.") from None
     finally:
-        os.unlink(temporary)
+        unlink_if_exists(temporary)
 
 
 def _is_intact(path: str) -> bool:
@@ -160,6 +176,37 @@ def publish_file(temporary: str, path: str) -> None:
 
 def restore(path: str, folder: str, replica_count: int) -> Sequence[ReplicaInfo]:
     """Create a new cluster from a backup; `engine kv up` starts it. Raises EngineError."""
+    with (
+        _restoring(path, folder) as (backup, chunks),
+        NewCluster(folder, replica_count, backup.last, backup.term) as cluster,
+    ):
+        for chunk in chunks:
+            cluster.write(chunk)
+        cluster.finish()
+        return cluster.replicas
+
+
+def restore_for_hosts(path: str, folder: str, addresses: Sequence[HostAddress]) -> ClusterFile:
+    """Create the folders of a new cluster on several hosts, each with the data of a backup. Raises
+    EngineError."""
+    with _restoring(path, folder) as (backup, chunks), new_folder(folder), ExitStack() as resources:
+        cluster, writers = create_cluster(folder, addresses), []
+        config = founding_configuration(cluster.replicas)
+        for host_folder in host_folders(cluster).values():
+            os.mkdir(restored := os.path.join(host_folder, RESTORED), 0o700)
+            directory = resources.enter_context(closing(LocalDirectory(restored)))
+            writers.append(SnapshotStore(directory, GROUP).writer(backup.last, backup.term, config))
+        for chunk in chunks:
+            for writer in writers:
+                writer.write(chunk)
+        for writer in writers:
+            writer.finish()
+        return cluster
+
+
+@contextmanager
+def _restoring(path: str, folder: str) -> Iterator[tuple[Snapshot, Iterator[bytes]]]:
+    """Verify a backup, and provide its header and the chunks for a new cluster in a folder."""
     check_new_folder(folder)
     file, backup = open_backup(path)
     with closing(file):
@@ -171,19 +218,9 @@ def restore(path: str, folder: str, replica_count: int) -> Sequence[ReplicaInfo]
         for _ in bump_revisions(read_file_chunks(file, backup), clock):
             pass  # check the whole backup before creating anything
         try:
-            with NewCluster(folder, replica_count, backup.last, backup.term) as cluster:
-                for chunk in bump_revisions(read_file_chunks(file, backup), clock):
-                    cluster.write(chunk)
-                cluster.finish()
-                return cluster.replicas
+            yield backup, bump_revisions(read_file_chunks(file, backup), clock)
         except OSError as error:
             raise UsageError(f"{path} cannot be restored in {folder}: {error.strerror}.") from None
-
-
-def check_new_folder(folder: str) -> None:
-    """Raise RefusedError if there is something in a folder."""
-    if os.path.isdir(folder) and os.listdir(folder):
-        raise RefusedError(f"{folder} is not empty: name a new folder.")
 
 
 def open_backup(path: str) -> tuple[LocalFile, Snapshot]:
@@ -237,10 +274,7 @@ class NewCluster(Closeable):
         Raises DiskFull or OSError."""
         for directory, writer in zip(self._logs, self._writers, strict=True):
             writer.finish()
-            log = WriteAheadLog.open(directory, WalConfig(), lambda: secrets.randbits(64))
-            log.append((self._marker, HardState(GROUP, self._marker.term, 0)))
-            log.mark_synced(log.sync())
-            log.close()
+            write_first_log(directory, WalConfig(), self._marker)
         write_cluster(self._folder, self.replicas)  # last, so that it cannot be started before
 
     def close(self) -> None:
@@ -256,21 +290,21 @@ def get_hashes(
 ) -> dict[int, messages.Hash | None]:
     """Return the checksum of each replica by id, or None for replicas that do not answer. A replica
     that is starting is waited for."""
-    hashes: dict[int, messages.Hash | None] = {}
     deadline = inf if timeout is None else monotonic() + timeout
     options = endpoints.connection_options
-    for replica in endpoints.replicas:
-        hashes[replica.id] = None
+
+    def get_hash(replica: AnyReplica) -> messages.Hash | None:
         if not _wait_for_listener(endpoints, replica, deadline):
-            continue
+            return None
         try:
             with StoreAdminClient(replica.admin, timeout=timeout, **options) as client:
-                hashes[replica.id] = client.get_hash()
+                return client.get_hash()
         except RefusedError as error:
             raise endpoints.explain_refusal(error) from None
         except (ConnectionFailed, OutcomeUnknown):
-            pass  # the replica does not answer
-    return hashes
+            return None
+
+    return endpoints.ask_all(get_hash)
 
 
 def _wait_for_listener(endpoints: ClusterEndpoints, replica: AnyReplica, deadline: float) -> bool:

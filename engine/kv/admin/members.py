@@ -1,13 +1,13 @@
-"""Membership changes of a local cluster: add, remove and replace replicas while it serves, and
-transfer leadership."""
+"""Membership changes: add, remove and replace the replicas of a local cluster while it serves, set
+the members of any cluster, and transfer leadership."""
 
 from __future__ import annotations
 
 import re
 import select
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from time import monotonic
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv.admin.cluster_control import current_leader, reload_cluster
@@ -16,8 +16,12 @@ from engine.kv.cluster_config import ReplicaInfo, load_cluster, new_replica, wri
 from engine.raft.membership import LEARNER
 from engine.raft.messages import NO_QUORUM
 from engine.replica.client import AdminClient
+from engine.replica.client_messages import Status
 
 Replica = TypeVar("Replica", ReplicaInfo, AnyReplica)
+
+Members = dict[int, tuple[str, bool]]
+"""Address of each member, and whether it votes or is about to."""
 
 CHANGE_SECONDS = 60.0
 """Default timeout of a change; None waits without limit."""
@@ -33,8 +37,9 @@ def add(folder: str, timeout: float | None = CHANGE_SECONDS) -> ReplicaInfo:
     write_cluster(folder, [*replicas, replica])
     reload_cluster(folder)
     voter = {replica.member: (replica.peers, True)}
-    _change_members(folder, lambda members: members.update(voter), deadline)
-    _wait_for_member(folder, replica.member, deadline, votes=True)
+    endpoints = resolve_cluster(folder)
+    _change_members(endpoints, lambda members: members | voter, deadline)
+    _wait_for_member(endpoints, replica.member, deadline, votes=True)
     return replica
 
 
@@ -49,8 +54,9 @@ def remove(folder: str, number: int, timeout: float | None = CHANGE_SECONDS) -> 
     replica = _find_replica(replicas, number)
     if len(replicas) == 1:
         raise RefusedError(f"Replica {number} is the only one and cannot be removed.")
-    _change_members(folder, lambda members: members.pop(replica.member, None), deadline)
-    _wait_for_member(folder, replica.member, deadline, votes=False)
+    endpoints = resolve_cluster(folder)
+    _change_members(endpoints, lambda members: _without(members, replica.member), deadline)
+    _wait_for_member(endpoints, replica.member, deadline, votes=False)
     write_cluster(folder, [other for other in load_cluster(folder) if other.id != number])
     reload_cluster(folder)
     return replica
@@ -69,6 +75,34 @@ def replace(
     on_added()
     remove(folder, number, timeout)
     return replica
+
+
+def set_members(
+    endpoints: ClusterEndpoints,
+    kept: Collection[int],
+    added: Mapping[int, str],
+    timeout: float | None = CHANGE_SECONDS,
+) -> None:
+    """Remove all members but those that are `kept`, add others with their addresses, and return
+    when that is committed. The added ones need not run yet. Raises EngineError."""
+    deadline = _Deadline(timeout)
+    joining = {member: (address, True) for member, address in added.items()}
+
+    def change(members: Members) -> Members:
+        return {member: members[member] for member in members if member in kept} | joining
+
+    while True:
+        _change_members(endpoints, change, deadline)
+        # A leader that fails may take the change with it, so it is requested again if it is gone.
+        last = None
+        while True:
+            status = _leader_status(endpoints, deadline)
+            if change(members := _members_of(status)).keys() != members.keys():
+                if not status.joint:
+                    break
+            elif status.commit >= (last := last or status.last):
+                return
+            deadline.wait("the change of members is not committed")
 
 
 def transfer_leadership(
@@ -125,26 +159,35 @@ class _Deadline:
         select.poll().poll(POLL_MS)
 
 
-def _change_members(folder: str, change: Any, deadline: _Deadline) -> None:
+def _change_members(
+    endpoints: ClusterEndpoints, change: Callable[[Members], Members], deadline: _Deadline
+) -> None:
     """Request a membership change, and retry while another one is in progress or the leader
     changes."""
     while True:
         try:
-            leader, status = resolve_cluster(folder).wait_for_leader()
-            members = {seat.id: (seat.address, seat.role != LEARNER) for seat in status.seats}
-            change(members)
-            with AdminClient(leader.admin) as client:
+            leader, status = endpoints.wait_for_leader()
+            members = change(_members_of(status))
+            with AdminClient(leader.admin, **endpoints.connection_options) as client:
                 client.change_members([(member, *rest) for member, rest in members.items()])
             return
         except EngineError as error:
             if NO_QUORUM in str(error):
-                raise RefusedError(_with_ids(folder, str(error))) from None
+                raise RefusedError(_with_ids(endpoints, str(error))) from None
             deadline.wait(str(error))
 
 
-def _with_ids(folder: str, text: str) -> str:
+def _members_of(status: Status) -> Members:
+    return {seat.id: (seat.address, seat.role != LEARNER) for seat in status.seats}
+
+
+def _without(members: Members, removed: int) -> Members:
+    return {member: members[member] for member in members if member != removed}
+
+
+def _with_ids(endpoints: ClusterEndpoints, text: str) -> str:
     """Replace member ids in an error message by the replica ids that `engine kv` uses."""
-    ids = {str(replica.member): replica.id for replica in load_cluster(folder)}
+    ids = {str(replica.member): replica.id for replica in endpoints.replicas}
 
     def replace_id(match: re.Match[str]) -> str:
         number = ids.get(match[1])
@@ -153,14 +196,20 @@ def _with_ids(folder: str, text: str) -> str:
     return re.sub(r"\bmember (\d+)\b", replace_id, text)
 
 
-def _wait_for_member(folder: str, member: int, deadline: _Deadline, *, votes: bool) -> None:
-    """Wait until a member is a voter, or is no longer part of the group."""
+def _leader_status(endpoints: ClusterEndpoints, deadline: _Deadline) -> Status:
     while True:
         try:
-            _, status = resolve_cluster(folder).wait_for_leader()
+            return endpoints.wait_for_leader()[1]
         except ConnectionFailed as error:
             deadline.wait(str(error))
-            continue
+
+
+def _wait_for_member(
+    endpoints: ClusterEndpoints, member: int, deadline: _Deadline, *, votes: bool
+) -> None:
+    """Wait until a member is a voter, or is no longer part of the group."""
+    while True:
+        status = _leader_status(endpoints, deadline)
         roles = {seat.id: seat.role for seat in status.seats}
         if not status.joint and (roles.get(member) == "voter" if votes else member not in roles):
             return

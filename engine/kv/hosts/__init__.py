@@ -3,5 +3,6 @@
 * `keys.py`: the key folder beside a cluster file, which allows the replicas in that file
 * `folders.py`: the folders of the operator, the hosts and the clients
 * `replica.py`: the start parameters of the replica in a host's folder
-* `first_start.py`: the check that a replica without data has never run before
+* `first_start.py`: the check that a replica without data has never run before; `data.py`
+  runs it, and creates the data directory
 """

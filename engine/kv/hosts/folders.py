@@ -6,7 +6,8 @@
       client/           for applications: the cluster file, and keys/ with the secret key `client`
       db1/ db2/ db3/    one for each host: the cluster file, and keys/ with the secret key `replica`
 
-A replica adds `data/` (`engine.storage.member_dir`) to its folder at its first start.
+A replica adds `data/` (`engine.storage.member_dir`) to its folder at its first start. After
+`engine kv restore` a host's folder also has `restored/`, with the snapshot of the backup.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from engine.storage.files import remove_tree, sync_directory, write_atomically
 from engine.storage.member_dir import MEMBER_BITS
 from engine.wire import keyring
 
-DATA = "data"
+DATA, RESTORED = "data", "restored"
 ALLOWED_HEAD = """\
 # Allowed keys. The lines of replica-1, replica-2, … follow cluster.toml; change others with
 # `engine keys allow` and `engine keys revoke`.
@@ -118,6 +119,18 @@ def _write_folder(
 def _write_copy(cluster: ClusterFile, path: str) -> None:
     write_atomically(path, format_cluster_file(cluster), mode=0o644)
     update_allowed(cluster._replace(path=path))
+
+
+def update_cluster(cluster: ClusterFile) -> None:
+    """Write a changed cluster file into the operator's folder and the folders in it. Raises
+    EngineError."""
+    try:
+        _write_copy(cluster, cluster.path)
+        for folder in (os.path.join(cluster.folder, CLIENT), *host_folders(cluster).values()):
+            if os.path.isdir(folder):
+                _write_copy(cluster, os.path.join(folder, CLUSTER_FILE))
+    except OSError as error:
+        raise unusable_directory_error(cluster.folder, error) from None
 
 
 def host_folders(cluster: ClusterFile) -> dict[int, str]:

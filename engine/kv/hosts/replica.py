@@ -6,14 +6,18 @@ import ipaddress
 import os
 import socket
 import threading
+from functools import partial
 
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.kv.cluster_file import ClusterFile, HostAddress, HostReplica, read_cluster_file
+from engine.kv.hosts.data import needs_first_start, run_first_start
 from engine.kv.hosts.folders import DATA, replica_key
 from engine.kv.hosts.keys import REPLICA, has_key, key_folder, update_allowed
 from engine.replica.config import ReplicaConfig
+from engine.replica.reporting import reporting
+from engine.runtime.health import start_thread
 from engine.runtime.stderr_log import log_info, log_warning
-from engine.storage.member_dir import create_member_dir
+from engine.runtime.termination import Termination
 from engine.wire.keyring import file_fingerprint
 
 RELOAD_SECONDS = 0.25
@@ -54,13 +58,19 @@ def host_config(cluster: ClusterFile, replica: HostReplica, given: ReplicaConfig
     )
 
 
-def prepare_data(config: ReplicaConfig, replica: HostReplica) -> None:
-    """Create the data directory if it is missing. Raises EngineError."""
-    if (member := create_member_dir(config.folder, replica.member)) != replica.member:
-        raise RefusedError(
-            f"{config.folder} has the data of member {member}, not of replica {replica.id} (member "
-            f"{replica.member}): if this replica replaces that one, move the old data away."
-        )
+def prepare_start(cluster: ClusterFile, replica: HostReplica, config: ReplicaConfig) -> bool:
+    """Follow changes of the cluster file from now on, and wait for the other replicas if this is
+    the first start. Return False if a signal has ended the wait. Raises EngineError."""
+    start_thread("cluster file", partial(_follow_cluster_file, os.path.abspath(cluster.path)))
+    if not needs_first_start(config, replica):
+        return True
+    try:
+        with Termination(), reporting(config, "first start") as reports:
+            reports.systemd.ready()  # or `systemctl start` would wait for the other hosts
+            run_first_start(cluster, replica, config, partial(reports.health.report, False))
+    except KeyboardInterrupt:
+        return False
+    return True
 
 
 def listen_address(replica: HostReplica) -> HostAddress:
@@ -79,13 +89,9 @@ def listen_address(replica: HostReplica) -> HostAddress:
     return address
 
 
-def follow_cluster_file(cluster: ClusterFile) -> None:
-    """Start a thread that updates the allowed keys whenever the cluster file changes, so that a
-    running replica accepts replicas that were added or moved."""
-    threading.Thread(target=_follow, args=(os.path.abspath(cluster.path),), daemon=True).start()
-
-
-def _follow(path: str) -> None:
+def _follow_cluster_file(path: str) -> None:
+    """Update the allowed keys whenever the cluster file changes, so that a running replica accepts
+    replicas that were added or moved."""
     loaded: tuple[int, ...] = ()
     previous, problem, timer = loaded, "", threading.Event()
     while not timer.wait(RELOAD_SECONDS):

@@ -1,0 +1,72 @@
+"""Membership changes of a store on several hosts, made in the operator's folder.
+
+Running replicas accept the key of a new one when its cluster file has been copied to them. No
+request can do that: which keys a host trusts is decided only by the files on that host.
+"""
+
+from __future__ import annotations
+
+from engine.errors import RefusedError
+from engine.kv.admin import members
+from engine.kv.admin.endpoints import ClusterEndpoints
+from engine.kv.cluster_file import ClusterFile, HostAddress, HostReplica, check_addresses
+from engine.kv.hosts import folders
+from engine.storage.files import remove_tree
+
+
+def change_replicas(
+    endpoints: ClusterEndpoints,
+    remove_id: int,
+    add_at: HostAddress | None,
+    timeout: float | None = members.CHANGE_SECONDS,
+) -> ClusterFile:
+    """Remove a replica (0: none) and add one (None: none) in one change, and return the new cluster
+    file, in which an added replica is the last. It votes when it has started and caught up. Raises
+    EngineError."""
+    cluster = endpoints.file
+    assert cluster is not None
+    if remove_id:
+        cluster.replica(remove_id)
+    kept = [replica for replica in cluster.replicas if replica.id != remove_id]
+    if not kept:
+        raise RefusedError(f"Replica {remove_id} is the only one: add another one first.")
+    check_addresses([replica.address for replica in kept] + ([add_at] if add_at else []))
+    _check_members(endpoints, cluster)
+    changed, added, folder = cluster._replace(replicas=tuple(kept)), {}, ""
+    if add_at is not None:
+        new, pair = folders.new_replica(cluster.next_id, add_at)
+        replicas = (*kept, new._replace(founder=False))
+        changed = cluster._replace(replicas=replicas, next_id=new.id + 1)
+        added, folder = {new.member: new.peers}, folders.create_host_folder(changed, new, pair)
+    listed = {replica.member for replica in changed.replicas}
+    try:
+        members.set_members(endpoints, listed, added, timeout)
+    except BaseException:
+        if folder:
+            remove_tree(folder)
+        raise
+    folders.update_cluster(changed)
+    return changed
+
+
+def _check_members(endpoints: ClusterEndpoints, cluster: ClusterFile) -> None:
+    """Raise RefusedError if the group has a voter that the cluster file does not list, which a
+    change would remove, and ConnectionFailed if it has no leader."""
+    listed = {replica.member for replica in cluster.replicas}
+    for seat in endpoints.wait_for_leader()[1].seats:
+        if seat.id not in listed and seat.role == "voter":
+            raise RefusedError(
+                f"{cluster.path} does not list member {seat.id} at {seat.address}, so it is "
+                "outdated: copy the current one from a host."
+            )
+
+
+def move_replica(cluster: ClusterFile, number: int, address: HostAddress) -> ClusterFile:
+    """Give a replica another address, and return the new cluster file. The group records the
+    address when the replica has started there. Raises EngineError."""
+    moved = cluster.replica(number)._replace(address=address, listen=None)
+    replicas: list[HostReplica] = [moved if one.id == number else one for one in cluster.replicas]
+    check_addresses([replica.address for replica in replicas])
+    changed = cluster._replace(replicas=tuple(replicas))
+    folders.update_cluster(changed)
+    return changed

@@ -1,0 +1,177 @@
+"""The cluster file, the folders and keys beside it, and the rules of a first start."""
+
+from __future__ import annotations
+
+import gzip
+import threading
+from pathlib import Path
+
+import pytest
+from support import scaled_timeout
+
+from engine.errors import RefusedError, UsageError
+from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.admin.host_members import move_replica
+from engine.kv.cluster_file import ClusterFile, HostAddress, parse_hosts, read_cluster_file
+from engine.kv.hosts.first_start import CHECKED, NEW, RUNNING, FirstStart, StartState
+from engine.kv.hosts.folders import create_cluster, host_folders
+from engine.kv.hosts.keys import key_folder, update_allowed
+from engine.kv.hosts.replica import listen_address, open_host_folder
+from engine.wire.keyring import AllowList
+from engine_cmd import main as program
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> ClusterFile:
+    return create_cluster(str(tmp_path / "cluster"), parse_hosts("DB1, 10.0.0.2:81,[fd00:0::3]"))
+
+
+def edit(cluster: ClusterFile, old: str, new: str) -> None:
+    text = Path(cluster.path).read_text()
+    assert old in text
+    Path(cluster.path).write_text(text.replace(old, new, 1))
+
+
+def test_each_folder_has_only_its_own_secret(cluster: ClusterFile) -> None:
+    root = Path(cluster.folder)
+    secrets = {str(path.relative_to(root)): path.read_text() for path in root.rglob("*.secret")}
+    assert sorted(secrets) == [
+        "10.0.0.2-81/keys/replica.secret",
+        "client/keys/client.secret",
+        "db1/keys/replica.secret",
+        "fd00__3/keys/replica.secret",
+        "keys/admin.secret",
+    ]
+    assert len({text.split()[3] for text in secrets.values()}) == 5
+    for number, folder in host_folders(cluster).items():
+        assert open_host_folder(folder)[1] == cluster.replica(number)
+    assert read_cluster_file(cluster.folder) == cluster
+    assert cluster.replica(3).admin == f"tcp://[fd00::3]:{7002}"
+
+
+def test_key_is_bound_to_its_member_and_follows_a_move(cluster: ClusterFile) -> None:
+    move_replica(cluster, 1, HostAddress("db9", 90))
+    for folder in (cluster.folder, f"{cluster.folder}/client", *host_folders(cluster).values()):
+        allowed = AllowList(f"{folder}/keys")
+        assert allowed.servers_at("tcp://db1:7000", "client") == []
+        (entry,) = allowed.servers_at("tcp://db9:91", "client")
+        assert (entry.key, entry.member) == (cluster.replica(1).key, cluster.replica(1).member)
+
+
+def test_revoked_replica_stays_revoked_and_removed_one_is_dropped(cluster: ClusterFile) -> None:
+    assert program.run(["keys", "revoke", key_folder(cluster), "replica-1"]) == 0
+    assert update_allowed(cluster._replace(replicas=cluster.replicas[:2]))
+    roles = {entry.name: entry.role for entry in AllowList(key_folder(cluster)).entries()}
+    assert roles == {
+        "admin": "admin",
+        "client": "client",
+        "replica-1": "revoked",
+        "replica-2": "replica",
+    }
+
+
+def test_listen_address_may_differ_from_the_advertised_one(cluster: ClusterFile) -> None:
+    assert listen_address(cluster.replica(1)).host in ("::", "0.0.0.0")
+    assert listen_address(cluster.replica(2)) == HostAddress("10.0.0.2", 81)
+    edit(cluster, "port = 81", 'port = 81\nlisten = "0.0.0.0:91"')
+    replica = read_cluster_file(cluster.path).replica(2)
+    assert (listen_address(replica), replica.peers) == (("0.0.0.0", 91), "tcp://10.0.0.2:81")
+
+
+@pytest.mark.parametrize(
+    ("hosts", "message"),
+    [
+        ("", "is not HOST or HOST:PORT"),
+        ("db1,,db2", "is not HOST or HOST:PORT"),
+        ("fd00::1", "is not HOST or HOST:PORT"),
+        ("tcp://db1:1", "is not HOST or HOST:PORT"),
+        ("../db1", "neither a host name nor an IP address"),
+        ("10.0.0.256", "neither a host name nor an IP address"),
+        ("0.0.0.0", "wildcard"),
+        ("db1:65534", "from 1 to 65533"),
+        ("db1,db1:7002", "would share a port"),
+        (",".join("abcdefghij"), "1 to 9 replicas"),
+    ],
+)
+def test_invalid_hosts_are_refused(hosts: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        parse_hosts(hosts)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("version = 1", "version = 2", "has version 2"),
+        ("version = 1", "", "does not begin with"),
+        ('"db1"', "db1", r"not valid TOML.*line 9"),
+        ('host = "db1"', 'hots = "db1"', "number 1: There is no setting 'hots'"),
+        ('host = "db1"', "", "`host` is missing"),
+        ('"db1"', '"db1:80"', "set it with `port`"),
+        ("port = 81", 'port = "81"', "number 2: `port` must be a number"),
+        ("id = 2", "id = 1", "same `id`"),
+        ('key = "', 'key = "0', "not a public key"),
+    ],
+)
+def test_mistake_in_the_file_is_named(
+    cluster: ClusterFile, old: str, new: str, message: str
+) -> None:
+    edit(cluster, old, new)
+    with pytest.raises(UsageError, match=message):
+        read_cluster_file(cluster.folder)
+
+
+def test_file_as_editors_save_it(cluster: ClusterFile) -> None:
+    path = Path(cluster.path)
+    text = path.read_text()
+    for data in (text.replace("\n", "\r\n").encode("utf-8-sig"), text.encode("utf-16")):
+        path.write_bytes(data)
+        assert read_cluster_file(cluster.path) == cluster
+    path.write_bytes(gzip.compress(text.encode()))
+    with pytest.raises(UsageError, match="compressed"):
+        read_cluster_file(cluster.path)
+
+
+def test_file_that_others_can_change_is_refused(cluster: ClusterFile) -> None:
+    Path(cluster.path).chmod(0o666)
+    with pytest.raises(RefusedError, match="chmod 644"):
+        read_cluster_file(cluster.path)
+
+
+def test_existing_cluster_is_not_overwritten(cluster: ClusterFile) -> None:
+    assert program.run(["kv", "init", cluster.folder, "--hosts", "db1"]) == 6
+    assert read_cluster_file(cluster.folder) == cluster
+
+
+def test_replicas_are_asked_at_the_same_time(cluster: ClusterFile) -> None:
+    barrier = threading.Barrier(3, timeout=scaled_timeout(30))
+    assert list(resolve_cluster(cluster.folder).ask_all(lambda _: barrier.wait())) == [1, 2, 3]
+
+
+# --- first start ----------------------------------------------------------------------------------
+
+
+def after(stage: str, *replies: StartState, is_founder: bool = True) -> str:
+    check = FirstStart((2, 3, 4), stage, is_founder=is_founder)
+    for reply in replies:
+        check.on_reply(reply)
+    return "refused" if check.has_lost_data else check.next_stage()
+
+
+def test_founder_runs_only_after_all_founders_are_checked() -> None:
+    two, three = StartState(2, CHECKED), StartState(3, CHECKED)
+    assert after(NEW, two, three) == NEW  # the silent one may be the last with data
+    assert after(NEW, two, three, StartState(4, NEW)) == CHECKED
+    assert after(NEW, two, StartState(4, RUNNING)) == "refused"
+    assert after(CHECKED, two, three) == CHECKED
+    assert after(CHECKED, two, three, StartState(4, NEW)) == CHECKED
+    assert after(CHECKED, two, three, StartState(4, CHECKED)) == RUNNING
+    assert after(CHECKED, StartState(4, RUNNING)) == RUNNING
+
+
+def test_added_replica_needs_a_leader_that_a_majority_confirms() -> None:
+    leader = StartState(2, RUNNING, term=5, voters=(2, 3, 4))
+    follower = StartState(3, RUNNING, term=5)
+    assert after(NEW, leader, is_founder=False) == NEW
+    assert after(NEW, leader, follower._replace(term=6), is_founder=False) == NEW
+    assert after(NEW, leader, follower, is_founder=False) == RUNNING
+    assert after(NEW, leader, follower._replace(has_joined=True), is_founder=False) == "refused"

@@ -1,0 +1,167 @@
+"""Replicas of a cluster file as processes on this machine: clients, members, lost data, backups."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import shutil
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from network_namespaces import PROGRAM
+from raw_redis_client import encode_command
+from support import engine, eventually, scaled_timeout
+
+from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.aio import AsyncStore
+from engine.kv.client import Store
+from engine.kv.cluster_file import PORTS, read_cluster_file
+from engine.kv.hosts.folders import host_folders
+
+PATIENT = ("--timeout", str(scaled_timeout(60)))
+
+
+def free_address() -> str:
+    """Return localhost with free consecutive ports, below those that the system assigns."""
+    while True:
+        port = random.SystemRandom().randrange(12_000, 32_000, 10)
+        with suppress(OSError), ExitStack() as sockets:
+            for offset in range(PORTS):
+                sockets.enter_context(socket.create_server(("127.0.0.1", port + offset)))
+            return f"localhost:{port}"
+
+
+class Cluster:
+    """An operator's folder, and replicas that run in copies of the hosts' folders."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.folder = root, str(root / "cluster")
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def kv(self, *words: str) -> dict[str, Any]:
+        ran = engine("kv", *words, "--cluster", self.folder, "--json", *PATIENT)
+        assert ran.code == 0, ran
+        result: dict[str, Any] = json.loads(ran.out)
+        return result
+
+    def start_from_new_copy(self, number: int) -> None:
+        """Start a replica on an empty disk."""
+        host = self.root / f"host{number}"
+        shutil.rmtree(host, ignore_errors=True)
+        shutil.copytree(host_folders(read_cluster_file(self.folder))[number], host)
+        self.start(number)
+
+    def start(self, number: int) -> None:
+        host = self.root / f"host{number}"
+        flags = ("--dir", str(host), "--redis", "0", "--segment-bytes", "65536")
+        with open(host / "log", "wb") as log:
+            command = [*PROGRAM, "kv", "serve", *flags]
+            self.processes[number] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def log(self, number: int) -> str:
+        return (self.root / f"host{number}" / "log").read_text()
+
+    def stop(self, number: int) -> None:
+        process = self.processes.pop(number)
+        process.kill()
+        process.wait()
+
+    def close(self) -> None:
+        for number in list(self.processes):
+            self.stop(number)
+
+    def voters(self) -> int:
+        statuses = resolve_cluster(self.folder).statuses().values()
+        leaders = [status for status in statuses if status.role == "leader"]
+        return sum(seat.role == "voter" for status in leaders for seat in status.seats)
+
+    def assert_refused_as_lost(self, number: int) -> None:
+        process = self.processes[number]
+        eventually(lambda: process.poll() is not None or " serves " in self.log(number))
+        assert process.poll() == 6
+        assert f"Replica {number} has already run" in self.log(number)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with closing(Cluster(tmp_path_factory.mktemp("cluster"))) as cluster:
+        hosts = ",".join(free_address() for _ in range(3))
+        assert engine("kv", "init", cluster.folder, "--hosts", hosts).code == 0
+        for number in (1, 2, 3):
+            cluster.start_from_new_copy(number)
+        cluster.kv("put", "greeting", "hello")
+        eventually(lambda: len(resolve_cluster(cluster.folder).statuses()) == 3)
+        yield cluster
+
+
+def test_client_folder_reads_and_writes_but_cannot_administer(cluster: Cluster) -> None:
+    client = f"{cluster.folder}/client"
+
+    async def read() -> Any:
+        async with AsyncStore(f"{client}/cluster.toml", timeout=scaled_timeout(60)) as store:
+            return await store.get("by")
+
+    with Store(client, timeout=scaled_timeout(60)) as store:
+        store.put("by", "client")
+    assert asyncio.run(read()).value == b"client"
+    ran = engine("kv", "member", "remove", "1", "--cluster", client)
+    assert ran.code != 0
+    assert cluster.voters() == 3
+    assert [row["reachable"] for row in cluster.kv("hash")["replicas"]] == [True] * 3
+
+
+def test_every_replica_forwards_redis_commands_to_the_leader(cluster: Cluster) -> None:
+    for status in resolve_cluster(cluster.folder).statuses(scaled_timeout(30)).values():
+        host, _, port = status.redis.removeprefix("redis://").rpartition(":")
+        with socket.create_connection((host, int(port)), scaled_timeout(60)) as connection:
+            connection.sendall(encode_command("SET", "through", "redis"))
+            assert connection.recv(100) == b"+OK\r\n"
+
+
+def test_backup_is_replaced_and_restored_on_hosts(cluster: Cluster, tmp_path: Path) -> None:
+    backup = tmp_path / "backup"
+    backup.write_text("an older backup")
+    assert engine("kv", "snapshot", str(backup), "--cluster", cluster.folder).code == 6
+    cluster.kv("snapshot", str(backup), "--force")
+    assert list(tmp_path.iterdir()) == [backup]
+    with closing(Cluster(tmp_path)) as restored:
+        hosts = f"{free_address()},{free_address()}"
+        ran = engine("kv", "restore", str(backup), "--dir", restored.folder, "--hosts", hosts)
+        assert ran.code == 0, ran.err
+        for number in (1, 2):
+            restored.start_from_new_copy(number)
+        assert restored.kv("get", "greeting")["value"] == "hello"
+
+
+def test_folder_copied_again_is_refused_until_the_replica_is_replaced(cluster: Cluster) -> None:
+    # Replica 3 misses a write that only 1 and 2 have. Then 2 loses its disk while 1 is down.
+    cluster.stop(3)
+    cluster.kv("put", "acknowledged", "yes")
+    cluster.stop(1)
+    cluster.stop(2)
+    cluster.start_from_new_copy(2)
+    cluster.start(3)
+    cluster.assert_refused_as_lost(2)
+    cluster.start(1)
+
+    address = str(read_cluster_file(cluster.folder).replica(2).address)
+    assert cluster.kv("member", "replace", "2", address)["id"] == 4
+    for number in (1, 3):
+        shutil.copy(f"{cluster.folder}/cluster.toml", cluster.root / f"host{number}")
+    cluster.start_from_new_copy(4)
+    eventually(lambda: cluster.voters() == 3)
+    assert cluster.kv("get", "acknowledged")["value"] == "yes"
+
+    cluster.stop(4)
+    cluster.start_from_new_copy(4)
+    cluster.assert_refused_as_lost(4)
+    cluster.kv("member", "remove", "4")
+    assert cluster.voters() == 2
+    assert cluster.kv("member", "add", address)["id"] == 5
+    assert [one["id"] for one in cluster.kv("member", "list")["replicas"]] == [1, 3, 5]

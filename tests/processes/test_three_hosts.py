@@ -1,0 +1,125 @@
+"""The five commands of docs/operations.md on three hosts, and hosts whose addresses change."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import signal
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from code_rules import ROOT
+from documented_examples import blocks_of
+from network_namespaces import PROGRAM, Hosts, ip, need_namespaces
+from support import CommandResult, eventually, is_running
+
+OPERATOR, SPARE = 4, 5
+NAMES = {"db1": 1, "db2": 2, "db3": 3, "db5": SPARE}
+
+
+class Site:
+    """Hosts with a home folder each, and stand-ins for ssh and scp that work on them."""
+
+    def __init__(self, hosts: Hosts) -> None:
+        self.hosts, self.folder = hosts, hosts.folder
+        self.addresses = {name: hosts.address(number) for name, number in NAMES.items()}
+        hosts.set_names(**self.addresses)
+        scripts = {
+            "engine": f'exec {shlex.join(PROGRAM)} "$@"',
+            "scp": f'cp "$1" "$2" "{self.folder}/${{3%%:*}}/${{3#*:}}"',
+            "ssh": f'cd "{self.folder}/$2" && {{ on-$2 sh -c "exec $3" >&- 2>&- & echo $! >pid; }}',
+        }
+        for name, number in NAMES.items():
+            (self.folder / name).mkdir()
+            scripts[f"on-{name}"] = f'exec {shlex.join(hosts.entering(number))} "$@"'
+        (self.folder / "bin").mkdir()
+        for name, script in scripts.items():
+            (self.folder / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
+            (self.folder / "bin" / name).chmod(0o755)
+
+    def shell(self, commands: str) -> CommandResult:
+        """Run commands on the operator's machine."""
+        env = {**os.environ, "PATH": f"{self.folder}/bin:{os.environ['PATH']}"}
+        return self.hosts.run(OPERATOR, "bash", "-eu", "-c", commands, cwd=self.folder, env=env)
+
+    def stop(self, name: str) -> None:
+        path = self.folder / name / "pid"
+        if path.exists():
+            pid = int(path.read_text())
+            path.unlink()
+            if is_running(pid):
+                os.kill(pid, signal.SIGKILL)
+                eventually(lambda: not is_running(pid))
+
+    def serve(self, name: str) -> None:
+        ran = self.shell(f"ssh -f {name} 'engine kv serve --dir store >store/log 2>&1'")
+        assert ran.code == 0, ran.err
+
+    def all_have_applied_a_write(self) -> bool:
+        ran = self.shell(
+            "engine kv put k v --cluster cluster --json; engine kv status --cluster cluster --json"
+        )
+        if ran.code:
+            return False
+        written, status = map(json.loads, ran.out.splitlines())
+        replicas: list[dict[str, Any]] = status["replicas"]
+        return all(one.get("revision", 0) >= written["revision"] - 1 for one in replicas)
+
+
+@pytest.fixture(scope="module")
+def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Site, CommandResult]]:
+    need_namespaces()
+    _, commands = blocks_of(ROOT / "docs/operations.md")[0]
+    assert len(commands.splitlines()) == 5
+    with Hosts(tmp_path_factory.mktemp("hosts"), SPARE) as hosts:
+        site = Site(hosts)
+        try:
+            yield site, site.shell(commands)
+        finally:
+            for name in NAMES:
+                site.stop(name)
+
+
+def test_five_documented_commands_start_a_store(started: tuple[Site, CommandResult]) -> None:
+    site, ran = started
+    assert (ran.code, ran.err) == (0, "")
+    assert re.search(r"^replica \d \(pid \d+\): leader", ran.out, re.MULTILINE)
+    for name in ("db1", "db2", "db3"):
+        secrets = Path(site.folder / name).rglob("*.secret")
+        assert [path.name for path in secrets] == ["replica.secret"]
+    program = "from engine.kv.client import Store; print(Store('cluster/client').get('greeting'))"
+    assert "b'hello'" in site.hosts.run(SPARE, sys.executable, "-c", program, cwd=site.folder).out
+
+
+def test_host_is_found_at_its_new_ip_address(started: tuple[Site, CommandResult]) -> None:
+    site, _ = started
+    site.stop("db2")
+    namespace = site.hosts.namespace(2)
+    ip("-n", namespace, "addr", "del", f"{site.addresses['db2']}/24", "dev", "eth0")
+    del site.addresses["db2"]
+    site.hosts.set_names(**site.addresses)
+    site.serve("db2")  # while its name does not resolve
+    assert site.shell("engine kv put while away --cluster cluster").code == 0
+    site.addresses["db2"] = site.hosts.address(102)
+    ip("-n", namespace, "addr", "add", f"{site.addresses['db2']}/24", "dev", "eth0")
+    site.hosts.set_names(**site.addresses)
+    eventually(site.all_have_applied_a_write)
+
+
+def test_replica_moves_to_another_host(started: tuple[Site, CommandResult]) -> None:
+    site, _ = started
+    site.stop("db3")
+    ran = site.shell(
+        "engine kv member move 3 db5 --cluster cluster; mv db3/store db5/store; "
+        "for host in db1 db2 db5; do scp -r cluster/cluster.toml $host:store; done"
+    )
+    assert ran.code == 0, ran.err
+    site.serve("db5")
+    eventually(site.all_have_applied_a_write)
+    site.stop("db1")  # the majority needs the replica that has moved
+    assert site.shell("engine kv get greeting --cluster cluster --timeout 25").out == "hello\n"
