@@ -61,7 +61,8 @@ def main(argv: list[str] | None = None) -> int:
         return run(argv)
     for stream in (sys.stdout, sys.stderr):  # for file names that the terminal cannot show
         if hasattr(stream, "reconfigure"):
-            stream.reconfigure(errors="backslashreplace")
+            is_json = stream is sys.stdout and "--json" in sys.argv  # JSON has no \xNN escapes
+            stream.reconfigure(encoding="utf-8" if is_json else None, errors="backslashreplace")
     if sys.argv[1:3] == ["mr", "run"]:
         import gc
 
