@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from engine.kv.client.pipelined_store import PipelinedStore
 
 EXPORT_HELP = """\
-Write keys and values as JSON lines, with the remaining time of their leases. Keys are read page by
-page, each as it was at the printed revision or later: `watch --after REVISION` has every change
-that the export lacks. For a backup of a single moment, use `engine kv snapshot`.
+Write keys and values as JSON lines, with the remaining time of their leases. The keys are those of
+the printed revision, and `watch --after REVISION` has all later changes. If the store discards that
+revision during the export, the remaining keys are read as they are then, and a warning is printed.
 """
 IMPORT_HELP = """\
 Write the keys of `engine kv export`, one JSON object per line; other keys stay as they are:
@@ -26,6 +26,10 @@ Write the keys of `engine kv export`, one JSON object per line; other keys stay 
   {"key": "binary", "value": {"base64": "/w=="}, "ttl": 60}
 All lines are checked before a key is written. An import that was interrupted can be repeated.
 """
+NOT_CONSISTENT = (
+    "engine: warning: the first revision of the export could not be read until its end, so its "
+    "keys are of different moments; `engine kv snapshot` always copies a single one."
+)
 
 
 def export(argv: list[str]) -> int:
@@ -46,13 +50,16 @@ def export(argv: list[str]) -> int:
             _print_chunks(chunks)
         else:
             write_chunks(flags.file, _gzip(chunks) if flags.file.endswith(".gz") else chunks)
-    line = f"exported {keys.count} keys from revision {keys.revision}"
+    if not keys.is_consistent:
+        print(NOT_CONSISTENT, file=sys.stderr)
+    line = f"exported {keys.count} keys of revision {keys.revision}"
+    line += "" if keys.is_consistent else " or later"
     if flags.file == "-":
         print(f"engine: {line}", file=sys.stderr)
     else:
         # As text, because many readers of JSON round large numbers.
         result = {"file": flags.file, "keys": keys.count, "after": str(keys.revision)}
-        print_result(flags, result, line)
+        print_result(flags, {**result, "consistent": keys.is_consistent}, line)
     return 0
 
 

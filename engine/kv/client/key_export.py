@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
+from engine.errors import RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.key_records import KeyRecord, format_records
-from engine.kv.client.operations import KeyValue, LeaseInfo
+from engine.kv.client.operations import KeyValue, LeaseInfo, Page
 from engine.kv.client.pipelined_store import PipelinedStore, or_none
+from engine.kv.state.event_history import Compacted
 
 LOOKUPS_MAX = 1024
 """Number of leases that are looked up together."""
 
 
 class KeyExport:
-    """Export of the keys with a prefix.
+    """Export of the keys with a prefix, as they were at `revision`.
 
-    They are read page by page, each as it was at `revision` or later. So a watch after `revision`
-    has every change that the export lacks.
+    Pages after the first are read from the event history. If it no longer reaches back that far, or
+    a replica of an older release responds, the export continues with the current keys.
     """
 
     def __init__(self, store: PipelinedStore, prefix: bytes) -> None:
@@ -26,6 +29,8 @@ class KeyExport:
         self._end = commands.prefix_end(prefix)
         self._page = store.page(prefix, self._end)
         self.revision = self._page.revision
+        self.is_consistent = True
+        """False once a page was read at a later revision."""
         self.count = 0
         """Number of keys that were exported so far."""
 
@@ -39,7 +44,15 @@ class KeyExport:
                 yield format_records(records)
             if not self._page.more:
                 return
-            self._page = self._store.page(commands.next_key(found[-1].key), self._end)
+            self._page = self._read_page(commands.next_key(found[-1].key))
+
+    def _read_page(self, start: bytes) -> Page:
+        if self.is_consistent:
+            with suppress(Compacted, RefusedError):
+                return next(self._store.pages(start, self._end, revision=self.revision))
+        page = self._store.page(start, self._end)
+        self.is_consistent = page.revision == self.revision
+        return page
 
     def _records(self, rows: Sequence[KeyValue]) -> Iterator[KeyRecord]:
         leases = look_up_leases(self._store, {row.lease: row.key for row in rows if row.lease})
