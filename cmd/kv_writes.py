@@ -22,7 +22,7 @@ Run the operations in `then` if all compares hold, else those in `else`. FILE ha
    "then": [["put", "key", "text"], ["append", "key", "text"], ["delete", "key"]],
    "else": [["get", "key"], ["range", "start", "end"]]}
 Compares test value, version, create, mod or lease, with = != < >. Exit code 3 if they do not hold
-and there is no `else`.
+and there is no `else`. Binary keys and values are written as {"base64": "/w=="}.
 """
 
 

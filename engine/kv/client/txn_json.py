@@ -19,6 +19,14 @@ TARGETS = {
     "lease": commands.LEASE,
 }
 OPERATORS = {"=": EQUAL, "!=": NOT_EQUAL, "<": LESS, ">": GREATER}
+_COMPARE_FORM = (
+    'A compare is [KEY, "value", "=", TEXT] or [KEY, "version", "<", NUMBER]; the targets are '
+    f"{', '.join(TARGETS)}."
+)
+_OPERATION_FORM = (
+    'An operation is a list of strings: "put" or "append" with KEY and VALUE, "get" or "delete" '
+    'with KEY, or "range" with START and END.'
+)
 
 
 def parse_txn(text: str) -> tuple[list[Command], list[Command], list[Command]]:
@@ -46,8 +54,10 @@ def _parse_row(name: str, position: int, row: Any, parse: Any) -> Command:
         command: Command = parse(*row)
         return command
     except (TypeError, ValueError, KeyError):
-        shown = json.dumps(row)[:200]
-        raise UsageError(f'Number {position} of "{name}" is invalid: {shown}.') from None
+        raise UsageError(
+            f'Number {position} of "{name}" is invalid: {json.dumps(row)[:200]}. '
+            f"{_COMPARE_FORM if name == 'if' else _OPERATION_FORM}"
+        ) from None
 
 
 def _encode_text(text: Any) -> bytes:
