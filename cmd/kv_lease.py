@@ -39,13 +39,19 @@ def lease(argv: list[str]) -> int:
             _grant(flags, store)
         elif flags.what == "list":
             _list(flags, store)
-        elif not flags.argument.isdecimal() or len(flags.argument) > 19:
-            raise UsageError(f"{flags.argument!a} is not a lease id.")
         elif flags.what == "keep-alive":
-            _keep_alive(flags, store, int(flags.argument))
+            _keep_alive(flags, store, _lease_id(flags.argument))
         else:
-            _run_once(flags, store, int(flags.argument))
+            _run_once(flags, store, _lease_id(flags.argument))
     return 0
+
+
+def _lease_id(text: str) -> int:
+    from engine.kv.commands import INTEGER_MAX
+
+    if not text.isdecimal() or len(text) > len(str(INTEGER_MAX)) or int(text) > INTEGER_MAX:
+        raise UsageError(f"{text!a} is not a lease id.")
+    return int(text)
 
 
 def _grant(flags: Namespace, store: Store) -> None:

@@ -7,7 +7,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from engine.errors import EngineError
+from engine.errors import EngineError, UsageError
 from engine_cmd.flags import connection_options, kv_parser, print_result, require_cluster
 from engine_cmd.kv_client import parse_flags
 from engine_cmd.kv_values import text_bytes, write_chunks
@@ -39,6 +39,8 @@ def export(argv: list[str]) -> int:
     parser.add_argument("file", metavar="FILE", nargs="?", default="-", help=help_text)
     parser.option("--prefix", "P", "only the keys with this prefix", default="")
     flags = parse_flags(parser, argv)
+    if flags.file.endswith("/"):
+        raise UsageError(f"{flags.file} is not a file name; --prefix {flags.file} selects keys.")
     from engine.kv.client.key_export import KeyExport
     from engine.locks.signals import SignalQueue
 
