@@ -1,0 +1,230 @@
+"""Commands of a watch, leases and the holders of locks, as users run them."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from code_rules import ROOT
+from documented_examples import run_page
+from harness import Program, programs
+from kv.running_cluster import Cluster, cluster
+from support import CommandResult, eventually, is_running, scaled_timeout
+
+from engine.kv import commands
+from engine.kv.client.store import Store
+from engine.locks.fenced import FencedLock, NotAcquired
+from engine_cmd import main as program
+
+pytestmark = pytest.mark.processes
+Start = Callable[..., Program]
+Kv = Callable[..., CommandResult]
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster(tmp_path_factory.mktemp("e")) as made:
+        yield made
+
+
+@pytest.fixture(autouse=True)
+def store(three: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Store]:
+    monkeypatch.setenv("ENGINE_CLUSTER", three.dir)
+    monkeypatch.chdir(tmp_path)
+    with Store(three.dir, timeout=scaled_timeout(30)) as made:
+        yield made
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    with programs(tmp_path) as starter:
+        yield starter
+
+
+@pytest.fixture
+def kv(capfd: pytest.CaptureFixture[str]) -> Kv:
+    """Return a function that runs a verb in this process, and captures its commands' output too."""
+
+    def run_verb(*words: object) -> CommandResult:
+        capfd.readouterr()
+        code = program.main(["kv", *map(str, words)])
+        return CommandResult(code, *capfd.readouterr())
+
+    return run_verb
+
+
+def test_documented_examples_print_the_documented_output(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    with cluster(tmp_path, "--replicas", "1") as empty:
+        monkeypatch.setenv("ENGINE_CLUSTER", empty.dir)
+        run_page(ROOT / "docs/commands.md", capfd)
+
+
+# --- watch ----------------------------------------------------------------------------------------
+
+
+def test_command_gets_each_event_in_order_with_its_bytes(kv: Kv, store: Store) -> None:
+    key, large = b"cmd/\xff\0;$(x)", os.urandom(1 << 20)
+    first = store.put(key, large)
+    store.txn([], [commands.put(b"cmd/a", b"1"), commands.put(b"cmd/b", b"2")])
+    store.delete("cmd/a")
+    script = (
+        'mkdir running && cat >> values && printf "%s\\n" "$ENGINE_WATCH_EVENT $ENGINE_WATCH_KEY '
+        '$ENGINE_WATCH_KEY_BASE64 $ENGINE_WATCH_REVISION $ENGINE_WATCH_AFTER" >> events '
+        "&& rmdir running"
+    )
+    flags = ("--prefix", "--after", first - 1, "--limit", 4)
+    assert kv("watch", "cmd/", *flags, "--", "sh", "-c", script) == (0, "", "")
+    assert Path("values").read_bytes() == large + b"12"
+    assert Path("events").read_bytes().splitlines() == [
+        b"put cmd/\xff\\0;$(x) %b %d %d" % (b64encode(key), first, first),
+        b"put cmd/a Y21kL2E= %d %d" % (first + 1, first),
+        b"put cmd/b Y21kL2I= %d %d" % (first + 1, first + 1),
+        b"delete cmd/a Y21kL2E= %d %d" % (first + 2, first + 2),
+    ]
+    assert kv("watch", "cmd/", *flags, "--", "true") == (0, "", ""), "stdin need not be read"
+
+
+def test_failing_command_ends_the_watch_and_names_where_to_continue(kv: Kv, store: Store) -> None:
+    first, second, _ = (store.put("fails", code) for code in "070")
+    watch = ("watch", "fails", "--after", first - 1, "--limit", 3)
+    command = ("--", "sh", "-c", 'code=$(cat); echo "$code"; exit "$code"')
+    ran = kv(*watch, *command)
+    assert (ran.code, ran.out) == (7, "0\n7\n")
+    assert f"exit code 7 for the key 'fails': watch with --after {second - 1} " in ran.err
+    ran = kv(*watch, "--keep-going", *command)
+    assert (ran.code, ran.out) == (0, "0\n7\n0\n")
+    assert ran.err.endswith(f"at revision {second}.\n")
+
+
+def test_missing_command_is_reported_before_the_watch_begins(kv: Kv) -> None:
+    ran = kv("watch", "quiet", "--", "no-such-program")
+    assert (ran.code, ran.out) == (2, "")
+    assert ran.err.startswith("engine: 'no-such-program' cannot be run")
+
+
+def test_key_may_follow_two_dashes(kv: Kv, store: Store) -> None:
+    revision = store.put("-dash", "v")
+    watch = ("watch", "--after", revision - 1, "--limit", 1, "--")
+    assert kv(*watch, "-dash") == (0, f"{revision}\tPUT\t-dash\tv\n", "")
+    assert kv(*watch, "-dash", "--", "cat") == (0, "v", "")
+    assert kv(*watch, "echo", "forgotten key").code == 2
+
+
+def test_slow_command_skips_no_event(store: Store, start: Start) -> None:
+    """The command is blocked until the history is compacted. The events that it gets are the first
+    ones, and the watch fails unless they are all."""
+    os.mkfifo("go")
+    script = "cat; echo; [ -e blocked ] || { touch blocked; cat go; }"
+    watch = start("kv", "watch", "slow", "--limit", 40, "--", "sh", "-c", script)
+    eventually(watch.stderr, description="the watch to begin")
+    store.put("slow", "0")
+    eventually(Path("blocked").exists, description="the first command")
+    last = [store.put("slow", str(number)) for number in range(1, 40)][-1]
+    store.compact(last)
+    Path("go").write_text("")
+    code, seen = watch.wait(), watch.stdout().split()
+    assert seen == [str(number) for number in range(len(seen))]
+    assert (code, "compacted" in watch.stderr()) == ((0, False) if len(seen) == 40 else (1, True))
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGKILL])
+def test_signal_ends_the_command_and_its_children(store: Store, start: Start, number: int) -> None:
+    script = "trap 'echo cleaned; exit' TERM INT; sleep 1000 & echo runs; wait"
+    if number == signal.SIGKILL:
+        script = "echo runs; exec sleep 1000"
+    after = store.put("signal", "v") - 1
+    watch = start("kv", "watch", "signal", "--after", after, "--", "sh", "-c", script)
+    eventually(watch.stdout, description="the command")
+    family = watch.family()
+    assert family
+    os.kill(watch.pid, number)
+    if number != signal.SIGKILL:
+        assert (watch.wait(), watch.stdout(), watch.stderr()) == (
+            128 + number,
+            "runs\ncleaned\n",
+            "",
+        )
+    eventually(lambda: not any(map(is_running, family)), description="all processes to end")
+
+
+def test_announced_watch_misses_nothing_and_ends_with_its_pipe(store: Store) -> None:
+    words = [sys.executable, "-m", "engine_cmd.main", "kv", "watch", "new", "--announce", "--json"]
+    before = store.put("new", "old")
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as watch:
+        try:
+            assert json.loads(watch.stdout.readline()) == {"event": "start", "after": str(before)}
+            revision = store.put("new", "first")
+            assert json.loads(watch.stdout.readline())["revision"] == revision
+            watch.stdout.close()
+            assert (watch.wait(scaled_timeout(30)), watch.stderr.read()) == (141, b"")
+        finally:
+            watch.kill()
+
+
+# --- locks ----------------------------------------------------------------------------------------
+
+
+def test_holder_is_shown_and_named_after_a_timeout(kv: Kv, store: Store, start: Start) -> None:
+    assert kv("lock", "job", "--holder") == (3, "", "engine: The lock job is free.\n")
+    holder = start("kv", "lock", "job", "--ttl", 1000, "--", "sleep", 1000)
+    found = eventually(FencedLock(store, "job").holder, description="a holder")
+    value = found.value.decode()
+    assert re.fullmatch(rf"host={re.escape(os.uname().nodename)} pid={holder.pid} user=\S+", value)
+    assert kv("lock", "job", "--holder") == (0, f"{value}\n", "")
+    assert json.loads(kv("lock", "job", "--holder", "--json").out) == {
+        "lock": "job", "token": found.created, "value": value, "lease": found.lease, "error": None,
+    }  # fmt: skip
+    message = f"engine: The lock job is held by {value!r} with token {found.created}.\n"
+    assert kv("lock", "job", "--wait", 0, "--value", "second") == (5, "", message)
+    assert kv("lock", "job", "--holder", "--", "true").code == 2
+    assert kv("lock", "job", "--value", "x" * 1025).code == 2
+
+
+def test_large_values_do_not_hide_the_queue_of_a_lock(store: Store) -> None:
+    large = b"x" * 700_000  # two of them exceed a response
+    with FencedLock(store, "large", ttl=1000, value=large), pytest.raises(NotAcquired):
+        FencedLock(store, "large", ttl=1000, value=large).acquire(0)
+
+
+# --- leases ---------------------------------------------------------------------------------------
+
+
+def test_put_with_ttl_is_listed_and_expires(kv: Kv, store: Store) -> None:
+    assert kv("put", "long", "v", "--ttl", 5000).code == 0
+    lease = store.get("long").lease
+    assert re.search(rf"^{lease}\t[\d.]+ of 5000 s, 1 keys$", kv("lease", "list").out, re.MULTILINE)
+    listed = {row["lease"]: row for row in json.loads(kv("lease", "list", "--json").out)["leases"]}
+    assert (listed[lease]["ttl"], listed[lease]["keys"]) == (5000, 1)
+    kv("put", "short", "v", "--ttl", 0.2)
+    eventually(lambda: store.get("short") is None, description="the key to expire")
+    for words in (("--ttl", 0), ("--ttl", 5, "--lease", lease)):
+        assert kv("put", "k", "v", *words).code == 2
+    assert kv("lease", "list", lease).code == kv("lease", "keep-alive").code == 2
+
+
+def test_keep_alive_outlasts_the_ttl_and_a_leader_until_the_lease_is_revoked(
+    three: Cluster, kv: Kv, store: Store, start: Start
+) -> None:
+    ttl = scaled_timeout(3)
+    lease = store.lease(ttl)
+    keeper = start("kv", "lease", "keep-alive", lease.id)
+    eventually(lambda: lease.keep_alive() and keeper.stdout(), description="the first renewal")
+    store.put("witness", "v", ttl=ttl + 0.1)
+    three.kill(three.leader())
+    eventually(lambda: store.get("witness") is None, description="more than the ttl to pass")
+    assert keeper.running, keeper.stderr()
+    lease.revoke()
+    assert (keeper.wait(), keeper.stdout()) == (3, f"{ttl:g}\n")
+    assert keeper.stderr().endswith(f"The lease {lease.id} has ended: it expired or was revoked.\n")
+    assert kv("lease", "keep-alive", lease.id).code == 3

@@ -1,0 +1,279 @@
+"""`engine kv export` and `import` between a plain and a sharded store, and the files they read."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import json
+import os
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from kv.running_cluster import cluster
+from shards.running_store import sharded_store
+from support import CommandResult, eventually, run, scaled_timeout
+
+from engine.errors import ConnectionFailed
+from engine.kv.client import key_import, operations
+from engine.kv.client.key_export import KeyExport
+from engine.kv.client.key_records import KeyRecord, parse_records
+from engine.kv.client.pipelined_store import PipelinedStore
+from engine.locks.fenced import FencedLock
+from engine_cmd import main as program
+
+pytestmark = pytest.mark.processes
+Kv = Callable[..., CommandResult]
+TEXT = '{"key": "f/a", "value": "é\u2028"}\n{"key": "f/b", "value": {"base64": "/w=="}}\n'
+HALF_PAGE = 600_000
+"""Size of a value of which a page holds one."""
+
+
+@pytest.fixture(scope="module")
+def folders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+    folder = tmp_path_factory.mktemp("t")
+    with (
+        cluster(folder, "--replicas", "1") as plain,
+        sharded_store(folder / "s", "--replicas", "1", "--shards", "4") as sharded,
+    ):
+        yield {"plain": plain.dir, "sharded": sharded}
+
+
+@pytest.fixture
+def kind() -> str:
+    """Return the kind of store for tests that are not parametrized with it."""
+    return "plain"
+
+
+both_kinds = pytest.mark.parametrize("kind", ["plain", "sharded"])
+
+
+@pytest.fixture(autouse=True)
+def store(
+    folders: dict[str, str], kind: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> Iterator[PipelinedStore]:
+    monkeypatch.setenv("ENGINE_CLUSTER", folders[kind])
+    monkeypatch.chdir(tmp_path)
+    with PipelinedStore(folders[kind], timeout=scaled_timeout(30)) as made:
+        made.delete_prefix("")
+        for lease in list(made.leases()):
+            made.run(operations.lease_revoke(lease.id))
+        yield made
+
+
+@pytest.fixture
+def kv(capsys: pytest.CaptureFixture[str]) -> Kv:
+    def run_verb(*words: str) -> CommandResult:
+        capsys.readouterr()
+        code = program.main(["kv", *words])
+        return CommandResult(code, *capsys.readouterr())
+
+    return run_verb
+
+
+def values(store: PipelinedStore) -> dict[bytes, bytes]:
+    return {row.key: row.value for row in store.range()}
+
+
+def write_records(*records: dict[str, object]) -> None:
+    Path("in").write_text("".join(f"{json.dumps(record)}\n" for record in records))
+
+
+def records_of(chunks: Iterator[bytes]) -> list[KeyRecord]:
+    return [record for _, record in parse_records(b"".join(chunks).decode().splitlines(), "")]
+
+
+@both_kinds
+def test_keys_and_leases_arrive_in_the_other_kind_of_store(
+    kv: Kv, store: PipelinedStore, folders: dict[str, str], kind: str
+) -> None:
+    shared = store.lease(5000)
+    for key in (b"", b"\xff\0\n", "é\u2028\r".encode()):
+        store.put(key, key * 2)
+    for number in range(8):
+        store.put(f"large/{number}", os.urandom(HALF_PAGE // 2))
+        store.put(f"shared/{number}", "v", lease=shared.id)
+    store.put("own", "v", ttl=2000)
+    FencedLock(store, "job", ttl=1000).acquire()
+    assert kv("export", "all.gz").out.startswith("exported 21 keys of revision ")
+    other = folders["sharded" if kind == "plain" else "plain"]
+    with PipelinedStore(other, timeout=scaled_timeout(30)) as target:
+        target.delete_prefix("")
+        assert kv("import", "all.gz", "--cluster", other) == (0, "imported 21 keys\n", "")
+        assert values(target) == values(store)
+        leases = sorted((lease.ttl, lease.keys) for lease in target.leases() if lease.keys)
+    assert [keys for _, keys in leases] == [1, 1, 8]
+    for (ttl, _), granted in zip(leases, (1000, 2000, 5000), strict=True):
+        assert granted - 500 < ttl < granted
+
+
+@both_kinds
+def test_export_is_of_one_revision_until_that_is_compacted(store: PipelinedStore) -> None:
+    """The keys share a shard, so that each has a page of its own."""
+    old = b"x" * HALF_PAGE
+    for name in "abc":
+        store.put(f"{{k}}{name}", old)
+    first, second = KeyExport(store, b""), KeyExport(store, b"")
+    store.put("{k}b", "changed")
+    store.delete("{k}c")
+    assert [record.value for record in records_of(first.chunks())] == [old] * 3
+    store.compact(store.info().revision)
+    assert [record.value for record in records_of(second.chunks())] == [old, b"changed"]
+    assert (first.is_consistent, second.is_consistent) == (True, False)
+
+
+def test_key_is_exported_only_if_it_outlives_its_lease(store: PipelinedStore) -> None:
+    with store.lease(1000) as lease:
+        store.put("ends", "v", lease=lease.id)
+        store.put("stays", "old", lease=lease.id)
+        export = KeyExport(store, b"")
+        store.put("stays", "new")
+    assert records_of(export.chunks()) == [KeyRecord(b"stays", b"new")]
+
+
+def test_failed_export_keeps_the_old_file(
+    kv: Kv, store: PipelinedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise ConnectionFailed("No leader.")
+
+    for key in "ab":
+        store.put(key, b"x" * HALF_PAGE)
+    Path("out").write_text("old")
+    monkeypatch.setattr(KeyExport, "_read_page", fail)
+    assert kv("export", "out").code == 4
+    assert kv("export", "prefix/").code == 2
+    assert (os.listdir(), Path("out").read_text()) == (["out"], "old")
+
+
+@both_kinds
+def test_repeated_import_completes_the_keys_without_more_leases(
+    kv: Kv, store: PipelinedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_import, "BATCH_KEYS", 4)
+    write_records(
+        *({"key": f"own/{n}", "value": "v", "ttl": 1000} for n in range(6)),
+        *({"key": f"shared/{n}", "value": "v", "ttl": 2000, "lease": 9} for n in range(6)),
+        *({"key": "twice", "value": str(n)} for n in range(6)),
+    )
+    batches = key_import._batches
+
+    def two_batches(records: key_import.NumberedRecords) -> Iterator[list[KeyRecord]]:
+        yield from list(batches(records))[:2]
+        raise ConnectionFailed("No leader.")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(key_import, "_batches", two_batches)
+        message = "engine: The import is incomplete, and can be repeated: No leader.\n"
+        assert kv("import", "in") == (4, "", message)
+    assert kv("import", "in") == (0, "imported 18 keys\n", "")
+    assert (store.count(), store.get("twice").value) == (13, b"5")
+    assert sorted(lease.keys for lease in store.leases()) == [1] * 6 + [6]
+
+
+def test_keys_of_a_lease_that_ends_during_the_import_are_left_out(store: PipelinedStore) -> None:
+    records = [(n, KeyRecord(b"%d" % n, b"", 7, 1000)) for n in range(key_import.BATCH_KEYS + 3)]
+
+    def revoked_after_first_batch() -> key_import.NumberedRecords:
+        yield from records[:-3]
+        store.run(operations.lease_revoke(store.get("0").lease))
+        yield from records[-3:]
+
+    keys = key_import.KeyImport(store, "in")
+    keys.check(records)
+    keys.write(revoked_after_first_batch())
+    assert keys.expired == 3
+    eventually(lambda: not store.count(), description="the keys of the lease to be deleted")
+
+
+@both_kinds
+def test_import_leaves_a_held_lock_with_its_holder(kv: Kv, store: PipelinedStore) -> None:
+    lock = FencedLock(store, "job", ttl=1000)
+    with lock:
+        held = lock.holder()
+        write_records({"key": held.key.decode(), "value": "", "lease": held.lease, "ttl": 900})
+        assert kv("import", "in").code == 0
+        assert lock.holder().lease == held.lease
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "message"),
+    [
+        ('{"key": "k", "value": "cut', 2, "not valid JSON at column"),
+        ("[" * 100_000, 2, "nested too deeply"),
+        ('["k", "v"]', 2, "must be an object"),
+        ('{"key": "k"}', 2, '"value" is missing'),
+        ('{"key": "k", "value": 1}', 2, '"value" must be a string'),
+        ('{"key": {"base64": "?"}, "value": ""}', 2, '"key" is not valid base64'),
+        ('{"key": "\\ud800", "value": ""}', 2, "not valid Unicode"),
+        ('{"key": "k", "value": "", "tll": 5}', 2, "unknown field 'tll'"),
+        ('{"key": "k", "value": "", "ttl": NaN}', 2, '"ttl" must be a positive number'),
+        ('{"key": "k", "value": "", "lease": 4}', 2, "would become permanent"),
+        ('{"keys": [], "error": "No leader."}', 2, "a failed command has left its error"),
+        (json.dumps({"key": "k" * 4097, "value": ""}), 6, "the key has 4,097 bytes"),
+        (json.dumps({"key": "", "value": "v" * (2 << 20)}), 6, "the value has 2,097,152 bytes"),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+def test_bad_record_is_named_and_nothing_is_written(
+    kv: Kv, store: PipelinedStore, line: str, code: int, message: str
+) -> None:
+    good = "".join(f'{{"key": "{n}", "value": ""}}\n' for n in range(key_import.BATCH_KEYS))
+    Path("in").write_text(f"{good}\n{line}\n")
+    ran = kv("import", "in")
+    assert (ran.code, store.count()) == (code, 0)
+    assert ran.err.startswith(f"engine: in, line {key_import.BATCH_KEYS + 2}: ")
+    assert message in ran.err
+
+
+@pytest.mark.parametrize(
+    "save",
+    [
+        lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
+        lambda text: text.encode("utf-16"),
+        lambda text: text.encode("utf-16-be"),
+        lambda text: gzip.compress(text.encode("utf-16")),
+        lambda text: bz2.compress(text.rstrip().encode()),
+    ],
+    ids=["bom-crlf", "utf-16", "utf-16-be", "gzip", "bz2"],
+)
+def test_files_are_read_as_people_save_them(
+    kv: Kv, store: PipelinedStore, save: Callable[[str], bytes]
+) -> None:
+    Path("in").write_bytes(save(TEXT))
+    assert kv("import", "in").code == 0
+    assert kv("export", "--prefix", "f/").out == TEXT
+    Path("txn").write_bytes(save('{"then":\n[["put", "é", {"base64": "/w=="}]]}\n'))
+    assert kv("txn", "txn").code == 0
+    assert store.get("é").value == b"\xff"
+
+
+@pytest.mark.parametrize("verb", ["import", "txn"])
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [
+        ('{"key": "é", "value": ""}'.encode("cp1252"), "line 1: not valid UTF-8"),
+        (TEXT.encode("utf-16")[:-1], "is cut off"),
+        (gzip.compress(TEXT.encode())[:-9], "damaged or incomplete"),
+    ],
+    ids=["cp1252", "cut-utf-16", "cut-gzip"],
+)
+def test_unreadable_file_names_the_cause(kv: Kv, verb: str, data: bytes, message: str) -> None:
+    Path("in").write_bytes(data)
+    ran = kv(verb, "in")
+    assert ran.code
+    assert message in ran.err
+
+
+def test_output_of_range_is_imported_through_a_pipe_in_an_ascii_locale(
+    store: PipelinedStore, folders: dict[str, str]
+) -> None:
+    store.put("pipe/é", b"\xff")
+    kv = '"$0" -m engine_cmd.main kv'
+    script = f'{kv} range --json | gzip | {kv} import - --cluster "$1"'
+    environment = {**os.environ, "PYTHONIOENCODING": "ascii"}
+    ran = run(["sh", "-c", script, sys.executable, folders["sharded"]], env=environment)
+    assert ran == (0, "imported 1 keys\n", "")
+    with PipelinedStore(folders["sharded"], timeout=scaled_timeout(30)) as target:
+        assert target.get("pipe/é").value == b"\xff"
