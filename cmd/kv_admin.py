@@ -37,6 +37,11 @@ def up(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     if flags.parent:
         exit_with_parent(flags.parent)
+    if flags.force_new_cluster:
+        from engine.kv.admin.force_new_cluster import force_new_local_store
+
+        force_new_local_store(flags.dir)  # before detaching, so that its warning is seen
+        argv = [word for word in argv if word != "--force-new-cluster"]
     if flags.detach:
         from engine_cmd.kv_detach import start_detached
 
@@ -69,6 +74,8 @@ def _up_flags(parser: Parser) -> None:
     parser.option("--replicas", "N", "1 to 9 (default: 3)", type=non_negative_int, default=0)
     parser.flag("--detach", "return once a leader is elected")
     parser.flag("--no-restart", "do not restart replicas that exit")
+    help_text = "after the loss of a majority, keep only the best replica; writes may be lost"
+    parser.flag("--force-new-cluster", help_text)
     parent_flag(parser)
     parser.flag("--json", "print one JSON object once the cluster serves")
     store_flags(parser)
