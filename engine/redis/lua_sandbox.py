@@ -14,9 +14,10 @@ from lupa import lua51
 
 from engine.redis.command_table import COMMANDS, find_command
 from engine.redis.lua_jobs import Deferred, LuaCall
+from engine.redis.optimistic_batches import TOO_MANY_SCRIPT_KEYS, TRANSACTION_KEYS_MAX
 from engine.redis.replies import CommandError, EncodedReply, SimpleString
 from engine.redis.scripts import script_digest
-from engine.redis.txn_view import TxnView
+from engine.redis.txn_view import KEEP_TTL, TxnView
 from engine.runtime.stderr_log import log_info
 
 MEMORY_MAX = 64 << 20
@@ -25,6 +26,7 @@ GARBAGE_MAX = 8 << 20
 """Memory in use after which the interpreter is replaced before the next script."""
 REPLY_BYTES_MAX = 8 << 20
 REPLY_DEPTH_MAX = 100
+UNDECLARED_KEY_BYTES_MAX = 4096
 LOG_LINES_MAX, LOG_LINE_BYTES_MAX = 10, 1000
 """Limits of `redis.log` in one run of a script."""
 SHEBANG_FLAGS = {
@@ -36,6 +38,7 @@ SHEBANG_FLAGS = {
 }
 
 OUT_OF_MEMORY = "ERR the script needs more than 64 MiB of memory; nothing was executed"
+UNDECLARED_KEY_TOO_LONG = "ERR a key that is not in KEYS may have at most 4096 bytes"
 ABORT_REASONS = {
     b"memory": OUT_OF_MEMORY,
     b"size": "ERR the script's reply is longer than 8 MiB; nothing was executed",
@@ -58,13 +61,18 @@ class ScriptView(TxnView):
 
     def require(self, keys: Sequence[bytes]) -> None:
         """Raise ScriptAbortedError unless the transaction has these keys."""
-        if not self.keys.issuperset(keys):
-            raise ScriptAbortedError(Deferred(keys))
+        missing = set(keys) - self.keys
+        if len(missing) > TRANSACTION_KEYS_MAX:
+            raise ScriptAbortedError(CommandError(TOO_MANY_SCRIPT_KEYS))
+        if any(len(key) > UNDECLARED_KEY_BYTES_MAX for key in missing):
+            raise ScriptAbortedError(CommandError(UNDECLARED_KEY_TOO_LONG))
+        if missing:
+            raise ScriptAbortedError(Deferred(list(missing)))
 
     def ttl(self, key: bytes) -> int | None:
         remaining = super().ttl(key)
         write = self.write_set.get(key)
-        keeps_ttl = write is None or write.ttl < 0
+        keeps_ttl = write is None or write.ttl == KEEP_TTL
         if remaining is None and keeps_ttl and self.read_values[key].lease:
             raise ScriptAbortedError(Deferred(uses_ttl=True))
         return remaining

@@ -44,6 +44,9 @@ TRANSACTION_KEYS_MAX = TXN_OPS_MAX
 BATCH_TRANSACTIONS_MAX = 512
 BATCH_BYTES_MAX = 1 << 20
 """Maximum bytes of the arguments of all commands in a batch."""
+LUA_READ_BYTES_MAX = 16 << 20
+"""Maximum bytes of the values in a job for the Lua process, which the replica's loop encodes."""
+TOO_MUCH_READ = "ERR the keys of a script may hold at most 16 MiB; nothing was executed"
 TOO_MANY_SCRIPT_KEYS = f"ERR a script may use at most {TRANSACTION_KEYS_MAX} keys"
 
 
@@ -178,8 +181,7 @@ class OptimisticBatch:
     def _execute(self) -> None:
         now = self._owner.wall_clock_ms()
         if any(transaction.uses_lua for transaction in self.transactions):
-            transactions = [transaction.for_lua_process() for transaction in self.transactions]
-            self._owner.run_lua(LuaJob(transactions, self._read_values, now), self._on_lua_result)
+            self._execute_in_lua_process(now)
             return
         view = TxnView(self._read_values, now)
         self._replies = [transaction.run(view) for transaction in self.transactions]
@@ -189,6 +191,16 @@ class OptimisticBatch:
             self._fail(too_long, replies.REPLY_TOO_LONG, self._execute)
         else:
             self._write(view.write_set, view.read_set)
+
+    def _execute_in_lua_process(self, now: int) -> None:
+        if (
+            sum([len(read.value or b"") for read in self._read_values.values()])
+            > LUA_READ_BYTES_MAX
+        ):
+            self._split_or_fail(TOO_MUCH_READ)
+            return
+        transactions = [transaction.for_lua_process() for transaction in self.transactions]
+        self._owner.run_lua(LuaJob(transactions, self._read_values, now), self._on_lua_result)
 
     def _on_lua_result(self, result: JobResult | JobFailure) -> None:
         if isinstance(result, JobFailure):
@@ -230,17 +242,22 @@ class OptimisticBatch:
 
     def _on_written(self, responses: list[Any]) -> None:
         error = next((response for response in responses if response[0] != OK), None)
-        if error is not None and len(self.transactions) > 1:
-            for transaction in self.transactions:
-                transaction.unbatched = True
-            self._owner.on_batch_done(self, self.transactions)
-        elif error is not None:
-            self._replies = [CommandError(replies.store_error(error))]
-            self._finish()
+        if error is not None:
+            self._split_or_fail(replies.store_error(error))
         elif responses[-1][2]:
             self._finish()
         else:
             self._retry()
+
+    def _split_or_fail(self, error: str) -> None:
+        """Give each transaction a batch of its own, to find the one that causes the error."""
+        if len(self.transactions) == 1:
+            self._replies = [CommandError(error)]
+            self._finish()
+            return
+        for transaction in self.transactions:
+            transaction.unbatched = True
+        self._owner.on_batch_done(self, self.transactions)
 
     def _retry(self) -> None:
         """Start again, because another client has changed a key; fail transactions past their

@@ -1,0 +1,263 @@
+"""Sandbox, limits and failures of Lua scripts, at a gateway with a real Lua process."""
+
+from __future__ import annotations
+
+import os
+import resource
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+from in_process_gateway import InProcessGateway, UserFile
+from raw_redis_client import RawRedisClient, encode_command
+from redis_scripts import INCREMENT
+from support import eventually, import_or_skip
+
+from engine.redis import in_flight_frame, lua_process, script_commands
+from engine.redis.script_commands import ScriptCache
+from engine.redis.scripts import script_digest
+
+WRITE = "redis.call('set', KEYS[1], 'written') "
+COUNT = "return redis.call('incr', KEYS[1])"
+SLOW_FIND = "string.find(string.rep('a', 5000), '.-.-.-.-b')"
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[InProcessGateway]:
+    import_or_skip("lupa", "test")
+    with InProcessGateway() as gateway:
+        yield gateway
+
+
+@pytest.fixture
+def client(server: InProcessGateway) -> Iterator[RawRedisClient]:
+    with RawRedisClient(server.address) as connection:
+        connection.call("flushdb")
+        yield connection
+
+
+def running_child(client: RawRedisClient) -> psutil.Process:
+    """Return the Lua process, after a script has started it."""
+    assert client.call("eval", "return 1", "0") == b":1\r\n"
+    children = psutil.Process().children()
+    (child,) = [one for one in children if " ".join(one.cmdline()).startswith("engine lua")]
+    return child
+
+
+def send_and_wait(server: InProcessGateway, client: RawRedisClient, *args: bytes | str) -> None:
+    """Send a command, and wait until the gateway has received it."""
+    before = server.counts()["commands"]
+    client.send(encode_command(*args))
+    eventually(lambda: server.counts()["commands"] > before, description="the command to arrive")
+
+
+# --- sandbox -------------------------------------------------------------------------------------
+
+
+def test_globals_outside_the_allow_list_do_not_exist(client: RawRedisClient) -> None:
+    names = """io os package debug require module loadfile dofile load loadstring python print
+        getfenv setfenv newproxy coroutine collectgarbage"""
+    for name in names.split():
+        assert b"nonexistent global variable" in client.call("eval", f"return {name}", "0"), name
+    hidden = "return {type(string.dump), getmetatable(''), getmetatable(_G), getmetatable(redis)}"
+    assert client.call("eval", hidden, "0") == b"*4\r\n$3\r\nnil\r\n" + b"$-1\r\n" * 3
+    assert b"precompiled code" in client.call("eval", b"\x1bLuaQ\0", "0")
+
+
+def test_script_leaves_no_state_for_the_next_run(client: RawRedisClient) -> None:
+    script = """
+        local found = {rawget(_G, 'x') or 0, math[1] or 0, string.len('ab'), ARGV[2] or 0,
+            redis.call('get', 'absent') == false}
+        rawset(_G, 'x', 1) table.insert(math, 1) rawset(string, 'len', type) ARGV[2] = 1
+        redis.setresp(3) math.randomseed(1)
+        return found"""
+    for _ in range(2):
+        assert client.call("eval", script, "0", "a") == b"*5\r\n:0\r\n:0\r\n:2\r\n:0\r\n:1\r\n"
+    draw = "local number = math.random(2^30) math.randomseed(1) return number"
+    assert len({client.call("eval", draw, "0") for _ in range(4)}) > 2
+
+
+def test_process_has_limits_and_none_of_the_gateways_files(client: RawRedisClient) -> None:
+    child = running_child(client)
+    assert child.rlimit(resource.RLIMIT_AS) == (1 << 30, 1 << 30)
+    assert child.rlimit(resource.RLIMIT_NOFILE) == (0, 0)
+    assert "PATH" not in child.environ()
+    others = [fd for fd in Path(f"/proc/{child.pid}/fd").iterdir() if int(fd.name) > 2]
+    assert all("lua-progress" in os.readlink(fd) for fd in others)
+
+
+# --- limits --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("script", "error"),
+    [
+        ("return string.rep('x', 2^27)", "64 MiB of memory"),
+        ("local s, t = ('x'):rep(2^20), {} for n = 1, 99 do t[n] = s .. n end", "64 MiB of memory"),
+        ("local t = {} t[1] = t return t", "100 levels"),
+        ("local s = ('x'):rep(2^20) return {s, s, s, s, s, s, s, s, s}", "longer than 8 MiB"),
+        ("redis.call('set', 'b', ('x'):rep(2^20 + 1))", "longer than the store allows"),
+        ("redis.call('set', 'b', ('x'):rep(2^23))", "more than the store allows"),
+        ("redis.call('get', ('x'):rep(5000))", "at most 4096 bytes"),
+        ("for n = 1, 200 do pcall(redis.call, 'get', n) end", "at most 128 keys"),
+    ],
+)
+def test_script_over_a_limit_has_no_effect(client: RawRedisClient, script: str, error: str) -> None:
+    assert error in client.call("eval", WRITE + script, "1", "k").decode()
+    assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
+
+
+def test_oversized_input_is_refused(client: RawRedisClient) -> None:
+    assert b"at most 256 KiB" in client.call("eval", " " * 300_000, "0")
+    assert b"at most 128 keys" in client.call("eval", "", "129", *map(str, range(129)))
+    assert b"too many results" in client.call("eval", "return unpack({}, 0, 2^31 - 1)", "0")
+
+
+def test_script_may_not_read_too_much(client: RawRedisClient) -> None:
+    keys = [f"k{number}" for number in range(17)]
+    for key in keys:
+        client.call("set", key, bytes(1 << 20))
+    assert client.call("eval", "return 1", "16", *keys[:16]) == b":1\r\n"
+    assert b"at most 16 MiB" in client.call("eval", "return 1", "17", *keys)
+
+
+def test_cache_drops_the_least_recently_used_script(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(script_commands, "CACHE_BYTES_MAX", 10)
+    cache = ScriptCache()
+    first, second = cache.add(b"first"), cache.add(b"other")
+    cache.get(first)
+    third = cache.add(b"third")
+    assert [cache.get(one) for one in (first, second, third)] == [b"first", None, b"third"]
+
+
+def test_time_limit_fails_only_the_slow_script(
+    server: InProcessGateway, client: RawRedisClient
+) -> None:
+    """All three scripts share a job, since they wait for the key of a script before them."""
+    child = running_child(client)
+    child.suspend()
+    send_and_wait(server, client, "eval", COUNT, "1", "k")
+    others = [RawRedisClient(server.address) for _ in range(3)]
+    for other, script in zip(others, (COUNT, WRITE + SLOW_FIND, COUNT), strict=True):
+        send_and_wait(server, other, "eval", script, "1", "k")
+    child.resume()
+    for other in others:
+        other.socket.settimeout(None)  # a second of CPU time takes long on a busy machine
+    replies = [one.reply() for one in (client, *others)]
+    for other in others:
+        other.close()
+    assert replies == [
+        b":1\r\n",
+        b":2\r\n",
+        b"-%b\r\n" % lua_process.TIME_LIMIT.encode(),
+        b":3\r\n",
+    ]
+    assert not child.is_running()
+
+
+# --- failures ------------------------------------------------------------------------------------
+
+
+def test_other_clients_do_not_wait_for_a_stopped_process(
+    server: InProcessGateway, client: RawRedisClient
+) -> None:
+    """The argument is larger than the socket's buffer."""
+    child = running_child(client)
+    child.suspend()
+    send_and_wait(server, client, "eval", "return #ARGV[1]", "1", "k", bytes(4 << 20))
+    client.send(encode_command("ping"))
+    with RawRedisClient(server.address) as other:
+        assert other.call("incr", "n") == b":1\r\n"
+        assert other.call("eval", INCREMENT, "1", "n", "1") == b":2\r\n"
+        assert other.call("get", "k") == b"$-1\r\n"
+    child.resume()
+    assert [client.reply(), client.reply()] == [b":%d\r\n" % (4 << 20), b"+PONG\r\n"]
+
+
+def test_process_that_gets_no_cpu_time_is_replaced(
+    client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running_child(client).suspend()
+    with monkeypatch.context() as patch:
+        patch.setattr(lua_process, "JOB_TIMEOUT", 1_000_000)
+        assert b"did not end within" in client.call("eval", COUNT, "1", "k")
+    assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
+
+
+def test_script_kill_ends_a_script_without_an_effect(
+    server: InProcessGateway, client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lua_process, "KILLABLE_AFTER", 0)
+    client.send(encode_command("eval", WRITE + "while true do pcall(error) end", "1", "k"))
+    with RawRedisClient(server.address) as other:
+        eventually(lambda: other.call("script", "kill") == b"+OK\r\n", description="SCRIPT KILL")
+    assert b"killed by user" in client.reply()
+    assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
+
+
+def test_idle_process_that_was_killed_is_replaced(client: RawRedisClient) -> None:
+    child = running_child(client)
+    child.send_signal(signal.SIGKILL)
+    eventually(lambda: child.status() == psutil.STATUS_ZOMBIE, description="the process to end")
+    assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
+
+
+@pytest.mark.parametrize("program", ["/bin/false", "/no/such/program"])
+def test_process_that_cannot_start_fails_the_script(
+    program: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    import_or_skip("lupa", "test")
+    monkeypatch.setattr("sys.executable", program)
+    with InProcessGateway() as gateway, RawRedisClient(gateway.address) as client:
+        assert b"the Lua process has failed" in client.call("eval", COUNT, "1", "k")
+        assert client.call("incr", "k") == b":1\r\n"
+
+
+def test_counter_of_django_redis_gets_no_error_reply_without_a_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(in_flight_frame, "FRAME_TIMEOUT", 1_000_000)
+    with InProcessGateway() as gateway, RawRedisClient(gateway.address) as client:
+        gateway.raft.leader = 0
+        increment = encode_command("eval", INCREMENT, "1", "k", "1")
+        client.send(encode_command("incr", "k") + increment + encode_command("ping"))
+        assert client.reply().startswith(b"-CLUSTERDOWN")
+        assert client.read_until_closed() == b""
+
+
+# --- transactions and users ----------------------------------------------------------------------
+
+
+def test_unknown_digest_aborts_the_whole_transaction(client: RawRedisClient) -> None:
+    client.call("multi")
+    client.call("incr", "k")
+    assert client.call("evalsha", "f" * 40, "0").startswith(b"-NOSCRIPT")
+    assert client.call("exec").startswith(b"-EXECABORT")
+    assert client.call("get", "k") == b"$-1\r\n"
+
+
+def test_queued_script_survives_a_flush(server: InProcessGateway, client: RawRedisClient) -> None:
+    client.call("multi")
+    client.call("eval", COUNT, "1", "k")
+    client.call("evalsha", script_digest(COUNT.encode()), "1", "k")
+    with RawRedisClient(server.address) as other:
+        other.call("script", "flush")
+    assert client.call("exec") == b"*2\r\n:1\r\n:2\r\n"
+
+
+def test_reader_may_run_only_read_only_scripts(tmp_path: Path) -> None:
+    import_or_skip("lupa", "test")
+    users = UserFile(tmp_path / "keys")
+    with InProcessGateway(users=users.list()) as gateway, RawRedisClient(gateway.address) as bob:
+        assert bob.call("eval_ro", "return 1", "0").startswith(b"-NOAUTH")
+        bob.call("auth", "bob", users.secrets["bob"])
+        for line in ("eval return 0", "evalsha a 0", "script flush", "script KILL"):
+            assert bob.call(*line.split()).startswith(b"-NOPERM")
+        assert bob.call("eval_ro", "return redis.call('exists', 'k')", "0") == b":0\r\n"
+        for text in (COUNT, INCREMENT):
+            bob.call("script", "load", text)
+            reply = bob.call("evalsha_ro", script_digest(text.encode()), "1", "k", "1")
+            assert b"Write commands are not allowed" in reply
+        assert gateway.value(b"k") is None
