@@ -87,6 +87,14 @@ def force_new_cluster(config: ReplicaConfig, rebuild: Rebuild = rebuild_commands
         ) from error
 
 
+def no_data_error(path: str) -> RefusedError:
+    """Return the error for a member that has never received an entry."""
+    return RefusedError(
+        f"{path} has no data: --force-new-cluster is for the surviving member of a group, so start "
+        "this one without it."
+    )
+
+
 class SurvivorLog(Closeable):
     """Open log of a stopped member, with its `end` and its latest `members`."""
 
@@ -118,10 +126,7 @@ class SurvivorLog(Closeable):
                 self.end = LogEnd(term, self._snapshot_index)
                 self.members = decode_configuration(members)
         if not self.end.last:
-            raise RefusedError(
-                f"{path} has no data: --force-new-cluster is for the surviving member of a group, "
-                "so start this one without it."
-            )
+            raise no_data_error(path)
 
     def snapshot_chunks(self) -> Iterator[bytes] | None:
         """Return the chunks of the newest snapshot; None if there is none."""

@@ -1,0 +1,30 @@
+"""`--force-new-cluster` in the folder of a host, whose cluster file names the member IDs."""
+
+from __future__ import annotations
+
+import os
+
+from engine.kv.admin.force_new_cluster import force_new_store
+from engine.kv.hosts.folders import update_cluster
+from engine.kv.hosts.replica import host_config, open_host_folder
+from engine.replica.config import ReplicaConfig
+from engine.replica.force_new_cluster import no_data_error
+from engine.runtime.stderr_log import log_warning
+
+
+def force_new_host(given: ReplicaConfig) -> None:
+    """Make the replica in the folder of a host the only voter of a new group, and the only replica
+    in its cluster file. After a crash between the two, a second call completes the file. Raises
+    EngineError."""
+    cluster, replica = open_host_folder(given.folder)
+    config = host_config(cluster, replica, given)
+    if not os.path.isdir(config.folder):
+        raise no_data_error(given.folder)
+    member = force_new_store(config)
+    if member == replica.member:
+        return
+    update_cluster(cluster._replace(replicas=(replica._replace(member=member, founder=True),)))
+    log_warning(
+        f"cluster file changed: {cluster.path} lists only replica {replica.id}; copy it to the "
+        "folders of the operators and the clients"
+    )
