@@ -15,7 +15,7 @@ from lupa import lua51
 from engine.redis.command_table import COMMANDS, find_command
 from engine.redis.lua_jobs import Deferred, LuaCall
 from engine.redis.optimistic_batches import TOO_MANY_SCRIPT_KEYS, TRANSACTION_KEYS_MAX
-from engine.redis.replies import CommandError, EncodedReply, SimpleString
+from engine.redis.replies import CommandError, EncodedReply, SimpleString, reply_size
 from engine.redis.scripts import script_digest
 from engine.redis.txn_view import KEEP_TTL, TxnView
 from engine.runtime.stderr_log import log_info
@@ -101,7 +101,12 @@ class Sandbox:
         )
         sandbox, *libraries = self._sources
         self._compile, self._run = self._runtime.execute(
-            sandbox, self._on_request, REPLY_BYTES_MAX, REPLY_DEPTH_MAX, *libraries
+            sandbox,
+            self._on_request,
+            self._limit_memory,
+            REPLY_BYTES_MAX,
+            REPLY_DEPTH_MAX,
+            *libraries,
         )
         self._compiled: dict[str, tuple[Any, set[bytes] | None]] = {}
 
@@ -155,7 +160,12 @@ class Sandbox:
     # --- requests of the running script -----------------------------------------------------------
 
     def _on_request(self, kind: bytes, *words: bytes) -> tuple[bytes | None, Any]:
-        """Return the type and the value of the response. The type None ends the script."""
+        """Return the type and the value of the response. The type None ends the script.
+
+        lupa hangs if Lua's memory runs out while it converts the response. So there is no limit
+        until Lua calls `_limit_memory`.
+        """
+        self._runtime.set_max_memory(0)
         try:
             if kind == b"call":
                 return self._to_lua(self._run_command(words))
@@ -170,6 +180,9 @@ class Sandbox:
         except Exception as error:  # raised by `_call`, so that no Python object reaches Lua
             self._interruption = error
             return None, None
+
+    def _limit_memory(self) -> None:
+        self._runtime.set_max_memory(MEMORY_MAX)
 
     def _run_command(self, args: Sequence[bytes]) -> Any:
         command = COMMANDS.get(args[0].decode("latin-1").lower())
@@ -186,6 +199,8 @@ class Sandbox:
         return command.run(self._view, args)
 
     def _to_lua(self, reply: Any) -> tuple[bytes, Any]:
+        if reply_size(reply) > MEMORY_MAX:
+            raise ScriptAbortedError(CommandError(OUT_OF_MEMORY))
         if type(reply) is SimpleString:
             return b"ok", reply.encode()
         if type(reply) is list:

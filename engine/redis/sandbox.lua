@@ -1,7 +1,7 @@
 -- Globals of scripts, and the conversions between Lua values and replies; see lua_sandbox.py.
--- Returns the functions `compile` and `run`. Scripts never receive `request`, which calls Python.
+-- Returns the functions `compile` and `run`. Scripts never receive the Python functions.
 
-local request, REPLY_BYTES_MAX, REPLY_DEPTH_MAX, cjson_source, bit_source = ...
+local request, limit_memory, REPLY_BYTES_MAX, REPLY_DEPTH_MAX, cjson_source, bit_source = ...
 
 local SOURCE = "@user_script"
 local concat, format, getinfo = table.concat, string.format, debug.getinfo
@@ -16,6 +16,7 @@ end
 
 local function send_request(...)
   local ok, kind, value = pcall(request, ...)
+  if not pcall(limit_memory) then abort("memory") end
   if not ok then abort("memory") end
   if not kind then abort("interrupted") end
   return kind, value

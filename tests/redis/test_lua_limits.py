@@ -21,6 +21,10 @@ from engine.redis.scripts import script_digest
 
 WRITE = "redis.call('set', KEYS[1], 'written') "
 COUNT = "return redis.call('incr', KEYS[1])"
+FILL_WITH_REPLIES = """
+    local kept = {}
+    redis.call('set', KEYS[1], ('x'):rep(2^22))
+    for n = 1, 20 do kept[n] = redis.call('get', KEYS[1]) redis.call('append', KEYS[1], n) end"""
 SLOW_FIND = "string.find(string.rep('a', 5000), '.-.-.-.-b')"
 
 
@@ -96,6 +100,7 @@ def test_process_has_limits_and_none_of_the_gateways_files(client: RawRedisClien
     [
         ("return string.rep('x', 2^27)", "64 MiB of memory"),
         ("local s, t = ('x'):rep(2^20), {} for n = 1, 99 do t[n] = s .. n end", "64 MiB of memory"),
+        (FILL_WITH_REPLIES, "64 MiB of memory"),
         ("local t = {} t[1] = t return t", "100 levels"),
         ("local s = ('x'):rep(2^20) return {s, s, s, s, s, s, s, s, s}", "longer than 8 MiB"),
         ("redis.call('set', 'b', ('x'):rep(2^20 + 1))", "longer than the store allows"),
