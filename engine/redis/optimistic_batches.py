@@ -264,7 +264,19 @@ class OptimisticBatch:
         deadline."""
         now = self._owner.now()
         expired = [transaction for transaction in self.transactions if now >= transaction.deadline]
-        self._fail(expired, replies.TRY_AGAIN, self.start)
+        self._fail(expired, replies.TRY_AGAIN, self._start_apart)
+
+    def _start_apart(self) -> None:
+        """Start again, with a batch for each group of transactions that share keys. Otherwise one
+        contended key would delay all others, and a batch with several would hardly ever succeed."""
+        self.transactions, *others = _group_by_keys(self.transactions)
+        batches = [OptimisticBatch(self._owner, self.uses_lua) for _ in others]
+        for batch, transactions in zip(batches, others, strict=True):
+            for transaction in transactions:
+                batch.add(transaction)
+            self.keys -= batch.keys  # they stay locked until that batch is done
+        for batch in (self, *batches):
+            batch.start()
 
     def _fail(self, failed: list[Transaction], error: str, proceed: Callable[[], None]) -> None:
         """Fail some transactions, and go on with the others."""
@@ -299,6 +311,18 @@ class OptimisticBatch:
 
         packed = [msgpack.packb(request) for request in requests]
         self._owner.call(mode, PendingCommand(len(packed), on_done), packed)
+
+
+def _group_by_keys(transactions: Sequence[Transaction]) -> list[list[Transaction]]:
+    """Divide transactions into groups without common keys, each in the given order."""
+    connected: dict[bytes, frozenset[bytes]] = {}
+    for keys in {transaction.keys for transaction in transactions}:
+        merged = keys.union(*{connected[key] for key in keys if key in connected})
+        connected |= dict.fromkeys(merged, merged)
+    groups: dict[frozenset[bytes], list[Transaction]] = {}
+    for one in transactions:
+        groups.setdefault(connected[min(one.keys)] if one.keys else one.keys, []).append(one)
+    return list(groups.values())
 
 
 def run_commands(

@@ -229,6 +229,18 @@ def test_contended_increment_fails_with_tryagain() -> None:
     assert "TRYAGAIN" in str(replies[0])
 
 
+def test_contended_key_does_not_fail_others_in_its_batch() -> None:
+    store = SimulatedStore(1, gateways=1)
+    store.submit(0, "incr k")
+    others = [store.submit(0, *lines) for lines in (["incr a"], ["incr b"], ["incr a", "incr b"])]
+    for n in range(100):
+        store.machine.apply(
+            pack_entry(1, 0, [(0, pack_frame(1, request(b"", 1, put(b"k", b"%d" % n))))])
+        )
+        store.step()
+    assert others == [[[1]], [[1]], [[2, 2]]]
+
+
 def test_lost_frame_fails_every_command_in_its_batch() -> None:
     store = SimulatedStore(1, gateways=1)
     one, two = store.submit(0, "incr k"), store.submit(0, "incr k")
