@@ -46,6 +46,11 @@ def serve(argv: list[str]) -> int:
 
     limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
     config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)
+    if flags.force_new_cluster and not flags.check:
+        from engine.kv.admin.force_new_cluster import force_new_store
+        from engine.kv.hosts.force_new_cluster import force_new_host
+
+        (force_new_host if has_cluster_file(flags.dir) else force_new_store)(config)
     if has_cluster_file(flags.dir):
         _serve_host(flags, argv, config)
     else:

@@ -26,7 +26,7 @@ from engine.sansio import POLL_BYTES_MAX, POLL_FRAMES_MAX, SECOND, Nanos, Receiv
 from engine.storage.entries import HardState, SnapshotMarker
 from engine.storage.files import sync_directory, write_atomically
 from engine.storage.filesystem import Directory, LocalDirectory
-from engine.storage.member_dir import MemberDirectory, create_member_dir
+from engine.storage.member_dir import FORCED, MemberDirectory, create_member_dir
 from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import WalConfig, WriteAheadLog
 from engine.wire.endpoint import Listener
@@ -40,6 +40,11 @@ def needs_first_start(config: ReplicaConfig, replica: HostReplica) -> bool:
     """Create the data directory if it is missing, and return whether its replica has never run.
     Raises RefusedError if it belongs to another one, or UsageError."""
     if (member := create_member_dir(config.folder, replica.member)) != replica.member:
+        if os.path.exists(os.path.join(config.folder, FORCED)):
+            raise RefusedError(
+                f"{config.folder} has begun a new group as member {member}, which the cluster file "
+                "does not list: copy the current file here, or repeat --force-new-cluster."
+            )
         raise RefusedError(
             f"{config.folder} has the data of member {member}, not of replica {replica.id} (member "
             f"{replica.member}): if this replica replaces that one, move the old data away."
