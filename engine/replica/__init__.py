@@ -10,6 +10,8 @@ clients and status. Read the modules in this order:
   replies; `batching` decides how long to wait for more requests (group commit).
 * `process`: `ReplicaProcess` with its data directory, its endpoints for peers, clients and
   administrators, and its status; `config` has its start parameters, and `bootstrap` opens its log.
+* `address_tracker` finds members that have moved, `address_handler` runs it in the process, and
+  `force_new_cluster` begins a new group after the loss of a majority.
 * `client` and `client_messages`: `CommandClient`, `AdminClient` and their messages.
 * `command_log`: the simplest state machine, which only counts commands (`engine raft`). The
   key/value store (`engine.kv`) is the other one.
