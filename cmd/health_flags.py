@@ -13,7 +13,6 @@ from engine_cmd.flags import Parser
 if TYPE_CHECKING:
     from engine.kv.cluster_config import ReplicaInfo
 
-USERS = "health probes"
 GROUP_PORTS = 100
 """Difference between the first ports of two groups."""
 CONTROLLER_PORTS = 50
@@ -49,6 +48,7 @@ def health_address(flags: Namespace, offset: int = 0) -> tuple[str, int] | None:
     UsageError."""
     if flags.health is None:
         return None
+    from engine.runtime.probe_server import USERS
     from engine.runtime.tcp_ports import PORT_MAX, parse_address
 
     host, port = parse_address(flags.health, USERS)
@@ -72,6 +72,7 @@ def flags_of_group(flags: Namespace, group: int | None) -> list[str]:
 def port_reserver(flags: Namespace, resources: ExitStack) -> Callable[[ReplicaInfo], str] | None:
     """Return a function that reserves the address of a replica of `engine kv up` until `resources`
     are closed, or None without `--health`. Both may raise EngineError."""
+    from engine.runtime.probe_server import USERS
     from engine.runtime.tcp_ports import format_address, reserve_port
 
     def reserve(replica: ReplicaInfo) -> str:

@@ -351,7 +351,7 @@ def _run(
         log_error(f"stopping: member {member} has failed: {error}")
         raise
     finally:
-        replica.health.suspend("stopping")
+        replica.health.report(False, "stopping")  # so /health fails if a bad disk blocks the exit
         replica.event_log.close()
     reports.systemd.stopping()
     log_info(f"stopping: member {member} has received a signal")
