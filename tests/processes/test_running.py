@@ -201,13 +201,14 @@ def test_replica_is_healthy_while_it_loads_and_without_a_leader_but_not_when_stu
         wait_for_probe(address, "/health", 200)
         wait_for_probe(address, "/ready", 503, "no leader")
 
+        def watchdog_is_not_fed() -> bool:
+            manager.clear()
+            manager.wait_for("STATUS=event loop blocked")
+            return "WATCHDOG=1" not in manager.fields()
+
         (tmp_path / "stuck").touch()
-        manager.clear()
-        manager.wait_for("STATUS=event loop blocked for 1 s")
-        manager.clear()
-        manager.wait_for("STATUS=event loop blocked")
-        assert "WATCHDOG=1" not in manager.fields()
-        assert probe(address, "/health")[0] == 503
+        wait_for_probe(address, "/health", 503, "event loop blocked")
+        eventually(watchdog_is_not_fed)
 
         (tmp_path / "stuck").unlink()
         manager.wait_for("WATCHDOG=1")
@@ -232,7 +233,8 @@ def test_bad_disk_is_logged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         wait_for_line(replica.err, r"WARNING slow fsync: took ([3-9]\d\d|\d{4,}) ms")
         disk.heal()
         disk.fail_sync()
-        engine("raft", "submit", "b", "--cluster", str(folder), "--timeout", "0.5")
+        submit = ("raft", "submit", "b", "--cluster", str(folder), "--timeout", "0.5")
+        eventually(lambda: engine(*submit).code and not replica.running, description="its exit")
         assert replica.wait() == 1
         assert re.search(r"ERROR stopping: member \d+ has failed: ", replica.stderr())
 

@@ -124,6 +124,7 @@ def test_systemd_is_notified_from_start_to_stop(
     path: str, health: Health, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(health_module, "monotonic", lambda: 0.0)
     monkeypatch.setenv("WATCHDOG_USEC", "40000")
     monkeypatch.setenv("WATCHDOG_PID", str(os.getpid()))
     with NotifySocket(path) as manager:
