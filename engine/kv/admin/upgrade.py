@@ -146,10 +146,16 @@ class GroupUpgrade:
 
         def check(statuses: Statuses) -> str:
             if replica.id in statuses and not has_restarted(before, statuses[replica.id]):
-                return f"replica {replica.id} has not stopped"
+                return not_stopped
             return ""
 
+        not_stopped = f"replica {replica.id} has not stopped"
         statuses, problem = self._wait(check)
+        if problem == not_stopped and self._command:
+            raise EngineError(
+                f"{self._timeout:g} s after {self._command[0]} has ended, {problem}: check that the "
+                "command restarts this replica"
+            )
         if problem:
             folder = self._endpoints.folder
             log = f"{folder}/{replica.id}.log" if folder else "its log"
@@ -229,8 +235,12 @@ def _check_members(leader: Status, statuses: Statuses) -> None:
 
 
 def _other_upgrade(statuses: Statuses, reserved: int) -> str:
+    """Return the problem if another upgrade has reserved a replica. Raises RefusedError if this one
+    has a reservation too, because each would wait for the other."""
     for number, status in statuses.items():
         if number != reserved and dict(status.figures).get(RESTART_PENDING):
+            if reserved:
+                raise RefusedError("Another upgrade is in progress: run only one at a time")
             return f"another upgrade is about to restart replica {number}"
     return ""
 
