@@ -159,13 +159,6 @@ def test_second_upgrade_is_refused_until_the_first_disconnects(three: Cluster) -
     assert start_times(three) == started
 
 
-def test_incomplete_list_of_endpoints_is_refused(three: Cluster) -> None:
-    leader = load_cluster(three.dir)[three.leader() - 1].admin
-    ran = upgrade(leader)
-    assert ran.code == 6, ran
-    assert "must name each of the group's 3 members" in ran.err
-
-
 def test_older_release_is_refused_if_the_supervisor_does_not_restart(three: Cluster) -> None:
     endpoints, older = resolve_cluster(three.dir), all_statuses(three)[1]._replace(figures=())
     with pytest.raises(RefusedError, match="would not start it again"):
@@ -266,6 +259,12 @@ def test_readiness_names_the_problem(member: int, changes: dict[str, Any], probl
         member: status(member, **changes)
     }
     assert Readiness(REPLICAS).problem(statuses) == problem
+
+
+@pytest.mark.parametrize("member", [1, 2])
+def test_incomplete_list_of_endpoints_is_refused(member: int) -> None:
+    with pytest.raises(RefusedError, match="must name each of the group's 3 members"):
+        Readiness(REPLICAS[:1]).problem({1: status(member)})
 
 
 def test_followers_of_a_busy_leader_count_as_caught_up() -> None:

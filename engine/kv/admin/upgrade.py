@@ -153,8 +153,8 @@ class GroupUpgrade:
         statuses, problem = self._wait(check)
         if problem == not_stopped and self._command:
             raise EngineError(
-                f"{self._timeout:g} s after {self._command[0]} has ended, {problem}: check that the "
-                "command restarts this replica"
+                f"{self._timeout:g} s after {self._command[0]} has ended, {problem}: check that "
+                "the command restarts this replica"
             )
         if problem:
             folder = self._endpoints.folder
@@ -200,11 +200,12 @@ class Readiness:
             if replica.id not in statuses:
                 return f"replica {replica.id} does not answer at {replica.admin}"
         leader = statuses.get(current_leader(statuses))
+        newest = leader or max(statuses.values(), key=lambda status: status.last)
+        if newest.joint:
+            return "a change of members is in progress"
+        _check_members(newest, statuses)  # the leader may be a member that is not named
         if leader is None:
             return "there is no leader"
-        if leader.joint:
-            return "a change of members is in progress"
-        _check_members(leader, statuses)
         if leader.term != self._term:  # entries of an earlier leader may have been replaced
             self._term, self._index = leader.term, leader.last
         for number, status in statuses.items():
@@ -225,11 +226,11 @@ def has_restarted(before: Status, after: Status) -> bool:
     return started[0] != started[1] or after.up_ms < before.up_ms
 
 
-def _check_members(leader: Status, statuses: Statuses) -> None:
+def _check_members(newest: Status, statuses: Statuses) -> None:
     members = sorted(status.member for status in statuses.values())
-    if members != sorted(seat.id for seat in leader.seats):
+    if members != sorted(seat.id for seat in newest.seats):
         raise RefusedError(
-            f"--cluster must name each of the group's {len(leader.seats)} members once, and no "
+            f"--cluster must name each of the group's {len(newest.seats)} members once, and no "
             "other replica, because all are checked before each restart"
         )
 
