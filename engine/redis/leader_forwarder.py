@@ -167,7 +167,9 @@ class LeaderForwarder:
 
     def _connection_to(self, member: int, now: Nanos) -> ReconnectingDialer | None:
         refresh_at = self._endpoints_read_at + ENDPOINT_REFRESH_INTERVAL
-        if member not in self._connections and member != NO_NODE and now >= refresh_at:
+        connection = self._connections.get(member)
+        is_down = connection is None or connection.link is None  # the member may have moved
+        if is_down and member != NO_NODE and now >= refresh_at:
             self.connect_all(now)
         return self._connections.get(member)
 
