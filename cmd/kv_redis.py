@@ -143,10 +143,11 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
         raise UsageError(
             "--redis-tls and --redis-tls-key must be given together: a certificate and its key."
         )
-    from engine.redis.networking import is_remote, is_unspecified, parse_address, parse_announced
+    from engine.redis.networking import USERS, is_remote, is_unspecified, parse_announced
     from engine.redis.users import load_users
+    from engine.runtime.tcp_ports import parse_address
 
-    host, port = parse_address(flags.redis)
+    host, port = parse_address(flags.redis, USERS)
     announce = None if flags.redis_announce is None else parse_announced(flags.redis_announce)
     users, certificate = load_users(flags.token), None
     if is_remote(host) and (users is None or not tls_flags):
@@ -188,12 +189,13 @@ class RedisPorts:
         return _announce_flags(self._listener, replica.id - 1, f"replica {replica.id}")
 
     def _address_of(self, replica: ReplicaInfo) -> str:
-        from engine.redis.networking import reserve_port
+        from engine.redis.networking import USERS
+        from engine.runtime.tcp_ports import reserve_port
 
         assert self._listener is not None
         host, port, *_ = self._listener
         port = _shift_port(port, replica.id - 1, f"replica {replica.id}")
-        socket = self._resources.enter_context(reserve_port(port, host))
+        socket = self._resources.enter_context(reserve_port(host, port, USERS))
         return _format_address(host, int(socket.getsockname()[1]))
 
 
@@ -249,6 +251,6 @@ def _other_members(flags: Namespace) -> Callable[[], Mapping[int, str]]:
 
 
 def _format_address(host: str, port: int) -> str:
-    from engine.redis.networking import format_address
+    from engine.runtime.tcp_ports import format_address
 
     return format_address(host, port)

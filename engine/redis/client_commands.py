@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from engine.redis import acl
 from engine.redis.command_table import COMMANDS, unknown_subcommand
-from engine.redis.networking import format_address
 from engine.redis.replies import SYNTAX_ERROR, CommandError, SimpleString, VerbatimString
 from engine.redis.strings import parse_integer
+from engine.runtime.tcp_ports import format_address
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway

@@ -25,7 +25,7 @@ from engine.redis.command_table import EVAL_COMMANDS, Command, unknown_command
 from engine.redis.connection_commands import run_connection_command
 from engine.redis.inline_commands import split_args
 from engine.redis.lua_process import LuaProcess
-from engine.redis.networking import Client, RespListener, format_address
+from engine.redis.networking import Client, RespListener
 from engine.redis.replies import CommandError, EncodedReply
 from engine.redis.request_buffers import new_request_buffer
 from engine.redis.scan import ScanCommands
@@ -35,6 +35,7 @@ from engine.redis.store_access import StoreAccess
 from engine.redis.store_part import StorePart
 from engine.redis.users import UserList
 from engine.redis.whole_store import WholeStore
+from engine.runtime.tcp_ports import format_address
 from engine.sansio import SECOND, Event, Link, Nanos, RequestBatch, earliest
 
 if TYPE_CHECKING:

@@ -15,10 +15,11 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import EngineError, RefusedError, UsageError
+from engine.errors import EngineError, UsageError
 from engine.kernels.resp import CommandBatch, RespStream
 from engine.redis.command_table import Command, find_command
 from engine.runtime.limits import raise_descriptor_limit
+from engine.runtime.tcp_ports import bind_socket
 
 if TYPE_CHECKING:
     from engine.redis.users import User
@@ -39,7 +40,7 @@ BULK_MAX = 16 << 20
 SEND_BYTES = 1 << 18
 LAST_INPUT_BYTES = 48
 """Enough for the names of a command and its subcommand."""
-BACKLOG = 511
+USERS = "Redis clients"
 MAX_CLIENTS_ERROR = b"-ERR max number of clients reached\r\n"
 RESERVED_DESCRIPTORS = 200
 """File descriptors that are left to the replica itself."""
@@ -123,7 +124,7 @@ class RespListener:
     ) -> None:
         """Listen at `address`.
 
-        With `reuse_port`, another process has reserved the port (see `reserve_port`). Raises
+        With `reuse_port`, another process has reserved the port (see `tcp_ports`). Raises
         EngineError if the address cannot be used.
         """
         self._on_connect, self._on_input, self._on_disconnect = on_connect, on_input, on_disconnect
@@ -132,7 +133,7 @@ class RespListener:
         self.counts = {"connections": 0, "refused": 0, "dropped": 0}
         self._last_client_id = self._buffered_bytes = 0
         self._pending_writes: dict[Client, None] = {}
-        self._socket = _bind_socket(address, EngineError, reuse_port=reuse_port, listen=True)
+        self._socket = bind_socket(address, USERS, EngineError, reuse_port=reuse_port, listen=True)
         self._socket.setblocking(False)
         self.address: tuple[str, int] = self._socket.getsockname()[:2]
         self._epoll = select.epoll()
@@ -312,57 +313,6 @@ def _clients_max() -> int:
     return max(16, min(10_000, raise_descriptor_limit() - RESERVED_DESCRIPTORS))
 
 
-def reserve_port(port: int = 0, host: str = "127.0.0.1") -> socket.socket:
-    """Reserve a port, any free one if 0, for processes that listen there with `reuse_port`.
-
-    The returned socket accepts no connections; as long as it is open, a restarted process finds its
-    port free. Raises RefusedError.
-    """
-    with _bind_socket((host, port), RefusedError) as probe:
-        port = probe.getsockname()[1]
-    return _bind_socket((host, port), RefusedError, reuse_port=True)
-
-
-def _bind_socket(
-    address: tuple[str, int],
-    error_class: type[EngineError],
-    *,
-    reuse_port: bool = False,
-    listen: bool = False,
-) -> socket.socket:
-    """Return a socket that is bound to this address."""
-    family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-    bound = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if reuse_port:
-            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        bound.bind(address)
-        if listen:
-            bound.listen(BACKLOG)
-    except OSError as error:
-        bound.close()
-        place = f"{address[0]}:{address[1]}"
-        raise error_class(f"Redis clients cannot be served at {place}: {error.strerror}.") from None
-    return bound
-
-
-def parse_address(text: str) -> tuple[str, int]:
-    """Parse PORT (at 127.0.0.1) or HOST:PORT. Raises UsageError."""
-    host, _, port = text.rpartition(":")
-    host = host.strip("[]") or "127.0.0.1"
-    host = "127.0.0.1" if host == "localhost" else host
-    if not (port.isascii() and port.isdecimal()) or int(port) > 65535:
-        raise UsageError(f"{text!a} is neither PORT nor HOST:PORT for Redis clients.")
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        raise UsageError(
-            f"{host!a} is not an IP address; Redis clients are served at one of this machine's."
-        ) from None
-    return host, int(port)
-
-
 def parse_announced(text: str) -> tuple[str, int]:
     """Parse HOST or HOST:PORT, where HOST is a name or an IP address. The port is 0 if it is
     missing. Raises UsageError."""
@@ -383,11 +333,6 @@ def parse_announced(text: str) -> tuple[str, int]:
             "at which they reach this replica."
         )
     return host, int(found["port"] or 0)
-
-
-def format_address(host: str, port: int) -> str:
-    """Return HOST:PORT, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_unspecified(host: str) -> bool:

@@ -12,9 +12,10 @@ from support import ci_or_full
 
 from engine.errors import UsageError
 from engine.redis.inline_commands import split_args
-from engine.redis.networking import is_remote, parse_address
+from engine.redis.networking import USERS, is_remote
 from engine.redis.replies import CommandError, SimpleString, VerbatimString, encode_reply
 from engine.redis.scan import glob_matches, key_bounds
+from engine.runtime.tcp_ports import parse_address
 
 
 @pytest.mark.parametrize(
@@ -96,13 +97,13 @@ def test_replies_are_encoded_as_resp2_and_resp3(value: Any, second: bytes, third
 
 
 def test_addresses_are_parsed_and_classified() -> None:
-    assert parse_address("6379") == ("127.0.0.1", 6379)
-    assert parse_address("localhost:0") == ("127.0.0.1", 0)
-    assert parse_address("[::1]:7") == ("::1", 7)
+    assert parse_address("6379", USERS) == ("127.0.0.1", 6379)
+    assert parse_address("localhost:0", USERS) == ("127.0.0.1", 0)
+    assert parse_address("[::1]:7", USERS) == ("::1", 7)
     for text in ("x", "70000", "127.0.0.1", "", "example.org:1", "1.2.3:4", ":\u0661"):
         with pytest.raises(UsageError):
-            parse_address(text)
+            parse_address(text, USERS)
     for text in ("0.0.0.0:6379", "[::]:1", "10.0.0.1:5", "[fe80::1]:0"):
-        assert is_remote(parse_address(text)[0])
+        assert is_remote(parse_address(text, USERS)[0])
     for text in ("1", "127.9.9.9:1", "[::1]:7"):
-        assert not is_remote(parse_address(text)[0])
+        assert not is_remote(parse_address(text, USERS)[0])
