@@ -320,7 +320,7 @@ def parse_announced(text: str) -> tuple[str, int]:
     if found is None or not 0 < int(found["port"] or 1) <= 65535:
         raise UsageError(
             f"{text!a} is neither HOST nor HOST:PORT for --redis-announce; give for example "
-            "db1.example.org, 10.0.0.1:6379 or [fd00::1]:6379."
+            "db1.example.org or 10.0.0.1:6379, and an IPv6 address in brackets."
         )
     host = found["host"].strip("[]")
     try:

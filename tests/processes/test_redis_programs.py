@@ -79,10 +79,13 @@ class Attempts:
         }
 
     def read(self) -> None:
+        """Add the lines that are complete, and check that no lock had two holders."""
         for path, replica in self._outputs.items():
             text = path.read_bytes()
             start, self._offsets[path] = self._offsets[path], text.rfind(b"\n") + 1
             for attempt in map(json.loads, text[start : self._offsets[path]].splitlines()):
+                found_holder = re.search("FileExistsError|EEXIST", attempt.get("error", ""))
+                assert not found_holder, f"{attempt['key']} had two holders"
                 self.by_key[attempt["key"]].append({**attempt, "replica": replica})
 
     def results(self, key: str) -> list[int]:
@@ -156,10 +159,8 @@ def test_counts_and_locks_are_right_while_the_leader_is_killed(
 
     for key, found in attempts.by_key.items():
         for attempt in found:
-            error = attempt.get("error", "")
-            assert not re.search("FileExistsError|EEXIST", error), f"{key} had two holders: {error}"
             is_excused = attempt["replica"] == leader or attempt["seconds"] >= TIMEOUT_SECONDS
-            assert not error or is_excused, attempt
+            assert "error" not in attempt or is_excused, attempt
         # The client at the killed replica had one command in flight, whose outcome it cannot know.
         unknown = int(not key.endswith(survivors)) + attempts.timeouts(key)
         values = [value for name, value in stored.items() if key in name]

@@ -100,7 +100,7 @@ def test_announced_address_is_a_name_or_an_address_with_an_optional_port(flags: 
         ("db-1.example.org:7000", "db-1.example.org:7100"),
         ("10.0.0.1:10", "10.0.0.1:110"),
         ("[fd00::1]", "[fd00::1]"),
-        ("[fd00::1]:7000", "[fd00::1]:7100"),
+        ("[fd00::1]:7", f"[fd00::1]:{7 + kv_redis.GROUP_PORTS}"),
     ):
         found = kv_redis.flags_of_group(flags.parse(*remote, "--redis-announce", given), 2)
         assert found[2:4] == ["--redis-announce", of_second_group]

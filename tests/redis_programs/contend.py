@@ -98,7 +98,7 @@ def repeat(key, attempt):
         try:
             result = {"result": attempt()}
         except Exception as error:
-            result = {"error": repr(error)}
+            result = {"error": f"{type(error).__name__}: {error}"}
         line = json.dumps({"key": key, "seconds": time.monotonic() - started, **result})
         with output_lock:
             print(line, flush=True)
