@@ -47,7 +47,8 @@ def print_new_cluster(flags: Namespace, cluster: ClusterFile) -> None:
     lines = [
         "Copy each folder to its host, and run `engine kv serve --dir FOLDER` there:",
         *[f"  {folders[one.id]}\treplica {one.id} at {one.address}" for one in cluster.replicas],
-        f"Applications get a copy of {client}. The store answers when all replicas have started:",
+        f"Applications get a copy of {client}, or of `reader` beside it if they only read.",
+        "The store answers when all replicas have started:",
         f"  engine kv status --cluster {shlex.quote(cluster.folder)}",
     ]
     result = {

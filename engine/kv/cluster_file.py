@@ -138,7 +138,7 @@ def parse_address(
     match = re.fullmatch(r"(?:\[([^\]]*:[^\]]*)\]|([^:\[\]]+))(?::([0-9]{1,9}))?", text)
     if match is None:
         raise UsageError(
-            f"{text[:80]!a} is not HOST or HOST:PORT: write db1, 10.0.0.1:7000 or [fd00::1]:7000."
+            f"{text[:80]!a} is not HOST or HOST:PORT: write db1, 10.0.0.1:7000 or [fd00::1]."
         )
     port = default_port if match[3] is None else int(match[3])
     return _checked_address(match[1] or match[2], port, listens=listens)
@@ -209,7 +209,7 @@ def _decode(data: bytes) -> dict[str, Any]:
     if "\0" in text:
         raise UsageError("It is compressed or has another encoding: save it as plain UTF-8 text.")
     try:
-        return tomllib.loads(re.sub(r"\r\n?", "\n", text))
+        return tomllib.loads(re.sub(r"\r\n?", "\n", text).replace("\N{NO-BREAK SPACE}", " "))
     except (ValueError, RecursionError) as error:
         raise UsageError(f"It is not valid TOML: {error}.") from None
 
@@ -217,7 +217,7 @@ def _decode(data: bytes) -> dict[str, Any]:
 def _parse(path: str, document: dict[str, Any]) -> ClusterFile:
     if "version" not in document:
         raise UsageError(f"It does not begin with `version = {VERSION}`: is it a cluster file?")
-    if document["version"] != VERSION:
+    if type(document["version"]) is int and document["version"] != VERSION:
         raise UsageError(
             f"It has version {document['version']!r}; this release reads version {VERSION}."
         )

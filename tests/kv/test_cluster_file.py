@@ -41,8 +41,9 @@ def test_each_folder_has_only_its_own_secret(cluster: ClusterFile) -> None:
         "db1/keys/replica.secret",
         "fd00__3/keys/replica.secret",
         "keys/admin.secret",
+        "reader/keys/reader.secret",
     ]
-    assert len({text.split()[3] for text in secrets.values()}) == 5
+    assert len({text.split()[3] for text in secrets.values()}) == 6
     for number, folder in host_folders(cluster).items():
         assert open_host_folder(folder)[1] == cluster.replica(number)
     assert read_cluster_file(cluster.folder) == cluster
@@ -65,6 +66,7 @@ def test_revoked_replica_stays_revoked_and_removed_one_is_dropped(cluster: Clust
     assert roles == {
         "admin": "admin",
         "client": "client",
+        "reader": "reader",
         "replica-1": "revoked",
         "replica-2": "replica",
     }

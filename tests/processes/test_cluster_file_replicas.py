@@ -18,6 +18,7 @@ from network_namespaces import PROGRAM
 from raw_redis_client import encode_command
 from support import engine, eventually, scaled_timeout
 
+from engine.errors import RefusedError
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store
@@ -100,7 +101,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_client_folder_reads_and_writes_but_cannot_administer(cluster: Cluster) -> None:
+def test_folders_of_applications_have_only_their_role(cluster: Cluster) -> None:
     client = f"{cluster.folder}/client"
 
     async def read() -> Any:
@@ -110,9 +111,12 @@ def test_client_folder_reads_and_writes_but_cannot_administer(cluster: Cluster) 
     with Store(client, timeout=scaled_timeout(60)) as store:
         store.put("by", "client")
     assert asyncio.run(read()).value == b"client"
-    ran = engine("kv", "member", "remove", "1", "--cluster", client)
-    assert ran.code != 0
-    assert cluster.voters() == 3
+    with Store(f"{cluster.folder}/reader", timeout=scaled_timeout(60)) as store:
+        assert store.get("by") is not None
+        with pytest.raises(RefusedError):
+            store.put("by", "reader")
+    with pytest.raises(RefusedError, match="needs the folder with the admin key"):
+        resolve_cluster(client).statuses(scaled_timeout(30))
     assert [row["reachable"] for row in cluster.kv("hash")["replicas"]] == [True] * 3
 
 

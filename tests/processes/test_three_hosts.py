@@ -20,6 +20,16 @@ from support import CommandResult, eventually, is_running
 
 OPERATOR, SPARE = 4, 5
 NAMES = {"db1": 1, "db2": 2, "db3": 3, "db5": SPARE}
+APPLICATION = """
+import asyncio
+from engine.kv.aio import AsyncStore
+
+async def main():
+    async with AsyncStore("cluster/client") as store:
+        print((await store.get("greeting")).value)
+
+asyncio.run(main())
+"""
 
 
 class Site:
@@ -92,8 +102,8 @@ def test_five_documented_commands_start_a_store(started: tuple[Site, CommandResu
     for name in ("db1", "db2", "db3"):
         secrets = Path(site.folder / name).rglob("*.secret")
         assert [path.name for path in secrets] == ["replica.secret"]
-    program = "from engine.kv.client import Store; print(Store('cluster/client').get('greeting'))"
-    assert "b'hello'" in site.hosts.run(SPARE, sys.executable, "-c", program, cwd=site.folder).out
+    ran = site.hosts.run(SPARE, sys.executable, "-c", APPLICATION, cwd=site.folder)
+    assert ran == (0, "b'hello'\n", "")
 
 
 def test_host_is_found_at_its_new_ip_address(started: tuple[Site, CommandResult]) -> None:

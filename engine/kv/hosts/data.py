@@ -118,8 +118,11 @@ class _Starter:
         """Return the beginning of the log: a restored backup, the founders, or nothing."""
         for path in filter(os.path.isdir, (self._restored, f"{self._member_dir.path}/log")):
             with closing(LocalDirectory(path)) as directory:
-                for snapshot in SnapshotStore(directory, GROUP).find():
+                store = SnapshotStore(directory, GROUP)
+                for snapshot in filter(store.verify, store.find()):
                     return SnapshotMarker(GROUP, snapshot.last, snapshot.term, snapshot.config)
+        if os.path.isdir(self._restored):
+            raise RefusedError(f"The backup in {self._restored} is incomplete: copy it again.")
         config = founding_configuration(self._cluster.replicas) if self._replica.founder else b""
         return SnapshotMarker(GROUP, 0, 0, config)
 
@@ -160,7 +163,7 @@ class _Starter:
             self._environment.send([Send(link, reply)])
         elif type(message) is StartState and message.sender in self._others:
             differs = message.stage != RUNNING and message.origin != self._origin
-            if differs and self._replica.founder:
+            if differs and self._replica.founder and self._check.stage == NEW:
                 raise RefusedError(
                     f"{self._cluster.folder} has other replicas or another backup than the folder "
                     f"of replica {self._others[message.sender].id}: copy both folders again."

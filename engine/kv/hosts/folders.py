@@ -4,6 +4,7 @@
       cluster.toml      the cluster file (`engine.kv.cluster_file`)
       keys/             the secret key `admin`, and the list of allowed keys
       client/           for applications: the cluster file, and keys/ with the secret key `client`
+      reader/           the same with the key `reader`, which may only read
       db1/ db2/ db3/    one for each host: the cluster file, and keys/ with the secret key `replica`
 
 A replica adds `data/` (`engine.storage.member_dir`) to its folder at its first start. After
@@ -25,7 +26,7 @@ from engine.kv.cluster_file import (
     HostReplica,
     format_cluster_file,
 )
-from engine.kv.hosts.keys import ADMIN, CLIENT, KEYS, REPLICA, key_folder, update_allowed
+from engine.kv.hosts.keys import ADMIN, APPLICATION_ROLES, KEYS, REPLICA, key_folder, update_allowed
 from engine.storage.files import remove_tree, sync_directory, write_atomically
 from engine.storage.member_dir import MEMBER_BITS
 from engine.wire import keyring
@@ -46,12 +47,13 @@ def create_cluster(folder: str, addresses: Sequence[HostAddress]) -> ClusterFile
     created = [new_replica(number, address) for number, address in enumerate(addresses, 1)]
     replicas = tuple([replica for replica, _ in created])
     cluster = ClusterFile(os.path.join(folder, CLUSTER_FILE), replicas, len(replicas) + 1)
-    pairs = {role: keyring.new_key_pair() for role in (ADMIN, CLIENT)}
+    pairs = {role: keyring.new_key_pair() for role in (ADMIN, *APPLICATION_ROLES)}
     users = [keyring.Allowed(role, public, role) for role, (public, _) in pairs.items()]
-    allowed = ALLOWED_HEAD + "".join(f"{user}\n" for user in users)
+    allowed = ALLOWED_HEAD + "".join(f"{user.line}\n" for user in users)
     with new_folder(folder):
         _write_folder(cluster, folder, ADMIN, pairs[ADMIN], allowed)
-        _write_folder(cluster, os.path.join(folder, CLIENT), CLIENT, pairs[CLIENT], ALLOWED_HEAD)
+        for role in APPLICATION_ROLES:
+            _write_folder(cluster, os.path.join(folder, role), role, pairs[role], ALLOWED_HEAD)
         for replica, pair in created:
             create_host_folder(cluster, replica, pair)
     return cluster
@@ -126,9 +128,9 @@ def update_cluster(cluster: ClusterFile) -> None:
     EngineError."""
     try:
         _write_copy(cluster, cluster.path)
-        for folder in (os.path.join(cluster.folder, CLIENT), *host_folders(cluster).values()):
-            if os.path.isdir(folder):
-                _write_copy(cluster, os.path.join(folder, CLUSTER_FILE))
+        applications = [os.path.join(cluster.folder, role) for role in APPLICATION_ROLES]
+        for folder in filter(os.path.isdir, (*applications, *host_folders(cluster).values())):
+            _write_copy(cluster, os.path.join(folder, CLUSTER_FILE))
     except OSError as error:
         raise unusable_directory_error(cluster.folder, error) from None
 

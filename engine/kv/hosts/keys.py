@@ -9,16 +9,22 @@ from __future__ import annotations
 
 import os
 import re
+import select
+from contextlib import suppress
+from time import monotonic
 
 from engine.errors import RefusedError
 from engine.kv.cluster_file import ClusterFile, HostReplica
-from engine.storage.files import write_atomically
+from engine.storage.files import DirectoryLock, write_atomically
 from engine.wire import keyring
 from engine.wire.keyring import Allowed
+from engine.wire.read_only import READER
 
 KEYS = "keys"
 REPLICA, ADMIN, CLIENT = "replica", "admin", "client"
-"""Roles of the keys that `engine kv init` creates, and the names of their files."""
+APPLICATION_ROLES = (CLIENT, READER)
+"""Roles are also the names of the key files, and of the folders for applications."""
+LOCK_SECONDS = 10.0
 
 _REPLICA_LINE = re.compile(r"replica \S+ replica-[0-9]+( .*)?")
 
@@ -35,7 +41,7 @@ def client_keys(cluster: ClusterFile, given: str | None) -> str:
     is_default = given is None or given == os.environ.get("ENGINE_KEYS")
     if is_default and os.path.isdir(folder) and not has_key(cluster, REPLICA):
         update_allowed(cluster)
-        own = [role for role in (ADMIN, CLIENT) if has_key(cluster, role)]
+        own = [role for role in (ADMIN, *APPLICATION_ROLES) if has_key(cluster, role)]
         return os.path.join(folder, own[0]) if own else folder
     if given is None:
         raise RefusedError(
@@ -57,20 +63,37 @@ def update_allowed(cluster: ClusterFile) -> bool:
     whether that was a change. Raises NotFoundError or RefusedError."""
     keyring.check_key_folder(key_folder(cluster))
     path = os.path.join(key_folder(cluster), keyring.ALLOWED)
-    lines = keyring.read_public(path).splitlines()
-    kept = [line for line in lines if not _REPLICA_LINE.fullmatch(line)]
-    listed = {word for line in kept if not line.startswith("#") for word in line.split(" ")[1:2]}
-    entries = [str(_entry(replica)) for replica in cluster.replicas if replica.key not in listed]
-    if sorted(lines) == sorted(kept + entries):
+    if not _updated_text(cluster, path):
         return False
     try:
-        write_atomically(path, "".join(f"{line}\n" for line in kept + entries).encode(), mode=0o600)
+        with _lock(key_folder(cluster)):  # or a revocation at this moment could be lost
+            if text := _updated_text(cluster, path):
+                write_atomically(path, text.encode(), mode=0o600)
     except OSError as error:
         raise RefusedError(
             f"{path} does not match {cluster.path} and cannot be updated ({error.strerror}): make "
             "it writable, or copy it from the operator's folder too."
         ) from None
     return True
+
+
+def _updated_text(cluster: ClusterFile, path: str) -> str:
+    """Return the list of allowed keys for a cluster file; "" if the list is up to date."""
+    lines = keyring.read_public(path).splitlines()
+    kept = [line for line in lines if not _REPLICA_LINE.fullmatch(line)]
+    listed = {word for line in kept for word in keyring.entry_text(line).split(" ")[1:2]}
+    updated = kept + [_entry(one).line for one in cluster.replicas if one.key not in listed]
+    return "" if sorted(lines) == sorted(updated) else "".join(f"{line}\n" for line in updated)
+
+
+def _lock(folder: str) -> DirectoryLock:
+    """Lock a key folder; clients that start together wait for each other."""
+    deadline = monotonic() + LOCK_SECONDS
+    while monotonic() < deadline:
+        with suppress(RefusedError):
+            return DirectoryLock(folder)
+        select.poll().poll(10)
+    return DirectoryLock(folder)
 
 
 def _entry(replica: HostReplica) -> Allowed:
