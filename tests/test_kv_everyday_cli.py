@@ -140,7 +140,7 @@ def test_slow_command_skips_no_event(store: Store, start: Start) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGKILL])
 def test_signal_ends_the_command_and_its_children(store: Store, start: Start, number: int) -> None:
-    script = "trap 'echo cleaned; exit' TERM INT; sleep 1000 & echo runs; wait"
+    script = "trap 'echo cleaned; exit' TERM INT; (echo runs; exec sleep 1000) & wait"
     if number == signal.SIGKILL:
         script = "echo runs; exec sleep 1000"
     after = store.put("signal", "v") - 1
