@@ -113,9 +113,9 @@ def test_upgrade_under_load_runs_new_code_and_loses_nothing(
         finally:
             done.set()
     assert ran.code == 0, ran
+    assert outages.result()
     replicas = json.loads(ran.out)["replicas"]
     assert [(one["previous_version"], one["version"]) for one in replicas] == [("1", "2.0")] * 3
-    assert outages.result()
     with Store(three.dir, timeout=PATIENT) as store:
         for key, writer in writers.items():
             expected = "".join(f"{n}," for n in range(writer.result())).encode()
@@ -285,8 +285,9 @@ def test_remote_replica_of_an_older_release_needs_a_command() -> None:
 
 
 def test_restart_arguments_drop_one_time_flags_and_keep_chosen_ports() -> None:
-    flags = {"listen": "tcp://[::]:0", "clients": "tcp://127.0.0.1:7001", "health": "0"}
-    addresses = {"peers": "tcp://[::]:4001", "clients": "tcp://db:1", "health": "127.0.0.1:4002"}
-    argv = ["--listen=tcp://[::]:0", "--force-new-cluster", "--health", "0", "--json"]
+    flags = {"listen": "tcp://db:0", "clients": "tcp://db:7001", "health": "0"}
+    addresses = {"peers": "tcp://[::]:1", "clients": "tcp://other:2", "health": "db:3"}
+    argv = ["--listen=tcp://db:0", "--force-new-cluster", "--health", "0", "--json"]
     arguments = restart_arguments(argv, chosen_ports(flags, addresses))
-    assert arguments == ["--listen", "tcp://[::]:4001", "--health", "4002", "--json"]
+    assert arguments == ["--listen", "tcp://db:1", "--health", "3", "--json"]
+    assert "clients" not in chosen_ports(flags, addresses)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import select
 import signal
-import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -138,6 +137,8 @@ def _variables(replica: AnyReplica, status: Status) -> dict[str, str]:
 def _by_command(
     command: Sequence[str], variables: dict[str, str], timeout: float | None
 ) -> Iterator[Callable[[], None]]:
+    import subprocess
+
     def run() -> None:
         try:
             # The standard output is for the result of the upgrade.
