@@ -113,35 +113,38 @@ class AddressTracker:
         addresses = dict.fromkeys((settings.expected.get(node_id, ""), settings.listening))
         return tuple([address for address in addresses if address not in ("", recorded)])
 
+    def _note_leader(self, now: Nanos) -> None:
+        """Forget what other members have reported, once it may be outdated."""
+        raft = self._raft
+        if raft.leader or self._leader_seen_at is None:
+            self._leader_seen_at, self._hints = now, {}
+        state = raft.term, self._recorded(raft.node_id)
+        if self._reached_in != state or raft.leader != raft.node_id:
+            self._reached_in, self._reached_at = state, {}
+
     def _must_announce(self, now: Nanos) -> bool:
         raft = self._raft
         recorded = self._recorded(raft.node_id)
-        if raft.leader or self._leader_seen_at is None:
-            self._leader_seen_at = now
-        if self._reached_in != (raft.term, recorded) or raft.leader != raft.node_id:
-            self._reached_in, self._reached_at = (raft.term, recorded), {}
         if not recorded or raft.leader not in (0, raft.node_id):
             return False
         if self._new_addresses():
             return recorded not in self._reached_at.values()
-        return now - self._leader_seen_at >= LEADERLESS_DELAY
+        return now - (self._leader_seen_at or 0) >= LEADERLESS_DELAY
 
     def _announcements(self) -> list[Send]:
-        membership, node_id = self._raft.membership, self._raft.node_id
+        settings, node_id = self._settings, self._raft.node_id
         own = (*self._new_addresses(), self._recorded(node_id))
         sends = []
-        for member, link in membership.links.items():
-            addresses = [link.principal]
-            if link.principal not in self._settings.pinned:
-                addresses.append(self._hints.get(member, ""))
-            if member == node_id:  # look for a copy of this member
-                message = FindMember(node_id, member)
-                addresses = [one for one in addresses if one != self._settings.listening]
-            else:
-                message = FindMember(node_id, member, own)
-                if link.principal not in self._settings.pinned:
-                    addresses.append(self._settings.expected.get(member, ""))
-            sends += [Send(peer(one), message) for one in dict.fromkeys(addresses) if one]
+        for member, link in self._raft.membership.links.items():
+            addresses = {link.principal}
+            if link.principal not in settings.pinned:
+                addresses.add(self._hints.get(member, ""))
+                if member != node_id:
+                    addresses.add(settings.expected.get(member, ""))
+            addresses -= {"", settings.listening}
+            # The message to this member itself finds a copy of it.
+            message = FindMember(node_id, member, own if member != node_id else ())
+            sends += [Send(peer(one), message) for one in sorted(addresses)]
         return sends
 
     # --- messages --------------------------------------------------------------------------------
@@ -149,6 +152,7 @@ class AddressTracker:
     def probes(self, now: Nanos) -> list[Send]:
         """Return the announcements and probes of one interval."""
         self.due_at = now + PROBE_INTERVAL
+        self._note_leader(now)
         sends = self._announcements() if self._must_announce(now) else []
         links = self._raft.membership.links
         for member, search in list(self._searches.items()):

@@ -165,6 +165,14 @@ def test_members_move_at_once(network: Network, new: str) -> None:
     assert network.probes == 0
 
 
+def test_later_membership_change_replaces_the_address_that_was_found(network: Network) -> None:
+    network.move("c", "z")
+    network.run(2)
+    network.leader.inbox.append(ChangeMembers(0, ((1, "a", True), (2, "b", True), (3, "y", True))))
+    network.run(0.1)
+    assert network.leader.raft.link(3) == peer("y")
+
+
 def test_one_current_initial_is_enough(network: Network) -> None:
     network.move("a", "x", initial="xyz")
     network.move("b", "y")
@@ -234,6 +242,15 @@ def test_copy_that_cannot_see_the_running_member_does_not_displace_it(network: N
     network.start(3, "z", network.at["c"])
     network.run(4)
     assert network.recorded == {"abc"}
+
+
+def test_copy_at_the_former_address_does_not_end_the_moved_member(network: Network) -> None:
+    copy = network.at["c"]
+    network.move("c", "z")
+    network.run(2)
+    del network.at["a"], network.at["b"]
+    network.start(3, "c", copy)
+    network.run(3)
 
 
 def test_neither_of_two_moved_copies_is_chosen(network: Network) -> None:

@@ -55,8 +55,8 @@ def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
             revision = now // MICROSECOND
             if now < max(CLOCK_MIN, time) or revision <= old_revision:
                 raise RefusedError(
-                    "The clock of this machine is behind the cluster of the backup, and "
-                    "a restored cluster must not repeat its revisions: set the clock first."
+                    "The clock of this machine is behind the old cluster, and the new one must not "
+                    "repeat its revisions: set the clock first."
                 )
             offset = now - time
             # A client may have chosen a lease id that is greater than the clock.
