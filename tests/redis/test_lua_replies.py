@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import hashlib
+import re
+import shlex
 from collections.abc import Iterator
 
 import pytest
+from code_rules import ROOT
 from in_process_gateway import InProcessGateway
 from raw_redis_client import RawRedisClient, redis_server
 from support import import_or_skip
@@ -214,3 +217,11 @@ def test_scripts_reply_as_in_redis(clients: Pair, name: str) -> None:
 
 def test_script_commands_reply_as_in_redis(clients: Pair) -> None:
     compare(clients, [split_args(line) or [] for line in COMMANDS.strip().encode().splitlines()])
+
+
+def test_documented_examples(clients: Pair) -> None:
+    page = (ROOT / "docs/redis-scripts.md").read_text()
+    examples = re.findall(r"^\$ redis-cli (.+)\n(.+)$", page, re.MULTILINE)
+    assert examples
+    for command, shown in examples:
+        assert clients[1].call(*shlex.split(command)).split()[-1].lstrip(b":") == shown.encode()
