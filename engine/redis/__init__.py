@@ -11,8 +11,8 @@ Redis' own source where there is one. In the order of reading:
 * `store_access`: interface to the store, which `whole_store` and `sharded_store` implement;
   `store_part` runs the commands whose keys are in one state machine;
 * `simple_commands`: commands that need one store request; `pending_command` collects its responses;
-* `optimistic_batches`, `txn_view`: commands that read before they write, with `strings` and
-  `scripts` as their functions; `expire` maps times to live to leases;
+* `transaction`, `optimistic_batches`, `txn_view`: commands that read before they write, with
+  `strings` and `scripts` as their functions; `expire` maps times to live to leases;
 * `script_commands`: EVAL and SCRIPT; `lua_process` sends `lua_jobs` to the child process
   `lua_worker`, where `lua_sandbox` runs scripts with the globals of `sandbox.lua`;
 * `multi`: MULTI, EXEC and WATCH; `scan`: SCAN, KEYS and DBSIZE; `keyspace_commands`: FLUSHDB and

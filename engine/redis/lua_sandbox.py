@@ -14,9 +14,9 @@ from lupa import lua51
 
 from engine.redis.command_table import COMMANDS, find_command
 from engine.redis.lua_jobs import Deferred, LuaCall
-from engine.redis.optimistic_batches import TOO_MANY_SCRIPT_KEYS, TRANSACTION_KEYS_MAX
 from engine.redis.replies import CommandError, EncodedReply, SimpleString, reply_size
 from engine.redis.scripts import script_digest
+from engine.redis.transaction import TOO_MANY_SCRIPT_KEYS, TRANSACTION_KEYS_MAX
 from engine.redis.txn_view import KEEP_TTL, TxnView
 from engine.runtime.stderr_log import log_info
 

@@ -33,9 +33,9 @@ from engine.redis.lua_jobs import (
     unpack_job,
 )
 from engine.redis.lua_sandbox import OUT_OF_MEMORY, Sandbox, ScriptAbortedError, ScriptView
-from engine.redis.optimistic_batches import run_commands
 from engine.redis.replies import REPLY_BYTES_MAX, REPLY_TOO_LONG, CommandError, reply_size
 from engine.redis.scripts import find_known_script
+from engine.redis.transaction import run_commands
 from engine.redis.txn_view import TxnView
 from engine.runtime.child_setup import become_child
 

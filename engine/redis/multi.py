@@ -13,9 +13,9 @@ from engine.redis import replies
 from engine.redis.command_table import Command
 from engine.redis.connection_commands import OK, run_connection_command
 from engine.redis.lua_jobs import LuaCall
-from engine.redis.optimistic_batches import TRANSACTION_KEYS_MAX, Transaction
 from engine.redis.replies import CommandError, EncodedReply
 from engine.redis.simple_commands import StoreRequest
+from engine.redis.transaction import TRANSACTION_KEYS_MAX, Transaction
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway

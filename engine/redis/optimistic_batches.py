@@ -18,75 +18,35 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
-from engine.kv.commands import EQUAL, MOD, NOT_FOUND, OK, TOO_LARGE, TXN_OPS_MAX
+from engine.kv.commands import EQUAL, MOD, NOT_FOUND, OK, TOO_LARGE
 from engine.kv.messages import READ, WRITE
 from engine.redis import replies
-from engine.redis.command_table import Command, CommandFunction
 from engine.redis.expire import LeaseIds
 from engine.redis.lua_jobs import (
     NOT_RUNNING,
     Deferred,
     JobFailure,
     JobResult,
-    JobTransaction,
-    LuaCall,
     LuaJob,
     RunJob,
 )
 from engine.redis.pending_command import PendingCommand, Submit
 from engine.redis.replies import REPLY_BYTES_MAX, CommandError, EncodedReply, reply_size
+from engine.redis.transaction import (
+    TOO_MANY_SCRIPT_KEYS,
+    TRANSACTION_KEYS_MAX,
+    Transaction,
+    group_by_keys,
+)
 from engine.redis.txn_view import ABSENT, NO_EXPIRY, PendingWrite, ReadValue, TxnView
-from engine.sansio import SECOND, Nanos
+from engine.sansio import Nanos
 
-TRANSACTION_TIMEOUT: Nanos = 5 * SECOND
-TRANSACTION_KEYS_MAX = TXN_OPS_MAX
-"""Maximum number of keys that a store transaction can compare and write."""
 BATCH_TRANSACTIONS_MAX = 512
 BATCH_BYTES_MAX = 1 << 20
 """Maximum bytes of the arguments of all commands in a batch."""
 LUA_READ_BYTES_MAX = 16 << 20
 """Maximum bytes of the values in a job for the Lua process, which the replica's loop encodes."""
 TOO_MUCH_READ = "ERR the keys of a script may hold at most 16 MiB; nothing was executed"
-TOO_MANY_SCRIPT_KEYS = f"ERR a script may use at most {TRANSACTION_KEYS_MAX} keys"
-
-
-class Transaction:
-    """Commands of one client that are executed atomically.
-
-    `watched` has the revisions of watched keys, which must be unchanged. `on_done` is called with
-    the list of replies, with None if a watched key has changed, or with a CommandError or an
-    encoded reply if the whole transaction failed.
-    """
-
-    def __init__(
-        self,
-        queued: Sequence[tuple[Command | LuaCall, Sequence[bytes]]],
-        watched: dict[bytes, int] | None,
-        on_done: Callable[[Any], None],
-        now: Nanos,
-    ) -> None:
-        self.commands, self.watched, self.on_done = queued, watched, on_done
-        self.deadline = now + TRANSACTION_TIMEOUT
-        keys = [key for command, args in queued for key in command.keys(args)]
-        self.keys = frozenset([*keys, *(watched or ())])
-        self.uses_ttl = any(type(command) is Command and command.uses_ttl for command, _ in queued)
-        self.uses_lua = any(type(command) is LuaCall for command, _ in queued)
-        self.size = sum([len(arg) for _, args in queued for arg in args])
-        self.unbatched = False
-        """Set if the store has refused a batch that it was in: it then gets a batch of its own."""
-
-    def run(self, view: TxnView) -> list[Any] | None:
-        """Apply a transaction without Lua to the view; see `run_commands`."""
-        functions = []
-        for command, args in self.commands:
-            assert type(command) is Command
-            assert command.run is not None
-            functions.append((command.run, args))
-        return run_commands(functions, self.watched, view)
-
-    def for_lua_process(self) -> JobTransaction:
-        calls = [(one if type(one) is LuaCall else None, args) for one, args in self.commands]
-        return JobTransaction(calls, self.watched, self.keys)
 
 
 class OptimisticBatch:
@@ -269,7 +229,7 @@ class OptimisticBatch:
     def _start_apart(self) -> None:
         """Start again, with a batch for each group of transactions that share keys. Otherwise one
         contended key would delay all others, and a batch with several would hardly ever succeed."""
-        self.transactions, *others = _group_by_keys(self.transactions)
+        self.transactions, *others = group_by_keys(self.transactions)
         batches = [OptimisticBatch(self._owner, self.uses_lua) for _ in others]
         for batch, transactions in zip(batches, others, strict=True):
             for transaction in transactions:
@@ -311,37 +271,6 @@ class OptimisticBatch:
 
         packed = [msgpack.packb(request) for request in requests]
         self._owner.call(mode, PendingCommand(len(packed), on_done), packed)
-
-
-def _group_by_keys(transactions: Sequence[Transaction]) -> list[list[Transaction]]:
-    """Divide transactions into groups without common keys, each in the given order."""
-    connected: dict[bytes, frozenset[bytes]] = {}
-    for keys in {transaction.keys for transaction in transactions}:
-        merged = keys.union(*{connected[key] for key in keys if key in connected})
-        connected |= dict.fromkeys(merged, merged)
-    groups: dict[frozenset[bytes], list[Transaction]] = {}
-    for one in transactions:
-        groups.setdefault(connected[min(one.keys)] if one.keys else one.keys, []).append(one)
-    return list(groups.values())
-
-
-def run_commands(
-    functions: Sequence[tuple[CommandFunction, Sequence[bytes]]],
-    watched: dict[bytes, int] | None,
-    view: TxnView,
-) -> list[Any] | None:
-    """Apply the commands of a transaction to the view and return their replies; None if a watched
-    key has changed."""
-    for key, mod_revision in (watched or {}).items():
-        if view.read_values[key].mod_revision != mod_revision or key in view.write_set:
-            return None
-    results: list[Any] = []
-    for run, args in functions:
-        try:
-            results.append(run(view, args))
-        except CommandError as error:
-            results.append(error)
-    return results
 
 
 class OptimisticBatches:

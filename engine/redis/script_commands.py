@@ -14,10 +14,10 @@ from engine.redis.client_commands import help_reply
 from engine.redis.command_table import Command, unknown_subcommand
 from engine.redis.lua_jobs import LuaCall
 from engine.redis.lua_process import LuaProcess
-from engine.redis.optimistic_batches import TOO_MANY_SCRIPT_KEYS, TRANSACTION_KEYS_MAX, Transaction
 from engine.redis.replies import CommandError, EncodedReply, SimpleString
 from engine.redis.scripts import SCRIPTS, find_known_script, script_digest
 from engine.redis.strings import parse_integer
+from engine.redis.transaction import TOO_MANY_SCRIPT_KEYS, TRANSACTION_KEYS_MAX, Transaction
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway

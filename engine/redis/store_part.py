@@ -15,10 +15,11 @@ from engine.redis import replies
 from engine.redis.command_table import Command
 from engine.redis.expire import LeaseIds
 from engine.redis.lua_jobs import RunJob
-from engine.redis.optimistic_batches import TRANSACTION_KEYS_MAX, OptimisticBatches, Transaction
+from engine.redis.optimistic_batches import OptimisticBatches
 from engine.redis.pending_command import PendingCommand, ResponsesCallback, Submit
 from engine.redis.replies import CommandError, EncodedReply
 from engine.redis.simple_commands import ATOMIC_REQUESTS_MAX, StoreRequest, make_store_request
+from engine.redis.transaction import TRANSACTION_KEYS_MAX, Transaction
 
 ReplyCallback = Callable[[Any], None]
 """Receives the reply to a command, which may be a CommandError or already encoded."""

@@ -26,11 +26,12 @@ from engine.redis.lua_jobs import (
     unpack_job,
     unpack_result,
 )
-from engine.redis.optimistic_batches import TRANSACTION_KEYS_MAX, OptimisticBatches, Transaction
+from engine.redis.optimistic_batches import OptimisticBatches
 from engine.redis.replies import CommandError, EncodedReply, encode_store_error
 from engine.redis.scripts import SCRIPTS
 from engine.redis.simple_commands import make_store_request
 from engine.redis.store_part import PendingCommand, is_truncated
+from engine.redis.transaction import TRANSACTION_KEYS_MAX, Transaction
 from engine.sansio import SECOND
 
 INCREMENT = "4d15273b16b10c15e1d9202cbe93c959ab7d250b"
