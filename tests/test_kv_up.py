@@ -319,6 +319,9 @@ def test_elections_that_fail_are_no_progress(tmp_path: Path) -> None:
         shutil.copytree(made.dir, copy)
         with open_copy(copy):
             remove_config_keys(copy, "former")
+        # Founders would find each other with --initial.
+        replicas = cluster_config.load_cluster(str(copy))
+        cluster_config.write_cluster(str(copy), [one._replace(founder=False) for one in replicas])
         with programs(tmp_path) as start:
             supervisor = start("kv", "up", "--dir", copy, code=SHORT_STUCK_TIMEOUT)
             assert supervisor.wait() == 4
