@@ -73,6 +73,8 @@ def run_until_signal(
 ) -> None:
     """Run a cluster until SIGINT or SIGTERM, and call `on_leader` once it has a leader. Raises
     EngineError if the startup fails."""
+    for replica in supervisor.replicas:
+        supervisor.reserve_ports(replica)  # only at the start is a port that is in use fatal
     health = Health("waiting for a leader")
     with SignalReceiver() as signals, SystemdNotifier(health) as systemd:
         start: ClusterStart | None = ClusterStart(supervisor)

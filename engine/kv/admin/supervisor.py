@@ -195,15 +195,19 @@ class ReplicaSupervisor:
         if self.restart and exit_code != RefusedError.exit_code:
             child.schedule_restart(now)
 
-    def _start(self, replica: ReplicaInfo, child: SupervisedReplica, path: str, now: float) -> None:
-        """Start a replica. If the system lacks resources, the start is retried later."""
-        import subprocess
-
+    def reserve_ports(self, replica: ReplicaInfo) -> None:
+        """Reserve the TCP ports of a replica, unless that is done. Raises EngineError."""
         if self._redis_address_of is not None and replica.id not in self.redis_addresses:
             self.redis_addresses[replica.id] = self._redis_address_of(replica)
         if self._health_address_of is not None and replica.id not in self.health_addresses:
             self.health_addresses[replica.id] = self._health_address_of(replica)
+
+    def _start(self, replica: ReplicaInfo, child: SupervisedReplica, path: str, now: float) -> None:
+        """Start a replica. If the system lacks resources, the start is retried later."""
+        import subprocess
+
         try:
+            self.reserve_ports(replica)
             self._sockets.ensure_exists()
             command = self._command(replica, path)
             with open_log(f"{replica.id}.log") as log:
@@ -218,7 +222,7 @@ class ReplicaSupervisor:
             child.start_at = None
             if child.exit_times:
                 log_info(f"replica {replica.id} restarted (pid {child.pid})")
-        except (OSError, RefusedError) as error:
+        except (OSError, EngineError) as error:
             detail = getattr(error, "strerror", None) or str(error)
             if detail != child.last_error:
                 log_error(f"replica {replica.id} cannot be started and is retried: {detail}")

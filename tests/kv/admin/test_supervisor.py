@@ -10,6 +10,7 @@ from typing import IO, Any
 
 import pytest
 
+from engine.errors import RefusedError
 from engine.kv.admin import supervisor as keepers
 from engine.kv.admin.supervisor import (
     ReplicaSupervisor,
@@ -79,3 +80,15 @@ def test_relative_paths_in_environment_become_absolute(
     found = replica_environment()
     assert found["PYTHONPATH"] == os.pathsep.join([f"{tmp_path}/lib", "/usr/lib/own"])
     assert found["ENGINE_KEYS"] == f"{tmp_path}/keys"
+
+
+def test_port_in_use_does_not_end_the_supervisor(tmp_path: Path) -> None:
+    """Its end would stop the other replicas, when one is added."""
+
+    def refuse(_: object) -> str:
+        raise RefusedError("The port is in use.")
+
+    with ReplicaSupervisor(str(tmp_path), 1, health_address_of=refuse) as supervisor:
+        supervisor.check()
+        child = supervisor.children[1]
+        assert (child.has_stopped, child.last_error) == (False, "The port is in use.")
