@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
+from curve_keys import LOOPBACK, KeyFolders
 from harness import Program, programs
 from support import engine, eventually, scaled_timeout
 
-from engine.errors import ConnectionFailed, RefusedError
+from engine.errors import ConnectionFailed, EngineError, RefusedError
 from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.aio import AsyncStore
 from engine.kv.client import Compacted, Store
 from engine.kv.cluster_file import parse_hosts, read_cluster_file
 from engine.kv.hosts.folders import create_cluster, host_folders
@@ -164,3 +167,33 @@ def test_cluster_file_lists_only_the_survivor(tmp_path: Path) -> None:
     survivor = cluster.replica(2)._replace(member=read_member_id(f"{folder}/data"))
     assert survivor != cluster.replica(2)
     assert read_cluster_file(folder)[1:] == ((survivor,), 4)
+
+
+def test_client_with_the_old_member_id_learns_the_reason(tmp_path: Path) -> None:
+    """The survivor's key is bound to another ID, and the other replica is lost."""
+    keys = KeyFolders(tmp_path)
+    keys.create("host", "application")
+    keys.allow("host", host="replica", application="client")
+    keys.allow("application", host="replica member=1")
+    folder = str(tmp_path / "data")
+    flags = ["--dir", folder, "--initial", f"{create_member_dir(folder)}=ipc://{folder}/peers"]
+    with programs(tmp_path) as start:
+        flags += ["--clients", LOOPBACK, "--keys", keys.path("host"), "--json"]
+        survivor = start("kv", "serve", *flags)
+        eventually(lambda: survivor.stdout().endswith("\n"), description="its addresses")
+        endpoints = f"{survivor.json()['clients']},ipc://{tmp_path}/lost"
+        options = {"token": keys.path("application"), "timeout": 0.5}
+
+        def names_reason(get) -> bool:
+            with pytest.raises(EngineError) as raised:
+                get("k")
+            return "reachable" in str(raised.value) and "another member's ID" in str(raised.value)
+
+        with Store(endpoints, **options) as store:
+            eventually(lambda: names_reason(store.get))
+
+        async def get_async(key: str) -> None:
+            async with AsyncStore(endpoints, **options) as store:
+                await store.get(key)
+
+        eventually(lambda: names_reason(lambda key: asyncio.run(get_async(key))))

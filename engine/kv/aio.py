@@ -23,7 +23,7 @@ from engine.kv.client.routing_core import RoutingCore
 from engine.kv.client.store import resolve_store
 from engine.kv.client.store_watch import StoreWatch
 from engine.kv.client.watch import Event
-from engine.runtime.blocking_client import connection_error
+from engine.runtime.blocking_client import connection_error, with_connection_error
 from engine.runtime.environment import SocketEnvironment
 from engine.sansio import SECOND, Nanos, Server
 
@@ -369,6 +369,9 @@ class AsyncStore:
                     self._environment, self._core.contacted, maybe_executed=maybe_executed
                 )
                 pending.done = pending.error is not None
+            elif has_errors and pending.error is not None:
+                contacted = self._core.contacted
+                pending.error = with_connection_error(self._environment, contacted, pending.error)
             if not pending.done:
                 still_pending.append((pending, future))
             elif not future.done():

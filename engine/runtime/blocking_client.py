@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Set
 from typing import Any, TypedDict
 
 from engine.closeable import Closeable
-from engine.errors import EngineError, OutcomeUnknown
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
 from engine.runtime.environment import SocketEnvironment
 from engine.sansio import SECOND, Core, Nanos, Server, earliest
 from engine.static_typing import Protocol
@@ -80,7 +80,7 @@ class CallRunner:
                 raise error
             environment.wait(wake_at)
         if call.outcome.error is not None:
-            raise call.outcome.error
+            raise with_connection_error(environment, call.contacted, call.outcome.error)
         return call.outcome.answer
 
     def run_until(
@@ -115,6 +115,17 @@ def connection_error(
     if maybe_executed:
         return OutcomeUnknown(f"{error} An earlier attempt may have been done.")
     return error
+
+
+def with_connection_error(
+    environment: SocketEnvironment, contacted: Set[str], error: EngineError
+) -> EngineError:
+    """Return the error of a call, and add to a ConnectionFailed why a server refuses us while the
+    others are silent."""
+    refusing = contacted & environment.connection_errors.keys()
+    if type(error) is not ConnectionFailed or not refusing:
+        return error
+    return ConnectionFailed(f"{error} {environment.connection_errors[min(refusing)]}")
 
 
 class Client(Closeable):

@@ -158,7 +158,10 @@ class Connection:
                 if ours and kind not in _HANDSHAKE_KINDS:
                     if self._curve is None or not self._curve.is_spoofed(value):
                         return value
-                    why = f"{self.address} sent a message under another member's ID."
+                    why = (
+                        f"{self.address} sent a message under another member's ID: after "
+                        "--force-new-cluster, copy its cluster file or allow its key again."
+                    )
                     self._on_refused(RefusedError(why))
             elif isinstance(value, handshake.Challenge) and self._token is not None:
                 self._answer_challenge(value)
