@@ -109,6 +109,9 @@ def test_five_documented_commands_start_a_store(started: tuple[Site, CommandResu
 def test_host_is_found_at_its_new_ip_address(started: tuple[Site, CommandResult]) -> None:
     site, _ = started
     site.stop("db2")
+    # A connection whose end is not noticed would delay the test by its heartbeat timeout.
+    open_connections = ("ss", "-Htn", "state", "established", "state", "fin-wait-1")
+    eventually(lambda: not site.hosts.run(2, *open_connections).out)
     namespace = site.hosts.namespace(2)
     ip("-n", namespace, "addr", "del", f"{site.addresses['db2']}/24", "dev", "eth0")
     del site.addresses["db2"]

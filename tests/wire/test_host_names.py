@@ -31,8 +31,7 @@ class Resolver:
     def __call__(self, host: str, port: Any, **options: Any) -> list[Any]:
         if host != self.name:
             return self._system(host, port, flags=socket.AI_NUMERICHOST, **options)
-        assert self.answers.wait(scaled_timeout(30))
-        if not self.addresses:
+        if not self.answers.wait(scaled_timeout(30)) or not self.addresses:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [one for ip in self.addresses for one in self._system(ip, port, **options)]
 
