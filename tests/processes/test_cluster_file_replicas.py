@@ -166,6 +166,6 @@ def test_folder_copied_again_is_refused_until_the_replica_is_replaced(cluster: C
     cluster.start_from_new_copy(4)
     cluster.assert_refused_as_lost(4)
     cluster.kv("member", "remove", "4")
-    assert cluster.voters() == 2
+    eventually(lambda: cluster.voters() == 2)
     assert cluster.kv("member", "add", address)["id"] == 5
     assert [one["id"] for one in cluster.kv("member", "list")["replicas"]] == [1, 3, 5]
