@@ -49,7 +49,8 @@ class CurveClient:
         if not servers:
             raise RefusedError(
                 f"{self.keyring.allowed.path} has no key for a server at {self.address}: allow its "
-                "key there as a replica or coordinator (`engine keys allow`)."
+                "key there as a replica or coordinator (`engine keys allow`), or update the "
+                "cluster file."
             )
         return servers
 
@@ -74,7 +75,7 @@ class CurveClient:
             self.reconnect_at = now + RETRY_DELAY  # ZeroMQ does not retry after that
             return RefusedError(
                 f"{self.address} does not allow our key {self.keyring.name} as {self.role}: allow "
-                "it there (`engine keys allow`)."
+                "it there (`engine keys allow`), or update the cluster file there."
             )
         if event == zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL:
             self.reconnect_at = now + RETRY_DELAY
