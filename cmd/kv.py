@@ -26,8 +26,8 @@ examples:
   engine kv watch --prefix g
   engine kv status
 
-A cluster is named by the folder of `engine kv up`, or by the endpoints of its replicas: admin
-endpoints for status, hash, member and snapshot, client endpoints otherwise.
+A cluster is named by the folder of `engine kv up` or `engine kv init`, or by the endpoints of its
+replicas: admin endpoints for the verbs from status to snapshot, client endpoints from get on.
 Exit codes: 3 not found or not as expected, 4 no leader or no replica reachable, 5 the outcome
 is unknown, 6 refused.
 """

@@ -13,7 +13,7 @@ all that is committed right now."""
 
 
 class Readiness:
-    """Decides from regular samples whether a replica can serve."""
+    """Readiness check: decides from regular samples whether a replica can serve."""
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
