@@ -17,6 +17,7 @@ from code_rules import ROOT
 from documented_examples import run_page
 from harness import Program, programs
 from kv.running_cluster import Cluster, cluster
+from shards.running_store import sharded_store
 from support import CommandResult, eventually, is_running, scaled_timeout
 
 from engine.kv import commands
@@ -68,6 +69,23 @@ def test_documented_examples_print_the_documented_output(
     with cluster(tmp_path, "--replicas", "1") as empty:
         monkeypatch.setenv("ENGINE_CLUSTER", empty.dir)
         run_page(ROOT / "docs/commands.md", capfd)
+
+
+def test_verbs_work_in_a_sharded_store(kv: Kv, tmp_path: Path, start: Start) -> None:
+    with sharded_store(tmp_path / "sharded", "--groups", "2", "--replicas", "1") as folder:
+        at = ("--cluster", folder)
+        after = json.loads(kv("range", "--json", *at).out)["revision"]
+        for key in "abc":
+            assert kv("put", key, key * 2, "--ttl", 3600, *at).code == 0
+        command = ("--", "sh", "-c", 'echo "$ENGINE_WATCH_KEY=$(cat)"')
+        ran = kv("watch", "", "--prefix", "--after", after, "--limit", 3, *at, *command)
+        assert sorted(ran.out.split()) == ["a=aa", "b=bb", "c=cc"]
+        leases = [line.split()[0] for line in kv("lease", "list", *at).out.splitlines()]
+        assert len(leases) == 3
+        renewing = start("kv", "lease", "keep-alive", leases[0], *at)
+        eventually(renewing.stdout, description="a renewal")
+        with Store(folder) as store, FencedLock(store, "job", ttl=3600, value="me"):
+            assert kv("lock", "job", "--holder", *at).out == "me\n"
 
 
 # --- watch ----------------------------------------------------------------------------------------

@@ -110,6 +110,7 @@ def test_wheel_holds_the_program_and_no_source(built: Built) -> None:
         assert f"engine/kernels/power_loss{suffix}" in names
     modules = [path.relative_to(ROOT).as_posix() for path in (ROOT / "engine").rglob("*.py")]
     commands = [f"engine_cmd/{path.name}" for path in (ROOT / "cmd").glob("*.py")]
+    modules += [path.relative_to(ROOT).as_posix() for path in (ROOT / "engine").rglob("*.lua")]
     assert {"engine/py.typed", *modules, *commands} <= names
     folders = {name.split("/")[0] for name in names}
     listed = {"engine", "engine_cmd", "engine_datasets"}

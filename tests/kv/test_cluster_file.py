@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import random
 import threading
 from pathlib import Path
 
@@ -13,10 +14,23 @@ from engine.errors import RefusedError, UsageError
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.admin.host_members import move_replica
 from engine.kv.cluster_file import ClusterFile, HostAddress, parse_hosts, read_cluster_file
-from engine.kv.hosts.first_start import CHECKED, NEW, RUNNING, FirstStart, StartState
+from engine.kv.hosts.first_start import (
+    CHECKED,
+    NEW,
+    RUNNING,
+    FirstStart,
+    GetStartState,
+    StartState,
+    running_state,
+)
 from engine.kv.hosts.folders import create_cluster, host_folders
 from engine.kv.hosts.keys import key_folder, update_allowed
 from engine.kv.hosts.replica import listen_address, open_host_folder
+from engine.raft.config import RaftConfig
+from engine.raft.membership import JOINING, VOTER, Configuration, Member, encode_configuration
+from engine.raft.node import Raft
+from engine.sansio import SECOND, Synced
+from engine.storage.entries import RecoveredLog, SnapshotMarker
 from engine.wire.keyring import AllowList
 from engine_cmd import main as program
 
@@ -177,3 +191,17 @@ def test_added_replica_needs_a_leader_that_a_majority_confirms() -> None:
     assert after(NEW, leader, follower._replace(term=6), is_founder=False) == NEW
     assert after(NEW, leader, follower, is_founder=False) == RUNNING
     assert after(NEW, leader, follower._replace(has_joined=True), is_founder=False) == "refused"
+
+
+def test_leader_reports_a_joining_replica_that_has_acknowledged_entries() -> None:
+    """It has no vote yet, so only the leader knows that it has run."""
+    members = Configuration((Member(1, "a", VOTER), Member(2, "b", JOINING)))
+    base = SnapshotMarker(1, 0, 0, encode_configuration(members))
+    raft = Raft(RaftConfig(1), RecoveredLog(0, 0, base, [], [], [], None), (), random.Random(1))
+    for second in range(10):
+        raft.step(second * SECOND, [Synced(raft.write_ticket)])
+        raft.ready()
+    request = GetStartState(2)
+    assert running_state(raft, request)[-2:] == (False, (1,))
+    raft.role.progress[2].match = 1
+    assert running_state(raft, request).has_joined

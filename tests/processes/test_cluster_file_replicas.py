@@ -27,11 +27,14 @@ from engine.kv.hosts.folders import host_folders
 
 PATIENT = ("--timeout", str(scaled_timeout(60)))
 
+CANDIDATE_PORTS = iter(random.SystemRandom().sample(range(12_000, 32_000, 10), 2000))
+"""First ports of replicas, each of which is tried once."""
+
 
 def free_address() -> str:
     """Return localhost with free consecutive ports, below those that the system assigns."""
     while True:
-        port = random.SystemRandom().randrange(12_000, 32_000, 10)
+        port = next(CANDIDATE_PORTS)
         with suppress(OSError), ExitStack() as sockets:
             for offset in range(PORTS):
                 sockets.enter_context(socket.create_server(("127.0.0.1", port + offset)))

@@ -106,6 +106,23 @@ def test_five_documented_commands_start_a_store(started: tuple[Site, CommandResu
     assert ran == (0, "b'hello'\n", "")
 
 
+def test_operator_monitors_and_upgrades_all_hosts(started: tuple[Site, CommandResult]) -> None:
+    site, _ = started
+
+    def exports_all_hosts() -> bool:
+        text = site.shell("engine kv metrics --cluster cluster").out
+        return all(
+            f'engine_kv_host_info{{replica="{n}",host="db{n}"}} 1' in text
+            and f'engine_kv_process_resident_bytes{{replica="{n}"}} ' in text
+            for n in (1, 2, 3)
+        )
+
+    eventually(exports_all_hosts)
+    ran = site.shell("engine kv upgrade --cluster cluster --json")
+    assert ran.code == 0, ran
+    assert sorted(replica["id"] for replica in json.loads(ran.out)["replicas"]) == [1, 2, 3]
+
+
 def test_host_is_found_at_its_new_ip_address(started: tuple[Site, CommandResult]) -> None:
     site, _ = started
     site.stop("db2")
