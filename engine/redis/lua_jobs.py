@@ -11,6 +11,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.record import Record
 from engine.redis.replies import CommandError, EncodedReply, SimpleString
 from engine.redis.txn_view import PendingWrite, ReadValue
+from engine.sansio import Nanos
 
 CPU_SECONDS_MAX = 1.0
 """CPU time after which the Lua process is killed, for the scripts of one transaction."""
@@ -49,11 +50,13 @@ class JobTransaction(Record):
 
 
 class LuaJob(Record):
-    """Transactions to apply in order to `read_values`; `now` is the Unix time in milliseconds."""
+    """Transactions to apply in order to `read_values`; `now` is the Unix time in milliseconds.
+    `waiting_since` is when the oldest of them arrived, and is not sent to the process."""
 
     transactions: Sequence[JobTransaction]
     read_values: dict[bytes, ReadValue]
     now: int
+    waiting_since: Nanos = 0
 
 
 class Deferred(Record):

@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 
 JOB_TIMEOUT: Nanos = 30 * SECOND
 """Wall-clock limit of a job, for a process that gets no CPU time."""
+WAIT_MAX: Nanos = 30 * SECOND
+"""Wait after which a job is refused. Clients that time out and repeat a slow script would otherwise
+build a backlog without a limit."""
 KILLABLE_AFTER: Nanos = SECOND // 10
 """Duration of a job before which SCRIPT KILL does nothing, so that it spares short scripts."""
 REAP_INTERVAL: Nanos = SECOND // 200
@@ -43,6 +46,7 @@ INHERITED_VARIABLES = ("PYTHON", "HOME", "LD_LIBRARY_PATH")
 
 TIME_LIMIT = f"ERR the script exceeded {CPU_SECONDS_MAX:g} s of CPU time; nothing was executed"
 TIMED_OUT = f"ERR the script did not end within {JOB_TIMEOUT // SECOND} s; nothing was executed"
+BUSY = f"BUSY scripts have waited {WAIT_MAX // SECOND} s for slow ones; nothing was executed"
 KILLED = "ERR Script killed by user with SCRIPT KILL; nothing was executed"
 CRASHED = "ERR the Lua process has failed (see the replica's log); nothing was executed"
 
@@ -144,6 +148,9 @@ class LuaProcess:
     def _start_next(self) -> None:
         while self._jobs and self._on_done is None:
             job, on_done = self._jobs.popleft()
+            if time.monotonic_ns() > job.waiting_since + WAIT_MAX:
+                on_done(JobFailure(NOT_RUNNING, BUSY))
+                continue
             try:
                 child = self._running_child()
             except OSError as error:

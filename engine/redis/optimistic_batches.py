@@ -160,7 +160,9 @@ class OptimisticBatch:
             self._split_or_fail(TOO_MUCH_READ)
             return
         transactions = [transaction.for_lua_process() for transaction in self.transactions]
-        self._owner.run_lua(LuaJob(transactions, self._read_values, now), self._on_lua_result)
+        oldest = min([transaction.arrived_at for transaction in self.transactions])
+        job = LuaJob(transactions, self._read_values, now, oldest)
+        self._owner.run_lua(job, self._on_lua_result)
 
     def _on_lua_result(self, result: JobResult | JobFailure) -> None:
         if isinstance(result, JobFailure):

@@ -37,7 +37,7 @@ class Transaction:
         now: Nanos,
     ) -> None:
         self.commands, self.watched, self.on_done = queued, watched, on_done
-        self.deadline = now + TRANSACTION_TIMEOUT
+        self.arrived_at, self.deadline = now, now + TRANSACTION_TIMEOUT
         keys = [key for command, args in queued for key in command.keys(args)]
         self.keys = frozenset([*keys, *(watched or ())])
         self.uses_ttl = any(type(command) is Command and command.uses_ttl for command, _ in queued)

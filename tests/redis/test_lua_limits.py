@@ -191,6 +191,24 @@ def test_process_that_gets_no_cpu_time_is_replaced(
     assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
 
 
+@pytest.mark.parametrize("key", ["k", "other"])
+def test_script_that_has_waited_too_long_is_refused(
+    server: InProcessGateway, client: RawRedisClient, monkeypatch: pytest.MonkeyPatch, key: str
+) -> None:
+    """It waits either for the key of the script before it, or only for the process."""
+    child = running_child(client)
+    child.suspend()
+    send_and_wait(server, client, "eval", COUNT, "1", "k")
+    eventually(lambda: server.gateway._lua.next_wakeup, description="the job to start")
+    with RawRedisClient(server.address) as late, monkeypatch.context() as patch:
+        send_and_wait(server, late, "eval", WRITE, "1", key)
+        patch.setattr(lua_process, "WAIT_MAX", 0)
+        child.resume()
+        assert client.reply() == b":1\r\n"
+        assert late.reply().startswith(b"-BUSY")
+    assert b"written" not in client.call("get", key)
+
+
 def test_script_kill_ends_a_script_without_an_effect(
     server: InProcessGateway, client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
