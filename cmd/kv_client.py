@@ -42,6 +42,10 @@ def connect(flags: Namespace) -> Store:
     return Store(cluster, **connection_options(flags))
 
 
+def count_keys(count: int) -> str:
+    return "1 key" if count == 1 else f"{count} keys"
+
+
 def key_value_json(found: KeyValue) -> dict[str, Any]:
     return {
         "key": bytes_to_json(found.key),

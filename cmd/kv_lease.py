@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import EngineError, UsageError
 from engine_cmd.flags import kv_parser, print_json, print_result
-from engine_cmd.kv_client import connect, parse_flags
+from engine_cmd.kv_client import connect, count_keys, parse_flags
 
 if TYPE_CHECKING:
     from engine.kv.client.operations import LeaseInfo
@@ -68,7 +68,8 @@ def _list(flags: Namespace, store: Store) -> None:
         print_json({"leases": [_lease_json(found) for found in store.leases()], "error": None})
     else:
         for found in store.leases():
-            print(f"{found.id}\t{_lease_text(found)}")
+            times = f"{found.remaining:.12g} of {found.ttl:.12g} s"
+            print(f"{found.id}\t{times}, {count_keys(found.keys)}")
 
 
 def _run_once(flags: Namespace, store: Store, number: int) -> None:
@@ -77,7 +78,9 @@ def _run_once(flags: Namespace, store: Store, number: int) -> None:
 
     if flags.what == "show":
         found = operations.LeaseInfo(number, *store.run(operations.lease_time_to_live(number)))
-        print_result(flags, _lease_json(found), _lease_text(found))
+        # Scripts parse this line, so it has "keys" for every number.
+        line = f"{found.remaining:g} of {found.ttl:g} s, {found.keys} keys"
+        print_result(flags, _lease_json(found), line)
     elif flags.what == "alive":
         _print_renewal(flags, number, store.run(operations.lease_keep_alive(number)))
     else:
@@ -110,10 +113,6 @@ def _print_renewal(flags: Namespace, number: int, remaining: float) -> None:
 
 def _lease_json(found: LeaseInfo) -> dict[str, Any]:
     return {"lease": found.id, "ttl": found.ttl, "remaining": found.remaining, "keys": found.keys}
-
-
-def _lease_text(found: LeaseInfo) -> str:
-    return f"{found.remaining:.12g} of {found.ttl:.12g} s, {found.keys} keys"
 
 
 VERBS = (lease,)

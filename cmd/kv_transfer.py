@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, UsageError
 from engine_cmd.flags import connection_options, kv_parser, print_result, require_cluster
-from engine_cmd.kv_client import parse_flags
+from engine_cmd.kv_client import count_keys, parse_flags
 from engine_cmd.kv_values import text_bytes, write_chunks
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def export(argv: list[str]) -> int:
             write_chunks(flags.file, _gzip(chunks) if flags.file.endswith(".gz") else chunks)
     if not keys.is_consistent:
         print(NOT_CONSISTENT, file=sys.stderr)
-    line = f"exported {keys.count} keys of revision {keys.revision}"
+    line = f"exported {count_keys(keys.count)} of revision {keys.revision}"
     line += "" if keys.is_consistent else " or later"
     if flags.file == "-":
         print(f"engine: {line}", file=sys.stderr)
@@ -102,7 +102,7 @@ def import_(argv: list[str]) -> int:
             cause = str(error).removeprefix("Nothing was done: ")
             error.args = (f"The import is incomplete, and can be repeated: {cause}",)
             raise
-    line = f"imported {count - keys.expired} keys"
+    line = f"imported {count_keys(count - keys.expired)}"
     if keys.expired:
         line += f"; {keys.expired} more expired before they were written"
     print_result(flags, {"keys": count - keys.expired, "expired": keys.expired}, line)

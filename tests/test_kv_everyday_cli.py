@@ -221,7 +221,7 @@ def test_large_values_do_not_hide_the_queue_of_a_lock(store: Store) -> None:
 def test_put_with_ttl_is_listed_and_expires(kv: Kv, store: Store) -> None:
     assert kv("put", "long", "v", "--ttl", 5000).code == 0
     lease = store.get("long").lease
-    assert re.search(rf"^{lease}\t[\d.]+ of 5000 s, 1 keys$", kv("lease", "list").out, re.MULTILINE)
+    assert re.search(rf"^{lease}\t[\d.]+ of 5000 s, 1 key$", kv("lease", "list").out, re.MULTILINE)
     listed = {row["lease"]: row for row in json.loads(kv("lease", "list", "--json").out)["leases"]}
     assert (listed[lease]["ttl"], listed[lease]["keys"]) == (5000, 1)
     kv("put", "short", "v", "--ttl", 0.2)
@@ -245,4 +245,11 @@ def test_keep_alive_outlasts_the_ttl_and_a_leader_until_the_lease_is_revoked(
     lease.revoke()
     assert (keeper.wait(), keeper.stdout()) == (3, f"{ttl:g}\n")
     assert keeper.stderr().endswith(f"The lease {lease.id} has ended: it expired or was revoked.\n")
-    assert kv("lease", "keep-alive", lease.id).code == 3
+    missing = f"engine: The lease {lease.id} does not exist: `engine kv lease list` prints all.\n"
+    assert kv("lease", "keep-alive", lease.id) == (3, "", missing)
+
+
+def test_lease_show_keeps_its_released_format(kv: Kv, store: Store) -> None:
+    lease = store.lease(1234.5678)
+    store.put("shown", "v", lease=lease.id)
+    assert kv("lease", "show", lease.id).out.endswith(" of 1234.57 s, 1 keys\n")

@@ -274,6 +274,6 @@ def test_output_of_range_is_imported_through_a_pipe_in_an_ascii_locale(
     script = f'{kv} range --json | gzip | {kv} import - --cluster "$1"'
     environment = {**os.environ, "PYTHONIOENCODING": "ascii"}
     ran = run(["sh", "-c", script, sys.executable, folders["sharded"]], env=environment)
-    assert ran == (0, "imported 1 keys\n", "")
+    assert ran == (0, "imported 1 key\n", "")
     with PipelinedStore(folders["sharded"], timeout=scaled_timeout(30)) as target:
         assert target.get("pipe/é").value == b"\xff"

@@ -33,7 +33,12 @@ def renewals(store: Store, lease: int, signals: SignalQueue) -> Iterator[float |
     """
     request = operations.lease_keep_alive(lease)
     started = monotonic()
-    outcome = store.run(request)
+    try:
+        outcome = store.run(request)
+    except NotFoundError:
+        raise NotFoundError(
+            f"The lease {lease} does not exist: `engine kv lease list` prints all."
+        ) from None
     interval = min(outcome * (1 - RENEW_BELOW_SHARE), INTERVAL_SECONDS_MAX)
     while True:
         yield outcome
