@@ -34,6 +34,8 @@ def lock(argv: list[str]) -> int:
     parser.add_argument("name", metavar="NAME")
     parser.epilog = "usage: engine kv lock NAME [flags] [-- COMMAND …]"
     flags = parse_flags(parser, own_flags)
+    if text_bytes(flags.name).decode(errors="replace") != flags.name:
+        raise UsageError(f"The name of a lock must be UTF-8 text, which {flags.name!a} is not.")
     if not flags.holder:
         return _hold(flags, command)
     if command or flags.value is not None or flags.wait is not None:

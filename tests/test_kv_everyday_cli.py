@@ -209,6 +209,12 @@ def test_holder_is_shown_and_named_after_a_timeout(kv: Kv, store: Store, start: 
     assert kv("lock", "job", "--value", "x" * 1025).code == 2
 
 
+def test_name_of_a_lock_must_be_text(kv: Kv) -> None:
+    for words in (("--holder",), ("--", "true")):
+        code, _, message = kv("lock", os.fsdecode(b"caf\xe9"), *words)
+        assert (code, "must be UTF-8" in message) == (2, True)
+
+
 def test_large_values_do_not_hide_the_queue_of_a_lock(store: Store) -> None:
     large = b"x" * 700_000  # two of them exceed a response
     with FencedLock(store, "large", ttl=1000, value=large), pytest.raises(NotAcquired):
