@@ -18,23 +18,7 @@ class PipelinedStore(Store):
 
         They are carried out in any order. Each write with `deduplicate` takes a session.
         """
-        core, runner = self._core, self._runner
-        now, timeout = runner.now(), runner.timeout_ns
-        sent = [
-            core.submit(p.mode, p.command, timeout, now, deduplicate=p.deduplicate, key=p.key)
-            for p in plans
-        ]
-        results = []
-        try:
-            for plan, request in zip(plans, sent, strict=True):
-                core.current_request = request
-                if not request.done or request.error is not None:
-                    runner.run(core)  # raises the error
-                results.append(plan.decode(request.answer, request.send_count))
-        finally:
-            for request in sent:
-                request.done = True  # after a failure, the others must not be sent again
-        return results
+        return self._run_all(plans)
 
 
 def or_none(plan: PreparedRequest) -> PreparedRequest:

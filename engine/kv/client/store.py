@@ -310,23 +310,25 @@ class Store(Client):
             pending.done = True  # a request that was reported as failed must not be sent again
         return plan.decode(answer, pending.send_count)
 
-    def _run_all(self, requests: list[PreparedRequest]) -> list[Any]:
-        """Run reads concurrently and return their results."""
+    def _run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
+        """Send all requests at once, and return their results. Raises the first error."""
         core, runner = self._core, self._runner
-        timeout, now = runner.timeout_ns, runner.now()
-        batch = [
-            core.submit(one.mode, one.command, timeout, now, deduplicate=False) for one in requests
+        now, timeout = runner.now(), runner.timeout_ns
+        sent = [
+            core.submit(p.mode, p.command, timeout, now, deduplicate=p.deduplicate, key=p.key)
+            for p in plans
         ]
+        results = []
         try:
-            for pending in batch:
-                if not pending.done or pending.error is not None:
-                    core.current_request = pending
-                    runner.run(core)
+            for plan, request in zip(plans, sent, strict=True):
+                core.current_request = request
+                if not request.done or request.error is not None:
+                    runner.run(core)  # raises the error
+                results.append(plan.decode(request.answer, request.send_count))
         finally:
-            for pending in batch:
-                pending.done = True
-        pairs = zip(requests, batch, strict=True)
-        return [request.decode(pending.answer, pending.send_count) for request, pending in pairs]
+            for request in sent:
+                request.done = True  # after a failure, the others must not be sent again
+        return results
 
 
 class Lease:
