@@ -46,6 +46,13 @@ def open_log(member_dir: MemberDirectory, config: ReplicaConfig) -> WriteAheadLo
     """Open the log; a new one starts with the founding members, if this member is one of them."""
     try:
         log = WriteAheadLog.open(member_dir.log, config.log, draw_salt)
+        if config.has_log and GROUP not in log.recovered:
+            log.close()
+            raise RefusedError(
+                f"The files in {member_dir.path}/log were deleted or emptied, so the replica would "
+                "forget its votes and acknowledged writes: put them back, or replace it (`engine "
+                "kv member replace`)."
+            )
         if config.initial_members and GROUP not in log.recovered:
             if member_dir.member not in config.initial_members:
                 raise RefusedError(

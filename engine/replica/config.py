@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine.raft.config import LAN_TIMEOUTS, Timeouts
 from engine.record import Record
 from engine.replica.server import ServerLimits
 from engine.storage.wal import WalConfig
-
-if TYPE_CHECKING:
-    pass
-
 
 GROUP = 1
 
@@ -46,6 +41,8 @@ class ReplicaConfig(Record):
     """Host and port for HTTP probes."""
     health_is_reserved: bool = False
     """True if a supervisor has reserved that port."""
+    has_log: bool = False
+    """True if the log is created before the start, so that an empty one has lost its records."""
 
 
 def parse_members(texts: Iterable[str]) -> dict[int, str]:

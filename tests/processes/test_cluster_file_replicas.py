@@ -85,11 +85,11 @@ class Cluster:
         leaders = [status for status in statuses if status.role == "leader"]
         return sum(seat.role == "voter" for status in leaders for seat in status.seats)
 
-    def assert_refused_as_lost(self, number: int) -> None:
+    def assert_refused_as_lost(self, number: int, reason: str = "has already run") -> None:
         process = self.processes[number]
         eventually(lambda: process.poll() is not None or " serves " in self.log(number))
         assert process.poll() == 6
-        assert f"Replica {number} has already run" in self.log(number)
+        assert reason in self.log(number)
 
 
 @pytest.fixture(scope="module")
@@ -152,6 +152,10 @@ def test_folder_copied_again_is_refused_until_the_replica_is_replaced(cluster: C
     cluster.kv("put", "acknowledged", "yes")
     cluster.stop(1)
     cluster.stop(2)
+    for segment in cluster.root.glob("host2/data/log/log-*"):
+        segment.write_bytes(b"")
+    cluster.start(2)
+    cluster.assert_refused_as_lost(2, "were deleted or emptied")
     cluster.start_from_new_copy(2)
     cluster.start(3)
     cluster.assert_refused_as_lost(2)

@@ -55,6 +55,7 @@ def host_config(cluster: ClusterFile, replica: HostReplica, given: ReplicaConfig
         advertised=(replica.peers, replica.client, replica.admin),
         initial_members={one.member: one.peers for one in cluster.replicas},
         token=os.path.join(key_folder(cluster), REPLICA),
+        has_log=True,
     )
 
 
