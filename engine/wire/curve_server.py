@@ -15,7 +15,9 @@ from __future__ import annotations
 import os
 import resource
 import shutil
+import sys
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from time import monotonic
 from typing import Any
 
@@ -54,6 +56,20 @@ class Sender(Record):
 
 
 NO_SENDER = Sender("", -1)
+
+
+@contextmanager
+def _self_test_address() -> Iterator[str]:
+    """Provide a local address. On Linux it has no file, which a killed server would leave behind;
+    the socket requires a key there as anywhere, or else the server does not start."""
+    if sys.platform == "linux":
+        yield f"ipc://@engine-{os.urandom(8).hex()}"
+        return
+    address = addresses.private_address()
+    try:
+        yield address
+    finally:
+        shutil.rmtree(os.path.dirname(address.removeprefix("ipc://")), ignore_errors=True)
 
 
 class CurveServer:
@@ -126,7 +142,10 @@ class CurveServer:
     def _self_test(self, socket: Socket) -> None:
         """Check that an allowed key is accepted, and that an unknown key and no key are
         rejected."""
-        address = addresses.private_address()
+        with _self_test_address() as address:
+            self._test_at(socket, address)
+
+    def _test_at(self, socket: Socket, address: str) -> None:
         unknown = tuple(bytes.fromhex(half) for half in new_key_pair())
         tests = (
             ("our own key is refused", self.keyring.key_pair, True),
@@ -145,7 +164,6 @@ class CurveServer:
             retry_interrupted(socket.unbind, address)
         finally:
             self._test_key = ""
-            shutil.rmtree(os.path.dirname(address.removeprefix("ipc://")), ignore_errors=True)
 
     def _can_connect(self, context: Any, address: str, key_pair: tuple[bytes, ...] | None) -> bool:
         with context.socket(zmq.DEALER) as dealer:
@@ -192,7 +210,7 @@ class CurveServer:
         if len(frames) != 7 or frames[2] != DOMAIN or frames[5] != b"CURVE":
             return "", "stranger"
         key = frames[6].hex()
-        if self._test_key:  # during the self-test only we know the address
+        if self._test_key:  # during the self-test only our own key is accepted
             return key, "" if key == self._test_key else "tested"
         self.keyring.allowed.reload_if_changed()
         return key, self.rejection_reason(key)

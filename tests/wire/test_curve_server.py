@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -378,6 +380,14 @@ def test_failed_self_test_prevents_listening(
         Listener(f"tcp://127.0.0.1:{port}", token=people.path("n1"))
     with socket.socket() as probe:
         assert probe.connect_ex(("127.0.0.1", port)) != 0
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs abstract sockets")
+def test_self_test_creates_no_folder_that_a_signal_could_leave(
+    people: KeyFolders, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "mkdir", lambda path, *_: pytest.fail(f"{path} was created"))
+    Listener(LOOPBACK, token=people.path("n1")).close()
 
 
 def test_missing_curve_support_is_reported(
