@@ -125,17 +125,20 @@ class AddressTracker:
     def _must_announce(self, now: Nanos) -> bool:
         raft = self._raft
         recorded = self._recorded(raft.node_id)
-        if not recorded or raft.leader not in (0, raft.node_id):
+        if raft.leader not in (0, raft.node_id):
             return False
+        if not recorded:  # it may have moved after it was added, and before its first entry
+            return not raft.membership.links and raft.node_id in self._settings.expected
         if self._new_addresses():
             return recorded not in self._reached_at.values()
         return now - (self._leader_seen_at or 0) >= LEADERLESS_DELAY
 
     def _announcements(self) -> list[Send]:
         settings, node_id = self._settings, self._raft.node_id
-        own = (*self._new_addresses(), self._recorded(node_id))
+        own = tuple(filter(None, (*self._new_addresses(), self._recorded(node_id))))
+        expected = {member: peer(one) for member, one in settings.expected.items()}
         sends = []
-        for member, link in self._raft.membership.links.items():
+        for member, link in (self._raft.membership.links or expected).items():
             addresses = {link.principal}
             if link.principal not in settings.pinned:
                 addresses.add(self._hints.get(member, ""))

@@ -30,7 +30,8 @@ class Process:
         state = (before.raft.term, before.raft.vote) if before else (0, 0)
         configs = [(i, e.body) for i, e in enumerate(self.entries, 1) if e.kind == CONFIG]
         terms, sizes = [e.term for e in self.entries], [len(e.body) for e in self.entries]
-        log = RecoveredLog(*state, BASE, terms, sizes, configs, None)
+        base = BASE if member in FOUNDERS else BASE._replace(config=b"")
+        log = RecoveredLog(*state, base, terms, sizes, configs, None)
         self.raft = Raft(RaftConfig(member), log, (), random.Random(settings.process))
         self.tracker = AddressTracker(self.raft, settings)
         self.inbox: list[Any] = []
@@ -163,6 +164,15 @@ def test_members_move_at_once(network: Network, new: str) -> None:
     network.probes = 0
     network.run(1)
     assert network.probes == 0
+
+
+def test_added_member_moves_before_its_first_start(network: Network) -> None:
+    members = tuple([(member, address, True) for member, address in enumerate("abcd", 1)])
+    network.leader.inbox.append(ChangeMembers(0, members))
+    network.run(1)
+    network.start(4, "z", initial="abcz")
+    network.run(3)
+    assert (network.recorded, network.leader.raft.membership.voters) == ({"abcz"}, (1, 2, 3, 4))
 
 
 def test_later_membership_change_replaces_the_address_that_was_found(network: Network) -> None:
