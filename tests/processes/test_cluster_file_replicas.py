@@ -141,8 +141,12 @@ def test_backup_is_replaced_and_restored_on_hosts(cluster: Cluster, tmp_path: Pa
         hosts = f"{free_address()},{free_address()}"
         ran = engine("kv", "restore", str(backup), "--dir", restored.folder, "--hosts", hosts)
         assert ran.code == 0, ran.err
-        for number in (1, 2):
-            restored.start_from_new_copy(number)
+        # The second host is exchanged while the first one waits for it.
+        restored.start_from_new_copy(1)
+        eventually(lambda: "first start: waiting" in restored.log(1))
+        restored.kv("member", "move", "2", free_address())
+        shutil.copy(f"{restored.folder}/cluster.toml", tmp_path / "host1")
+        restored.start_from_new_copy(2)
         assert restored.kv("get", "greeting")["value"] == "hello"
 
 

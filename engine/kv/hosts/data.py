@@ -55,12 +55,15 @@ def needs_first_start(config: ReplicaConfig, replica: HostReplica) -> bool:
 
 
 def run_first_start(
-    cluster: ClusterFile, replica: HostReplica, config: ReplicaConfig, report: Callable[[str], None]
+    current_file: Callable[[], ClusterFile],
+    member: int,
+    config: ReplicaConfig,
+    report: Callable[[str], None],
 ) -> None:
     """Wait until the other replicas confirm that this one has never run, and create its log.
 
-    `report` gets a line about what it waits for. Raises RefusedError if it has run before, or
-    another EngineError.
+    The check begins again when the replicas in `current_file` change. `report` gets a line about
+    what it waits for. Raises RefusedError if it has run before, or another EngineError.
     """
     try:
         with closing(MemberDirectory(config.folder)) as member_dir:
@@ -73,7 +76,10 @@ def run_first_start(
                 via=config.via,
             )
             with closing(environment):
-                _Starter(cluster, replica, config.log, member_dir, environment).run(report)
+                has_started = False
+                while not has_started:
+                    starter = _Starter(current_file(), member, config.log, member_dir, environment)
+                    has_started = starter.run(current_file, report)
     except OSError as error:
         raise EngineError(f"{config.folder} cannot be written ({error}): check its disk.") from None
 
@@ -97,11 +103,14 @@ class _Starter:
     def __init__(
         self,
         cluster: ClusterFile,
-        replica: HostReplica,
+        member: int,
         log_config: WalConfig,
         member_dir: MemberDirectory,
         environment: SocketEnvironment,
     ) -> None:
+        replica = next((one for one in cluster.replicas if one.member == member), None)
+        if replica is None:
+            raise RefusedError(f"{cluster.path} no longer lists this replica: it was removed.")
         self._cluster, self._replica, self._log_config = cluster, replica, log_config
         self._member_dir, self._environment = member_dir, environment
         self._others = {one.member: one for one in cluster.replicas if one != replica}
@@ -126,14 +135,15 @@ class _Starter:
         config = founding_configuration(self._cluster.replicas) if self._replica.founder else b""
         return SnapshotMarker(GROUP, 0, 0, config)
 
-    def run(self, report: Callable[[str], None]) -> None:
+    def run(self, current_file: Callable[[], ClusterFile], report: Callable[[str], None]) -> bool:
+        """Return True when the replica may run, or False when the cluster file has changed."""
         environment, check = self._environment, self._check
         founders = [one for one in self._cluster.replicas if one.founder]
         # Members are only changed in a group that has run, and with it all of its founders.
         if self._replica.founder and check.stage == NEW:
             check.has_lost_data = len(founders) + 1 != self._cluster.next_id
         request_at, log_at = 0, environment.now() + FIRST_REPORT
-        while True:
+        while current_file().replicas == self._cluster.replicas:
             for event in environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX):
                 if type(event) is Received:
                     self._on_message(event)
@@ -143,7 +153,7 @@ class _Starter:
                 self._record(stage)
                 check.stage = stage
             if check.stage == RUNNING:
-                return
+                return True
             if (now := environment.now()) >= request_at:
                 request_at, request = now + REQUEST_INTERVAL, GetStartState(self._replica.member)
                 environment.send([Send(peer(one.peers), request) for one in self._others.values()])
@@ -155,6 +165,7 @@ class _Starter:
                 self._reported.add(error)
                 log_warning(error)
             environment.wait(request_at)
+        return False
 
     def _on_message(self, event: Received) -> None:
         link, message = event

@@ -6,6 +6,8 @@ import ipaddress
 import os
 import socket
 import threading
+from collections import deque
+from collections.abc import Callable
 from functools import partial
 
 from engine.errors import EngineError, RefusedError, UsageError
@@ -62,13 +64,16 @@ def host_config(cluster: ClusterFile, replica: HostReplica, given: ReplicaConfig
 def prepare_start(cluster: ClusterFile, replica: HostReplica, config: ReplicaConfig) -> bool:
     """Follow changes of the cluster file from now on, and wait for the other replicas if this is
     the first start. Return False if a signal has ended the wait. Raises EngineError."""
-    start_thread("cluster file", partial(_follow_cluster_file, os.path.abspath(cluster.path)))
+    versions = deque([cluster], maxlen=1)
+    path = os.path.abspath(cluster.path)
+    start_thread("cluster file", partial(_follow_cluster_file, path, versions.append))
     if not needs_first_start(config, replica):
         return True
     try:
         with Termination(), reporting(config, "first start") as reports:
             reports.systemd.ready()  # or `systemctl start` would wait for the other hosts
-            run_first_start(cluster, replica, config, partial(reports.health.report, False))
+            report = partial(reports.health.report, False)
+            run_first_start(lambda: versions[0], replica.member, config, report)
     except KeyboardInterrupt:
         return False
     return True
@@ -90,7 +95,7 @@ def listen_address(replica: HostReplica) -> HostAddress:
     return address
 
 
-def _follow_cluster_file(path: str) -> None:
+def _follow_cluster_file(path: str, on_loaded: Callable[[ClusterFile], None]) -> None:
     """Update the allowed keys whenever the cluster file changes, so that a running replica accepts
     replicas that were added or moved."""
     loaded: tuple[int, ...] = ()
@@ -101,8 +106,9 @@ def _follow_cluster_file(path: str) -> None:
         if previous != before or previous == loaded:
             continue
         try:
-            if update_allowed(read_cluster_file(path)):
+            if update_allowed(cluster := read_cluster_file(path)):
                 log_info(f"cluster file reloaded: {path}")
+            on_loaded(cluster)
             loaded, problem = previous, ""
         except EngineError as error:
             if problem != str(error):
