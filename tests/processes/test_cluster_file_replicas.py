@@ -118,8 +118,9 @@ def test_folders_of_applications_have_only_their_role(cluster: Cluster) -> None:
         assert store.get("by") is not None
         with pytest.raises(RefusedError):
             store.put("by", "reader")
-    with pytest.raises(RefusedError, match="needs the folder with the admin key"):
+    with pytest.raises(RefusedError, match="needs the folder with the admin key") as refusal:
         resolve_cluster(client).statuses(scaled_timeout(30))
+    assert "keys allow" not in str(refusal.value)
     assert [row["reachable"] for row in cluster.kv("hash")["replicas"]] == [True] * 3
 
 

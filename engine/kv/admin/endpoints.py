@@ -3,6 +3,7 @@ replicas' admin endpoints."""
 
 from __future__ import annotations
 
+import os
 import select
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -86,10 +87,18 @@ class ClusterEndpoints(Record):
         """Return the error for an endpoint that refuses admin requests."""
         if self.folder:
             return error
-        reason = str(error).rstrip(".")
-        if self.file is not None:
-            return RefusedError(f"{reason}. This command needs the folder with the admin key.")
-        return RefusedError(f"{reason}. Are these the replicas' --admin endpoints?")
+        if self.file is None:
+            reason = str(error).rstrip(".")
+            return RefusedError(f"{reason}. Are these the replicas' --admin endpoints?")
+        from engine.kv.hosts.keys import APPLICATION_ROLES
+
+        keys, role = os.path.split(self.connection_options["token"])
+        if role in APPLICATION_ROLES:
+            return RefusedError(
+                f"{keys} has the key of a {role}, but this command needs the folder with the admin "
+                "key: give --cluster the folder that `engine kv init` has created."
+            )
+        return error
 
     def wait_for_leader(self, seconds: float = ELECTION_SECONDS) -> tuple[AnyReplica, Status]:
         """Return the leader and its status, and wait for an election while a majority answers.
