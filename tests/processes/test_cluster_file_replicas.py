@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
+import os
 import random
 import shutil
 import socket
@@ -19,11 +21,16 @@ from raw_redis_client import encode_command
 from support import engine, eventually, scaled_timeout
 
 from engine.errors import RefusedError
+from engine.kv.admin.backup import restore_for_hosts
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store
-from engine.kv.cluster_file import PORTS, read_cluster_file
+from engine.kv.cluster_file import PORTS, parse_hosts, read_cluster_file
+from engine.kv.hosts.data import needs_first_start, run_first_start
 from engine.kv.hosts.folders import host_folders
+from engine.kv.hosts.replica import host_config, open_host_folder
+from engine.replica.config import ReplicaConfig
+from engine.storage.wal import WalConfig
 
 PATIENT = ("--timeout", str(scaled_timeout(60)))
 
@@ -149,6 +156,28 @@ def test_backup_is_replaced_and_restored_on_hosts(cluster: Cluster, tmp_path: Pa
         shutil.copy(f"{restored.folder}/cluster.toml", tmp_path / "host1")
         restored.start_from_new_copy(2)
         assert restored.kv("get", "greeting")["value"] == "hello"
+
+
+def test_backup_is_restored_to_a_data_directory_on_another_disk(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.kv("snapshot", backup := str(tmp_path / "backup"))
+    file = restore_for_hosts(backup, str(tmp_path / "cluster"), parse_hosts(free_address()))
+    file, replica = open_host_folder(folder := host_folders(file)[1])
+    (snapshot,) = Path(folder, "restored").iterdir()
+    content, rename = snapshot.read_bytes(), os.rename
+
+    def rename_on_one_disk(source: str, target: str) -> None:
+        if source == str(snapshot):
+            raise OSError(errno.EXDEV, "Invalid cross-device link")
+        rename(source, target)
+
+    monkeypatch.setattr(os, "rename", rename_on_one_disk)
+    config = host_config(file, replica, ReplicaConfig(folder, log=WalConfig(65536)))
+    assert needs_first_start(config, replica)
+    run_first_start(lambda: file, replica.member, config, print)
+    assert Path(folder, "data/log", snapshot.name).read_bytes() == content
+    assert not snapshot.parent.exists()
 
 
 def test_folder_copied_again_is_refused_until_the_replica_is_replaced(cluster: Cluster) -> None:

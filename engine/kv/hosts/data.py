@@ -7,11 +7,13 @@ it runs. Its content has no meaning.
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import zlib
 from collections.abc import Callable, Iterable
 from contextlib import closing
+from functools import partial
 
 from engine.errors import EngineError, RefusedError
 from engine.kv.cluster_file import ClusterFile, HostReplica
@@ -32,6 +34,7 @@ from engine.storage.wal import WalConfig, WriteAheadLog
 from engine.wire.endpoint import Listener
 
 MARKER = "first-start"
+COPY_BYTES = 1 << 20
 REQUEST_INTERVAL: Nanos = SECOND // 20
 FIRST_REPORT, REPORT_INTERVAL = 2 * SECOND, 30 * SECOND
 
@@ -95,6 +98,18 @@ def write_first_log(directory: Directory, config: WalConfig, marker: SnapshotMar
 def founding_configuration(replicas: Iterable[HostReplica]) -> bytes:
     """Return the first configuration of a group of these replicas."""
     return encode_configuration(initial_configuration({one.member: one.peers for one in replicas}))
+
+
+def _move(source: str, target: str) -> None:
+    """Move a file, also to a data directory on a disk of its own. Raises OSError."""
+    try:
+        os.rename(source, target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        with open(source, "rb") as file:
+            write_atomically(target, iter(partial(file.read, COPY_BYTES), b""), mode=0o600)
+        os.unlink(source)
 
 
 class _Starter:
@@ -185,7 +200,7 @@ class _Starter:
         write_atomically(self._marker, b"This replica has not run yet.\n", mode=0o600)
         if self._base.last and os.path.isdir(self._restored):
             for name in os.listdir(self._restored):
-                os.rename(os.path.join(self._restored, name), f"{self._member_dir.path}/log/{name}")
+                _move(os.path.join(self._restored, name), f"{self._member_dir.path}/log/{name}")
             sync_directory(f"{self._member_dir.path}/log")
             os.rmdir(self._restored)
         write_first_log(self._member_dir.log, self._log_config, self._base)
