@@ -13,8 +13,9 @@ import pytest
 from code_rules import ROOT, python_files, sources
 from documented_examples import blocks_of, matches, run_page
 from harness import programs
-from support import engine, run
+from support import engine, eventually, run
 
+from engine.kv.admin.endpoints import resolve_cluster
 from engine.shards.group_client import GroupClient
 from engine.storage.member_dir import create_member_dir
 from engine_cmd import main as program
@@ -222,6 +223,8 @@ def test_documented_program_connects_groups_on_several_hosts(tmp_path: Path) -> 
             initial = ",".join(f"{member}=ipc://{host}/peers" for member, host in members.items())
             for host in hosts:
                 start("kv", "serve", "--dir", host, "--initial", initial)
+        admins = ",".join(f"ipc://{tmp_path}/a{number}/admin" for number in (1, 2, 3))
+        eventually(lambda: len(resolve_cluster(admins).statuses()) == 3, description="the group")
         ran = run([sys.executable, "-c", code], cwd=tmp_path)
         assert ran.code == 0, ran.err
         clients = ",".join(f"ipc://{tmp_path}/a{number}/clients" for number in (1, 2, 3))

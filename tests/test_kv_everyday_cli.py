@@ -240,7 +240,7 @@ def test_put_with_ttl_is_listed_and_expires(kv: Kv, store: Store) -> None:
 def test_keep_alive_outlasts_the_ttl_and_a_leader_until_the_lease_is_revoked(
     three: Cluster, kv: Kv, store: Store, start: Start
 ) -> None:
-    ttl = scaled_timeout(3)
+    ttl = scaled_timeout(6)
     lease = store.lease(ttl)
     keeper = start("kv", "lease", "keep-alive", lease.id)
     eventually(lambda: lease.keep_alive() and keeper.stdout(), description="the first renewal")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import select
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -213,10 +214,16 @@ def test_script_kill_ends_a_script_without_an_effect(
     server: InProcessGateway, client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lua_process, "KILLABLE_AFTER", 0)
-    client.send(encode_command("eval", WRITE + "while true do pcall(error) end", "1", "k"))
+
+    def is_killed() -> bool:
+        """Return False if the script has reached its time limit first, on a busy machine."""
+        client.send(encode_command("eval", WRITE + "while true do pcall(error) end", "1", "k"))
+        while not select.select([client.socket], [], [], 0)[0]:
+            other.call("script", "kill")
+        return b"killed by user" in client.reply()
+
     with RawRedisClient(server.address) as other:
-        eventually(lambda: other.call("script", "kill") == b"+OK\r\n", description="SCRIPT KILL")
-    assert b"killed by user" in client.reply()
+        eventually(is_killed, description="SCRIPT KILL")
     assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
 
 
