@@ -37,7 +37,7 @@ def member(argv: list[str]) -> int:
     flags.id = int(flags.id or 0)
     from engine.kv.admin import members
 
-    endpoints = resolve_endpoints(flags)
+    endpoints = resolve_endpoints(flags).with_timeout(flags.timeout)
     folder = endpoints.folder
     if flags.what in ("remove", "replace", "move") and not flags.id:
         raise UsageError(f"`engine kv member {flags.what}` needs the ID of a replica.")

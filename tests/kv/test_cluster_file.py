@@ -6,12 +6,13 @@ import gzip
 import random
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from support import scaled_timeout
 
-from engine.errors import RefusedError, UsageError
-from engine.kv.admin.endpoints import resolve_cluster
+from engine.errors import ConnectionFailed, RefusedError, UsageError
+from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
 from engine.kv.admin.host_members import move_replica
 from engine.kv.cluster_file import ClusterFile, HostAddress, parse_hosts, read_cluster_file
 from engine.kv.hosts.first_start import (
@@ -161,6 +162,18 @@ def test_existing_cluster_is_not_overwritten(cluster: ClusterFile) -> None:
 def test_replicas_are_asked_at_the_same_time(cluster: ClusterFile) -> None:
     barrier = threading.Barrier(3, timeout=scaled_timeout(30))
     assert list(resolve_cluster(cluster.folder).ask_all(lambda _: barrier.wait())) == [1, 2, 3]
+
+
+def test_operator_waits_for_hosts_that_are_silent_at_first(
+    cluster: ClusterFile, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = SimpleNamespace(role="leader", term=1)
+    rounds = iter([{}, {}, {}, {2: leader}])
+    monkeypatch.setattr(ClusterEndpoints, "statuses", lambda self: next(rounds))
+    endpoints = resolve_cluster(cluster.folder)
+    with pytest.raises(ConnectionFailed, match="0 of 3 replicas"):
+        endpoints.with_timeout(1e-9).wait_for_leader()
+    assert endpoints.with_timeout(None).wait_for_leader()[1] is leader
 
 
 # --- first start ----------------------------------------------------------------------------------

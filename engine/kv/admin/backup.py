@@ -80,13 +80,16 @@ def save(
     complete. Raises EngineError."""
     if os.path.lexists(path) and not (replace and os.path.isfile(path)):
         raise existing_file_error(path)
-    statuses = endpoints.statuses().values()
+    endpoints = endpoints.with_timeout(timeout)
+    statuses = [endpoints.wait_for_leader()[1]] if endpoints.file else endpoints.statuses().values()
     if any("shards" in dict(status.figures) for status in statuses):
         raise RefusedError(
             "This store is a group of a sharded one, and has only a part of the keys: back up the "
             "whole store with `engine shards backup`."
         )
     clients = endpoints.folder or [status.clients for status in statuses]
+    if endpoints.file is not None:
+        clients = [replica.client for replica in endpoints.file.replicas]
     if not clients:
         count = len(endpoints.replicas)
         raise ConnectionFailed(f"0 of {count} replicas reachable: nothing was done.")

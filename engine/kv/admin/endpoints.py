@@ -7,6 +7,7 @@ import os
 import select
 from collections.abc import Callable, Mapping
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -53,6 +54,15 @@ class ClusterEndpoints(Record):
     folder: str
     connection_options: Mapping[str, Any]
     file: ClusterFile | None = None
+    leader_timeout: float = 0.0
+    """Time for which `wait_for_leader` goes on even if no majority answers."""
+
+    def with_timeout(self, timeout: float | None) -> ClusterEndpoints:
+        """Return endpoints that wait this long for the leader of a cluster file: a host that does
+        not answer at once may be starting or slow."""
+        if self.file is None:
+            return self
+        return self._replace(leader_timeout=inf if timeout is None else timeout)
 
     def statuses(self, seconds: float = 1.0) -> dict[int, Status]:
         """Return the status of each replica that answers, by `id`. Raises RefusedError if an
@@ -103,14 +113,15 @@ class ClusterEndpoints(Record):
     def wait_for_leader(self, seconds: float = ELECTION_SECONDS) -> tuple[AnyReplica, Status]:
         """Return the leader and its status, and wait for an election while a majority answers.
         Raises ConnectionFailed."""
-        deadline = monotonic() + seconds
+        began = monotonic()
         while True:
             statuses = self.statuses()
             number = current_leader(statuses)
             if number:
                 leader = next(replica for replica in self.replicas if replica.id == number)
                 return leader, statuses[number]
-            if 2 * len(statuses) <= len(self.replicas) or monotonic() > deadline:
+            election_seconds = seconds if 2 * len(statuses) > len(self.replicas) else 0.0
+            if monotonic() >= began + (self.leader_timeout or election_seconds):
                 raise ConnectionFailed(
                     f"No leader, so nothing was changed: {len(statuses)} of "
                     f"{len(self.replicas)} replicas reachable."
