@@ -54,6 +54,10 @@ def serve(argv: list[str]) -> int:
     if has_cluster_file(flags.dir):
         _serve_host(flags, argv, config)
     else:
+        if flags.check:  # a host's folder that has lost its cluster file would not start either
+            from engine.storage.member_dir import read_member_id
+
+            read_member_id(flags.dir)
         kv_restart.serve_restartable(flags, argv, config, kv_redis.gateway_factory(flags))
     return 0
 

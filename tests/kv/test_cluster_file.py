@@ -9,7 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from support import scaled_timeout
+from support import engine, scaled_timeout
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
@@ -157,6 +157,13 @@ def test_file_that_others_can_change_is_refused(cluster: ClusterFile) -> None:
 def test_existing_cluster_is_not_overwritten(cluster: ClusterFile) -> None:
     assert program.run(["kv", "init", cluster.folder, "--hosts", "db1"]) == 6
     assert read_cluster_file(cluster.folder) == cluster
+
+
+def test_check_before_a_restart_fails_without_the_file(cluster: ClusterFile) -> None:
+    check = ("kv", "serve", "--dir", folder := host_folders(cluster)[1], "--check")
+    assert engine(*check).code == 0
+    Path(folder, "cluster.toml").unlink()
+    assert engine(*check).code == 3
 
 
 def test_replicas_are_asked_at_the_same_time(cluster: ClusterFile) -> None:

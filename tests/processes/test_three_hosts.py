@@ -134,7 +134,7 @@ def test_host_is_found_at_its_new_ip_address(started: tuple[Site, CommandResult]
     del site.addresses["db2"]
     site.hosts.set_names(**site.addresses)
     site.serve("db2")  # while its name does not resolve
-    assert site.shell("engine kv put while away --cluster cluster").code == 0
+    assert site.shell("engine kv put while away --cluster cluster --timeout 25").code == 0
     site.addresses["db2"] = site.hosts.address(102)
     ip("-n", namespace, "addr", "add", f"{site.addresses['db2']}/24", "dev", "eth0")
     site.hosts.set_names(**site.addresses)
