@@ -69,16 +69,19 @@ def test_compose_file_starts_a_store(tmp_path: Path, monkeypatch: pytest.MonkeyP
         assert run(localized(init, {STATE: tmp_path, **hosts})).code == 0
     folders = {name: host.replace(":", "-") for name, host in hosts.items()}
     with programs(tmp_path) as start:
-        checks = []
+        checks, replicas = [], []
         for command, first_port in zip(compose_lists("command"), first_ports.values(), strict=True):
             replacements = {STATE: tmp_path, PORT: first_port + 3, **folders}
-            start(*localized(command, replacements))
+            replicas.append(start(*localized(command, replacements)))
             checks.append(localized(check, replacements))
             if len(checks) == 1:
                 wait_for_probe(f"127.0.0.1:{first + 3}", "/health", 200)
                 assert run(checks[0]).code == 1, "one replica is no quorum"
-        for command in checks:
-            eventually(lambda command=command: run(command).code == 0, description="a health check")
+        try:
+            eventually(lambda: all(run(one).code == 0 for one in checks), description="health")
+        finally:  # shown if the test fails
+            for replica in replicas:
+                print(f"exit code {replica.process.poll()}:\n{replica.stderr()}")
         (cluster,) = localized(re.findall(r"ENGINE_CLUSTER: (\S+)", COMPOSE), {STATE: tmp_path})
         monkeypatch.setenv("ENGINE_CLUSTER", cluster)
         timeout = ("--timeout", str(scaled_timeout(60)))
