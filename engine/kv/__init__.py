@@ -12,5 +12,6 @@ requests; linearizable reads are confirmed by a read index.
 * `client/`: the blocking client `Store`, and the I/O-free core that it shares with `AsyncStore`
 * `aio.py`: the client for asyncio, `AsyncStore`
 * `cluster_config.py`, `socket_directory.py`: `cluster.json` and the sockets of a local cluster
-* `admin/`: start and supervise a local cluster, change its members, back it up, export metrics
+* `cluster_file.py`, `hosts/`: `cluster.toml`, folders and keys of a cluster on several hosts
+* `admin/`: supervise a local cluster; change members, back up, upgrade, export metrics
 """
