@@ -5,4 +5,5 @@
 * `replica.py`: the start parameters of the replica in a host's folder
 * `first_start.py`: the check that a replica without data has never run before; `data.py`
   runs it, and creates the data directory
+* `force_new_cluster.py`: `--force-new-cluster` in the folder of a host
 """

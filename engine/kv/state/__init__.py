@@ -3,5 +3,5 @@
 `state_machine.py` applies log entries and answers reads. `store_state.py` has the state and its
 primitive changes; it consists of `key_table.py`, `leases.py`, `sessions.py`, `event_history.py` and
 `limits.py`. `writes.py`, `reads.py` and `txn.py` implement the commands, and `snapshot_codec.py`
-the snapshot format.
+the snapshot format. `old_revisions.py` finds the records that keys had at an earlier revision.
 """
