@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from engine.redis.users import UserList
     from engine.replica.process import Gateway
 
-PORT_MAX = 65535
 GROUP_PORTS = 100
 """Difference between the first ports of two groups."""
 
@@ -51,6 +50,8 @@ def flags_of_group(flags: Namespace, group: int) -> list[str]:
 
 def _shift_port(port: int, offset: int, owner: str) -> int:
     """Return the port of a group or a replica; 0 stays 0. Raises UsageError."""
+    from engine.runtime.tcp_ports import PORT_MAX
+
     if port and port + offset > PORT_MAX:
         raise UsageError(f"There is no port {port + offset} for {owner}.")
     return port and port + offset

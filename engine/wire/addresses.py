@@ -4,7 +4,7 @@
 `ipc://*`                  a socket in a new directory that only its owner can enter
 `ipc://PATH`               a socket in an existing directory, which must be as private
 `tcp://127.0.0.1:PORT`     loopback, PORT may be `*`; needs a token (`engine.wire.token_auth`)
-                           or keys. `localhost` is the same, whatever the resolver says
+                           or keys. `localhost` means 127.0.0.1 and is never resolved
 `tcp://HOST:PORT`          any other address; needs keys (`engine.wire.keyring`) and is encrypted
 =========================  ====================================================================
 
@@ -38,6 +38,12 @@ def without_localhost(address: str) -> str:
     """Return an address with 127.0.0.1 in place of `localhost`, which a resolver could map to
     another machine."""
     return re.sub(r"^tcp://localhost:", _LOOPBACK, address, flags=re.IGNORECASE)
+
+
+def tcp_host(address: str) -> str:
+    """Return the host of a TCP address as it is written, or "" for any other address."""
+    scheme, _, rest = address.partition("://")
+    return rest.rpartition(":")[0] if scheme == "tcp" else ""
 
 
 def host_name_in(address: str) -> str:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from engine.kv.admin.cluster_control import current_leader
 from engine.record import Record
 from engine.replica.metrics import COUNTERS_AS_GAUGES
+from engine.wire.addresses import tcp_host
 
 if TYPE_CHECKING:
     from engine.replica.client_messages import Status
@@ -130,8 +131,7 @@ class PolledReplica(Record):
     @property
     def host(self) -> str:
         """Return the host of the replica, or "" if it is reached through a socket file."""
-        scheme, _, address = self.admin.partition("://")
-        return address.rpartition(":")[0] if scheme == "tcp" else ""
+        return tcp_host(self.admin)
 
 
 class ClusterSample(Record):

@@ -23,6 +23,7 @@ from engine.kv.messages import STARTED_MS
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import PrepareRestart, Restart, Status
 from engine.runtime.self_restart import DOES_NOT_START, StartCheck
+from engine.wire.addresses import tcp_host
 
 Method = AbstractContextManager[Callable[[], None]]
 
@@ -123,8 +124,7 @@ def _by_supervisor(pid: int, timeout: float | None) -> Iterator[Callable[[], Non
 def _variables(replica: AnyReplica, status: Status) -> dict[str, str]:
     """Return the environment variables that name a replica."""
     peers = [seat.address for seat in status.seats if seat.id == status.member]
-    remote = [address for address in (replica.admin, *peers) if address.startswith("tcp://")]
-    host = remote[0].removeprefix("tcp://").rpartition(":")[0] if remote else "localhost"
+    host = next(filter(None, map(tcp_host, (replica.admin, *peers))), "localhost")
     return {
         "ENGINE_REPLICA_ID": str(replica.id),
         "ENGINE_REPLICA_HOST": host.strip("[]"),
