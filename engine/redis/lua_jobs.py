@@ -68,7 +68,8 @@ class Deferred(Record):
 
 
 class JobResult(Record):
-    """For each transaction, `Deferred` or the argument for its `on_done`; and their effects."""
+    """Result of a job: the keys that its transactions have read and written, and for each
+    transaction either `Deferred` or the argument for its `on_done`."""
 
     replies: list[Any]
     write_set: dict[bytes, PendingWrite]

@@ -43,7 +43,7 @@ class MemberFound(Record):
     members: tuple[tuple[int, str], ...]
     """Address to which the sender sends its messages, for each member."""
     reaches: str
-    """That address for the receiver, if the receiver has replied there; otherwise ""."""
+    """Address at which the sender has reached the receiver, or "" if it has had no reply yet."""
 
 
 @register_message(212)

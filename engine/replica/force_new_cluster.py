@@ -3,7 +3,7 @@
 The new group begins with a snapshot of everything in the survivor's log, committed or not: the
 survivor cannot know which entries the lost majority has committed. The survivor gets a new member
 ID. Every message of Raft names its receiver, so old members that come back cannot affect the new
-group, whatever their terms, logs and addresses are.
+group, even with a higher term or a longer log.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ thousands of shards."""
 
 
 class MonitoredStore(Record):
-    """Where a store is. `cluster`, `token` and `via` are those of `resolve_cluster`.
+    """Location of a store. `cluster`, `token` and `via` are the arguments of `resolve_cluster`.
 
     The folder of a sharded store stands for all of its groups. A sharded store on several hosts
     has its shard controller as `cluster`, and its groups by number in `groups`.

@@ -214,7 +214,7 @@ def test_added_replica_needs_a_leader_that_a_majority_confirms() -> None:
 
 
 def test_leader_reports_a_joining_replica_that_has_acknowledged_entries() -> None:
-    """It has no vote yet, so only the leader knows that it has run."""
+    """A joining replica has no vote yet, so only the leader knows that it has run."""
     members = Configuration((Member(1, "a", VOTER), Member(2, "b", JOINING)))
     base = SnapshotMarker(1, 0, 0, encode_configuration(members))
     raft = Raft(RaftConfig(1), RecoveredLog(0, 0, base, [], [], [], None), (), random.Random(1))

@@ -141,7 +141,7 @@ def test_cache_drops_the_least_recently_used_script(monkeypatch: pytest.MonkeyPa
 def test_time_limit_fails_only_the_slow_script(
     server: InProcessGateway, client: RawRedisClient
 ) -> None:
-    """All three scripts share a job, since they wait for the key of a script before them."""
+    """Three scripts share one job, because an earlier script holds their key."""
     child = running_child(client)
     child.suspend()
     send_and_wait(server, client, "eval", COUNT, "1", "k")
@@ -196,7 +196,7 @@ def test_process_that_gets_no_cpu_time_is_replaced(
 def test_script_that_has_waited_too_long_is_refused(
     server: InProcessGateway, client: RawRedisClient, monkeypatch: pytest.MonkeyPatch, key: str
 ) -> None:
-    """It waits either for the key of the script before it, or only for the process."""
+    """The script waits for the key of an earlier script, or only for the Lua process."""
     child = running_child(client)
     child.suspend()
     send_and_wait(server, client, "eval", COUNT, "1", "k")

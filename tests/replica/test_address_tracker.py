@@ -129,7 +129,8 @@ class Network:
             sender.raft.node_id,
             link.principal,
         ) not in self.blocked and link.principal in self.at:
-            way_back = Link("replica", sender, 0, link.principal)  # type: ignore[arg-type]
+            # The link has the sending process as its node, since copies share a member ID.
+            way_back = Link("replica", sender, 0, link.principal)
             self.at[link.principal].inbox.append(Received(way_back, message))
 
 

@@ -99,7 +99,7 @@ def test_leader_changes_are_logged_once(
 def test_silent_peer_stays_unreachable_until_it_replies(
     cluster: Cluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """Its connection stays open, and the leader steps down meanwhile."""
+    """The peer's connection stays open, and the leader steps down while the peer is silent."""
     raft = cluster.raft(1)
     log = EventLog(raft, lambda _: True)
     for script in ("isolate 3; live 1500", "live 1500", "isolate 2; live 1500"):

@@ -83,7 +83,7 @@ def test_relative_paths_in_environment_become_absolute(
 
 
 def test_port_in_use_does_not_end_the_supervisor(tmp_path: Path) -> None:
-    """Its end would stop the other replicas, when one is added."""
+    """The port of an added replica is in use. If the supervisor ended, all replicas would stop."""
 
     def refuse(_: object) -> str:
         raise RefusedError("The port is in use.")
