@@ -21,7 +21,7 @@ from engine.errors import RefusedError
 from engine.kv.admin.cluster_control import current_leader, is_listening, version_of
 from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints, resolve_cluster
 from engine.kv.admin.restart_methods import RestartClient, choose_method
-from engine.kv.admin.upgrade import GroupUpgrade, Readiness, has_restarted
+from engine.kv.admin.upgrade import CatchUpCheck, GroupUpgrade, has_restarted
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import load_cluster
 from engine.kv.messages import RESTART_PENDING, STARTED_MS
@@ -254,23 +254,25 @@ REPLICAS = tuple(AdminEndpoint(number, f"address-{number}") for number in (1, 2,
         (1, {"role": "candidate"}, "there is no leader"),
     ],
 )
-def test_readiness_names_the_problem(member: int, changes: dict[str, Any], problem: str) -> None:
+def test_catch_up_check_names_the_problem(
+    member: int, changes: dict[str, Any], problem: str
+) -> None:
     statuses = {number: status(number) for number in (1, 2, 3)} | {
         member: status(member, **changes)
     }
-    assert Readiness(REPLICAS).problem(statuses) == problem
+    assert CatchUpCheck(REPLICAS).problem(statuses) == problem
 
 
 @pytest.mark.parametrize("member", [1, 2])
 def test_incomplete_list_of_endpoints_is_refused(member: int) -> None:
     with pytest.raises(RefusedError, match="must name each of the group's 3 members"):
-        Readiness(REPLICAS[:1]).problem({1: status(member)})
+        CatchUpCheck(REPLICAS[:1]).problem({1: status(member)})
 
 
 def test_followers_of_a_busy_leader_count_as_caught_up() -> None:
-    readiness = Readiness(REPLICAS)
-    assert readiness.problem({number: status(number, applied=8) for number in (1, 2, 3)})
-    assert not readiness.problem({number: status(number, last=12) for number in (1, 2, 3)})
+    catch_up = CatchUpCheck(REPLICAS)
+    assert catch_up.problem({number: status(number, applied=8) for number in (1, 2, 3)})
+    assert not catch_up.problem({number: status(number, last=12) for number in (1, 2, 3)})
 
 
 def test_restart_is_recognised_also_with_the_same_pid() -> None:

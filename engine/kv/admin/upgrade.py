@@ -167,13 +167,13 @@ class GroupUpgrade:
         return statuses
 
     def _wait(self, condition: Callable[[Statuses], str]) -> tuple[Statuses, str]:
-        """Wait until neither `condition` nor `Readiness` finds a problem. Return the statuses, and
-        the problem if the time is up."""
+        """Wait until neither `condition` nor `CatchUpCheck` finds a problem. Return the statuses,
+        and the problem if the time is up."""
         began = reported_at = monotonic()
-        readiness = Readiness(self._endpoints.replicas)
+        catch_up = CatchUpCheck(self._endpoints.replicas)
         while True:
             statuses = self._endpoints.statuses(STATUS_SECONDS)
-            problem, now = condition(statuses) or readiness.problem(statuses), monotonic()
+            problem, now = condition(statuses) or catch_up.problem(statuses), monotonic()
             if not problem or (self._timeout is not None and now > began + self._timeout):
                 return statuses, problem
             if now > reported_at + MESSAGE_SECONDS:
@@ -182,7 +182,7 @@ class GroupUpgrade:
             select.poll().poll(POLL_MS)
 
 
-class Readiness:
+class CatchUpCheck:
     """Decides from successive statuses whether all members of a group have caught up.
 
     They must apply the entries that the leader had at the first check. A busy group never has a
