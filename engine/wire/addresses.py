@@ -48,9 +48,7 @@ def tcp_host(address: str) -> str:
 
 def host_name_in(address: str) -> str:
     """Return the name that has to be resolved for an address; "" if there is none."""
-    if not address.startswith("tcp://"):
-        return ""
-    host = without_localhost(address).removeprefix("tcp://").rpartition(":")[0]
+    host = tcp_host(without_localhost(address))
     return "" if re.fullmatch(r"[0-9.]+|\[.*", host) else host
 
 
