@@ -263,6 +263,11 @@ def test_catch_up_check_names_the_problem(
     assert CatchUpCheck(REPLICAS).problem(statuses) == problem
 
 
+def test_catch_up_check_names_a_silent_replica() -> None:
+    statuses = {number: status(number) for number in (1, 2)}
+    assert CatchUpCheck(REPLICAS).problem(statuses) == "replica 3 does not answer at address-3"
+
+
 @pytest.mark.parametrize("member", [1, 2])
 def test_incomplete_list_of_endpoints_is_refused(member: int) -> None:
     with pytest.raises(RefusedError, match="must name each of the group's 3 members"):
