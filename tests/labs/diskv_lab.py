@@ -205,7 +205,8 @@ class DiskLab(ShardLab):
         """Return whether the files of the only group have at most this size, and no replica will
         take another snapshot, for which they would grow again."""
         _, statuses = self.group_status(1)
-        idle = all(status.log_bytes == 0 for status in statuses.values())
+        # The empty entry of a new leader has no bytes, and is followed by a snapshot too.
+        idle = all(one.log_bytes == 0 and one.snapshot == one.last for one in statuses.values())
         return idle and self.stored_bytes() <= limit
 
 
