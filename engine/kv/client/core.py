@@ -341,7 +341,7 @@ class ClientCore:
                 self._avoid(frame.address)
         expired = [request for request in self._waiting_requests() if now >= request.deadline]
         for request in expired:
-            request.error = self._timeout_error(request)
+            request.error = self.timeout_error(request)
             self._finish(request)
         if expired:
             self._unsent = [request for request in self._unsent if not request.done]
@@ -354,7 +354,7 @@ class ClientCore:
                 requests += frame.requests
         return [request for request in requests if not request.done]
 
-    def _timeout_error(self, request: PendingRequest) -> EngineError:
+    def timeout_error(self, request: PendingRequest) -> EngineError:
         """Return the error of a request whose deadline has passed."""
         reachable = len(self.leader_cache.connected & set(self.leader_cache.servers))
         return request.timeout_error(

@@ -3,7 +3,8 @@
 A client does not know at first whether the store is sharded. It sends its requests as to any store;
 if the store rejects them because it is sharded, the client asks for the shard configuration and
 sends them again to the groups that hold their shards. A request keeps its session and sequence
-number on the way from group to group, so it is carried out once.
+number on the way from group to group, so it is carried out once. A write that would span shards
+cannot keep them, so it waits until a response has shown whether the store is sharded.
 
 A group that does not hold a shard refuses its requests and names another group. The configuration
 is read again whenever a group follows a newer one, and while requests get no responses.
@@ -26,6 +27,7 @@ from engine.kv.client.shard_operations import (
     find_shard,
     has_packed_revision,
     merge,
+    spans_shards,
 )
 from engine.kv.messages import (
     READ,
@@ -212,19 +214,29 @@ class RoutingCore:
     ) -> PendingRequest:
         """Submit a command: see `ClientCore.submit`. In a sharded store, `key` selects the shard of
         a command that names no key."""
-        if self.configuration is None and not has_packed_revision(command):
-            request = self.plain.submit(mode, command, timeout, now, deduplicate=deduplicate)
-            request.routing_key = key
-            return request
         request = PendingRequest(mode, command, now, timeout, deduplicate=deduplicate)
         request.routing_key = key
-        if self.configuration is None:
-            self._undecided.append(request)
-            self.now = now  # the probe's timeout counts from it, and there may have been no step
-            self.find_out_whether_sharded(timeout)
-        else:
+        if self.configuration is not None:
             self._route(request)
+        elif self._needs_probe(request):
+            self._undecided.append(request)
+            self.now = now  # the probe's age counts from it, and there may have been no step
+            self.find_out_whether_sharded()
+        else:
+            self.plain.add_request(request)
         return request
+
+    def _needs_probe(self, request: PendingRequest) -> bool:
+        """Return whether a request has to wait until it is known if the store is sharded."""
+        if has_packed_revision(request.command):
+            return True
+        if request.mode != WRITE:
+            return False
+        if self._undecided:
+            return True  # writes are sent in the order in which they were submitted
+        if self.plain.responded_at or request.routing_key is not None:
+            return False
+        return spans_shards(request.command)
 
     @property
     def knows_store(self) -> bool:
@@ -235,19 +247,28 @@ class RoutingCore:
         """Return the number of shards, or 1 unless the store is known to be sharded."""
         return 1 if self.configuration is None else len(self.configuration.owners)
 
-    def find_out_whether_sharded(self, timeout: Nanos | None = None) -> None:
+    def find_out_whether_sharded(self) -> None:
         """Send a request that the store rejects if it is sharded, unless one is pending."""
         if self._probe is None or self._probe.done:
             info = commands.get_info()
-            self._probe = self.plain.submit(READ, info, timeout, self.now, deduplicate=False)
+            self._probe = self.plain.submit(READ, info, None, self.now, deduplicate=False)
 
-    def _reject_undecided(self) -> None:
-        """Reject the requests for a sharded store, since this one is not, or does not respond."""
-        if self._undecided and self._probe is not None and self._probe.done:
-            for request in self._undecided:
-                request.error = self._probe.error or UsageError(NOT_SHARDED)
-                request.done = True
-            self._undecided.clear()
+    def _check_undecided(self, probe: PendingRequest) -> None:
+        """End the waiting requests whose deadline has passed. Send or reject the others if the
+        probe was answered, which shows that the store is not sharded."""
+        undecided, self._undecided = self._undecided, []
+        for request in undecided:
+            if request.done:  # the caller has given up
+                continue
+            if self.now >= request.deadline:
+                request.rejection = probe.rejection
+                request.error, request.done = self.plain.timeout_error(request), True
+            elif not probe.done:
+                self._undecided.append(request)
+            elif has_packed_revision(request.command):
+                request.error, request.done = UsageError(NOT_SHARDED), True
+            else:
+                self.plain.add_request(request)
 
     def _route(self, request: PendingRequest) -> None:
         """Pass a request to the core of its shard, or divide it among all."""
@@ -405,7 +426,8 @@ class RoutingCore:
         self.now = now
         if self.configuration is None:
             self.plain.step(now, events)
-            self._reject_undecided()
+            if self._undecided and self._probe is not None:
+                self._check_undecided(self._probe)
             if self.plain.store_is_sharded:
                 self._learn_configuration(events)
             return
@@ -497,6 +519,9 @@ class RoutingCore:
                 ready = ready._replace(sends=(*ready.sends, *self._take_sends()))
             if self.plain.store_is_sharded:
                 ready = ready._replace(wake_at=earliest(ready.wake_at, self._refresh_at))
+            if self._undecided:
+                deadline = min(request.deadline for request in self._undecided)
+                ready = ready._replace(wake_at=earliest(ready.wake_at, deadline))
             return ready
         touched, self._touched = sorted(self._touched), set()
         is_stuck = False

@@ -108,6 +108,15 @@ def find_shard(command: Command, shard_count: int) -> int | None:
     return 0 if op == commands.LIMITS or shard_count == 1 else None
 
 
+def spans_shards(command: Command) -> bool:
+    """Return whether a store of several shards would divide a command among them, or refuse it
+    because its keys are in different slots."""
+    try:
+        return find_shard(command, 2) is None
+    except UsageError:
+        return True
+
+
 def _find_txn_shard(parts: Sequence[Any], shard_count: int) -> int:
     compares, *branches = parts
     keys = [compare[0] for compare in compares]

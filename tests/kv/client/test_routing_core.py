@@ -17,9 +17,10 @@ from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageEr
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands as c
 from engine.kv.client import operations
-from engine.kv.client.core import FRAME_BYTES
+from engine.kv.client.core import FRAME_BYTES, RETRY_AFTER
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import (
+    BEFORE_SHARDING,
     CONFIGURATION_INTERVAL,
     DOUBLINGS_MAX,
     REFUSAL_BACKOFF,
@@ -47,6 +48,7 @@ from engine.kv.sharding import (
     shard_in,
     shard_of,
 )
+from engine.raft.role import NOT_LEADER
 from engine.replica.client_messages import Rejected
 from engine.sansio import SECOND, Event, LinkChanged, Nanos, Received, peer
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
@@ -214,6 +216,96 @@ def test_older_configuration_is_ignored() -> None:
     assert client.core.configuration is not None
     client.receive("a", Configuration(1, 0, initial_sharding(SHARDS)))
     assert client.core.configuration == two_groups()
+
+
+# --- the first write of a client ------------------------------------------------------------------
+
+PROBE = (c.get_info(),)
+ACROSS_SLOTS = c.txn([], [put(0), put(1)])
+
+
+def learn_slowly(client: RoutingHarness) -> None:
+    """Reject the first frame of a client after it has timed out and was sent again."""
+    client.step()
+    ((address, number, _),) = client.frames()
+    client.step(later=RETRY_AFTER)
+    assert client.frames()
+    client.receive(address, Rejected(MEMBERS[address], (number,), SHARDED_STORE, 0, False))
+    client.receive("a", Configuration(1, 0, two_groups()))
+
+
+@pytest.mark.parametrize("command", [c.delete_range(b"", b""), c.lease_grant(5), c.compact(0)])
+def test_first_write_reaches_all_shards_although_the_store_is_slow(command: c.Command) -> None:
+    client = RoutingHarness()
+    request = client.submit(command)
+    learn_slowly(client)
+    assert request.error is None
+    parts = [number for _, number, requests in client.frames() if requests != PROBE]
+    assert {shard_in(number) for number in parts} == {0, 1}
+
+
+def test_first_transaction_across_slots_is_refused_although_the_store_is_slow() -> None:
+    client = RoutingHarness()
+    request = client.submit(ACROSS_SLOTS)
+    learn_slowly(client)
+    assert type(request.error) is UsageError
+
+
+def test_writes_keep_their_order_behind_the_probe() -> None:
+    client = RoutingHarness()
+    writes = [c.delete_range(b"", b""), put(0)]
+    pending = [client.submit(command) for command in writes]
+    client.step()
+    assert [requests for *_, requests in client.frames()] == [PROBE]
+    client.answer_all()
+    assert [request[2:] for *_, requests in client.frames() for request in requests] == writes
+    client.answer_all()
+    assert [request.answer for request in pending] == [OK, OK]
+
+
+@pytest.mark.parametrize("first", [put(0), c.txn([], [put(0), c.get(key_in(0))])])
+def test_no_probe_precedes_a_write_to_one_shard_or_follows_a_response(first: c.Command) -> None:
+    client = RoutingHarness()
+    for command in (first, ACROSS_SLOTS):
+        client.submit(command)
+        client.step()
+        assert [request[2] for *_, (request,) in client.frames()] == [command[0]]
+        client.answer_all()
+
+
+def test_each_write_behind_the_probe_has_its_own_timeout() -> None:
+    client = RoutingHarness()
+    started = client.now
+    long = client.submit(ACROSS_SLOTS, timeout=60 * SECOND)
+    short = client.submit(ACROSS_SLOTS, timeout=SECOND)
+    client.step()
+    ((address, number, _),) = client.frames()
+    client.receive(address, Rejected(MEMBERS[address], (number,), NOT_LEADER, 0, False))
+    error = ended(client, short)
+    assert (type(error), client.now) == (ConnectionFailed, started + SECOND)
+    assert str(error) == f"2 of 2 replicas reachable; {NOT_LEADER}: nothing was done."
+    while not client.frames():
+        client.wake()
+    client.answer_all()  # the probe
+    client.answer_all()
+    assert long.answer == OK
+
+
+def test_write_that_is_abandoned_behind_the_probe_is_not_sent() -> None:
+    client = RoutingHarness()
+    client.submit(c.lease_grant(5)).done = True
+    learn_slowly(client)
+    assert {requests for *_, requests in client.frames()} == {PROBE}
+
+
+def test_write_to_all_shards_is_not_repeated_if_the_store_was_sharded_meanwhile() -> None:
+    client = RoutingHarness()
+    client.submit(put(0))
+    client.step()
+    client.answer_all()
+    request = client.submit(c.delete_range(b"", b""))
+    learn_slowly(client)
+    assert (type(request.error), str(request.error)) == (OutcomeUnknown, BEFORE_SHARDING)
 
 
 # --- refusals -------------------------------------------------------------------------------------

@@ -145,7 +145,7 @@ def deposed_leader_reports_failure(original: Any, *arguments: Any, unknown: bool
     original(*arguments, unknown=False)
 
 
-@MUTANTS.patch(ClientCore, "_timeout_error")
+@MUTANTS.patch(ClientCore, "timeout_error")
 def timeout_reported_as_failure(*_: Any) -> ConnectionFailed:
     """Report timed-out requests as not executed."""
     return ConnectionFailed("not executed")
