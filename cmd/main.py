@@ -59,6 +59,10 @@ def main(argv: list[str] | None = None) -> int:
     takes `sys.argv` and ends the process at once, without interpreter shutdown."""
     if argv is not None:
         return run(argv)
+    if sys.stdout is None:  # it was closed when the program started, so results are discarded
+        import os
+
+        sys.stdout = os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
     for stream in (sys.stdout, sys.stderr):  # for file names that the terminal cannot show
         if hasattr(stream, "reconfigure"):
             is_json = stream is sys.stdout and "--json" in sys.argv  # JSON has no \xNN escapes

@@ -266,6 +266,14 @@ def test_unreadable_file_names_the_cause(kv: Kv, verb: str, data: bytes, message
     assert message in ran.err
 
 
+@pytest.mark.parametrize("words", ["get k", "range", "export"])
+def test_results_are_discarded_if_stdout_is_closed(store: PipelinedStore, words: str) -> None:
+    store.put("k", "v")
+    script = f'exec "$0" -m engine_cmd.main kv {words} >&-'
+    ran = run(["sh", "-c", script, sys.executable])
+    assert ran.code == 0, ran.err
+
+
 def test_output_of_range_is_imported_through_a_pipe_in_an_ascii_locale(
     store: PipelinedStore, folders: dict[str, str]
 ) -> None:
