@@ -20,7 +20,7 @@ from engine_cmd.flags import (
 from engine_cmd.kv_operator import parse_flags, replica_json, resolve_endpoints
 from engine_cmd.kv_serve import exit_with_parent, parent_flag, store_flags
 from engine_cmd.kv_upgrade import upgrade
-from engine_cmd.replica_flags import timing_flag
+from engine_cmd.replica_flags import default_segment_bytes, timing_flag
 
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import AdminEndpoint
@@ -35,6 +35,7 @@ def up(argv: list[str]) -> int:
     parser = kv_parser("up", description)
     _up_flags(parser)
     flags = parser.parse_args(argv)
+    default_segment_bytes()  # refuses an invalid value before any replica starts
     if flags.parent:
         exit_with_parent(flags.parent)
     if flags.force_new_cluster:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
@@ -13,7 +14,8 @@ if TYPE_CHECKING:
     from engine.replica.config import ReplicaConfig
     from engine.replica.server import ServerLimits
 
-SEGMENT_BYTES_MIN = 4096
+SEGMENT_BYTES_MIN, SEGMENT_BYTES_DEFAULT = 4096, 64 << 20
+SEGMENT_VARIABLE = "ENGINE_SEGMENT_BYTES"
 
 
 def add_replica_flags(parser: Parser) -> None:
@@ -36,13 +38,24 @@ def add_replica_flags(parser: Parser) -> None:
     parser.flag("--force-new-cluster", help_text)
     timing_flag(parser)
     health_flags.serve_flag(parser)
-    help_text = "size of a log segment (default: 64 MiB)"
-    parser.option("--segment-bytes", "N", help_text, type=non_negative_int, default=64 << 20)
+    help_text = f"size of a log segment (default: ${SEGMENT_VARIABLE}, or 64 MiB)"
+    parser.option("--segment-bytes", "N", help_text, type=non_negative_int)
 
 
 def timing_flag(parser: Parser) -> None:
     help_text = "timeout profile (default: lan)"
     parser.add_argument("--timing", choices=("lan", "labs"), default="lan", help=help_text)
+
+
+def default_segment_bytes() -> int:
+    """Return the size of a log segment without `--segment-bytes`. Raises UsageError."""
+    text = os.environ.get(SEGMENT_VARIABLE) or str(SEGMENT_BYTES_DEFAULT)
+    if not text.isdecimal() or int(text) < SEGMENT_BYTES_MIN:
+        raise UsageError(
+            f"{SEGMENT_VARIABLE} is {text!r}: set it to a number of bytes, "
+            f"{SEGMENT_BYTES_MIN} or more."
+        )
+    return int(text)
 
 
 def replica_config(
@@ -57,10 +70,11 @@ def replica_config(
     from engine.storage.wal import WalConfig
 
     endpoints = (flags.listen, flags.clients, flags.admin)
-    if flags.segment_bytes < SEGMENT_BYTES_MIN:
+    segment_bytes = default_segment_bytes() if flags.segment_bytes is None else flags.segment_bytes
+    if segment_bytes < SEGMENT_BYTES_MIN:
         raise UsageError(f"Log segments have {SEGMENT_BYTES_MIN} bytes or more.")
     tcp_endpoint = next((endpoint for endpoint in endpoints if endpoint.startswith("tcp://")), "")
-    log = WalConfig(flags.segment_bytes)
+    log = WalConfig(segment_bytes)
     if cache_bytes is not None:
         log = log._replace(cache_bytes=cache_bytes)
     return ReplicaConfig(
@@ -69,7 +83,7 @@ def replica_config(
         advertised=(flags.advertise, flags.advertise_clients, flags.advertise_admin),
         initial_members=parse_members(flags.initial.split(",") if flags.initial else ()),
         timeouts={"lan": LAN_TIMEOUTS, "labs": LAB_TIMEOUTS}[flags.timing],
-        limits=limits._replace(reserve=min(1 << 20, flags.segment_bytes // 4)),
+        limits=limits._replace(reserve=min(1 << 20, segment_bytes // 4)),
         log=log,
         token=ensure_token_file(tcp_endpoint, flags.token),
         via=dict(flags.via),

@@ -51,7 +51,7 @@ PURE = (
 )
 ALLOWED_PROCESSES = ("multiprocessing.resource_tracker",)
 """Processes that the standard library starts once and that end with the interpreter."""
-LARGE_FILE_BYTES = 4 << 20
+LARGE_FILE_BYTES = SEGMENT_BYTES = 4 << 20
 
 # The two checks of Hypothesis that measure time would make verdicts depend on the load of the
 # computer. All other settings come from the active profile, which is another one in CI.
@@ -125,6 +125,8 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGHUP, lambda *_: None)  # a handler is not inherited
     if signal.getsignal(signal.SIGQUIT) is signal.SIG_IGN:
         signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+    # Every replica fills a spare segment with zeros: of the default size, about 20 GB in a run.
+    os.environ["ENGINE_SEGMENT_BYTES"] = support_dose(ci=str(SEGMENT_BYTES), full="")
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", tempfile.gettempdir())  # tmp_path stays readable
     folder = tempfile.mkdtemp(prefix="et-")
     os.environ["TMPDIR"] = tempfile.tempdir = folder
@@ -165,8 +167,8 @@ def large_files_deleted(
 ) -> Iterator[None]:
     """Delete the large files of a module's tests if all of them pass.
 
-    Every replica preallocates a segment of 64 MB, so a run would leave about 20 GB, and pytest
-    keeps three runs. The folders stay, so that no later test gets the same path.
+    Every replica preallocates a segment, so a run would leave gigabytes, and pytest keeps three
+    runs. The folders stay, so that no later test gets the same path.
     """
     base = tmp_path_factory.getbasetemp()
     older, failures = set(base.iterdir()), request.session.testsfailed

@@ -340,3 +340,28 @@ def open_copy(folder: Path) -> Iterator[None]:
         yield
     finally:
         sockets.remove()
+
+
+@pytest.mark.parametrize(("variable", "size"), [("", 64 << 20), ("65536", 65536)])
+def test_replicas_take_the_segment_size_from_the_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variable: str, size: int
+) -> None:
+    monkeypatch.setenv("ENGINE_SEGMENT_BYTES", variable)
+    with cluster(tmp_path, "--replicas", "1") as running:
+        log = Path(running.dir, "1", "log")
+        eventually(
+            lambda: size in [spare.stat().st_size for spare in log.glob("spare-*")],
+            description=f"a spare segment of {size} bytes",
+        )
+        assert max(segment.stat().st_size for segment in log.iterdir()) == size
+
+
+@pytest.mark.parametrize(("command", "variable"), [("kv", "4MB"), ("shards", "4095")])
+def test_invalid_segment_size_in_the_environment_is_refused_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str, variable: str
+) -> None:
+    monkeypatch.setenv("ENGINE_SEGMENT_BYTES", variable)
+    ran = engine(command, "up", "--dir", str(tmp_path / "store"), "--replicas", "1", "--detach")
+    assert ran.code
+    assert not list(tmp_path.rglob("member"))
+    assert f"ENGINE_SEGMENT_BYTES is '{variable}': set it to a number of bytes" in ran.err
