@@ -92,7 +92,7 @@ def test_dashboard_shows_replicas_and_leader(stage: Stage) -> None:
     pids = stage.store.pids()
     for number, row in stage.rows().items():
         assert row[0] == f"{number}\npid {pids[int(number)]}"
-        assert re.search(r"^\d+\sMB\nlog ", row[4]), row
+        assert re.search(r"^[\d.]+\sMB\nlog ", row[4]), row
         assert re.search(r"^\d+\sMB", row[5]), row
         assert re.search(r"^\d+\nof [\d,]+$", row[6]), row
 
