@@ -631,7 +631,7 @@ def vote_outlives_crash(make: Make, rounds: int = 3, delay: Nanos = 50 * MILLISE
     lab = make(3, delay=delay)
     lab.one(3)
     happened = 0
-    for turn in range(10 * rounds + 15):
+    for turn in range(10 * rounds + 60):  # about one try in four succeeds
         happened += request_second_vote(lab, turn % 3)
         lab.connect_all()
         lab.check_one_leader()
