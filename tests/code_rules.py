@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import gc
 import re
 from collections.abc import Callable, Iterator
 from functools import cache
@@ -19,6 +20,11 @@ def _parsed(text: str) -> ast.Module:
     return ast.parse(text)
 
 
+@cache
+def _nodes(text: str) -> list[ast.AST]:
+    return list(ast.walk(_parsed(text)))
+
+
 class Source(NamedTuple):
     """A file of the project: its path from the root, with slashes, and its text."""
 
@@ -27,6 +33,10 @@ class Source(NamedTuple):
 
     def tree(self) -> ast.Module:
         return _parsed(self.text)
+
+    def nodes(self) -> list[ast.AST]:
+        """Return all nodes of the syntax tree."""
+        return _nodes(self.text)
 
     @property
     def module(self) -> str:
@@ -62,6 +72,22 @@ def sources(root: Path = ROOT) -> list[Source]:
     ]
 
 
+@cache
+def parsed_sources() -> list[Source]:
+    """Return `sources`, with the Python files parsed. Their trees are excluded from garbage
+    collections, each of which would visit millions of nodes, also in later tests."""
+    gc.collect()
+    gc.disable()
+    try:
+        for source in sources():
+            if source.path.endswith(".py"):
+                source.nodes()
+        gc.freeze()
+    finally:
+        gc.enable()
+    return sources()
+
+
 def python_files(*folders: str) -> Callable[[str], bool]:
     """Return a filter for Python files, optionally within these folders."""
     return lambda path: path.endswith(".py") and path.startswith(tuple(f"{f}/" for f in folders))
@@ -79,7 +105,7 @@ def imports(source: Source, typing_too: bool = True) -> list[tuple[int, str, tup
 
 def _find_imports(source: Source, typing_too: bool) -> Iterator[tuple[int, str, tuple[str, ...]]]:
     skipped = set() if typing_too else {n.lineno for n in typing_only(source.tree())}
-    for node in ast.walk(source.tree()):
+    for node in source.nodes():
         if getattr(node, "lineno", 0) in skipped:
             continue
         if isinstance(node, ast.Import):

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 import pytest
-from code_rules import Found, Source, called, imports, python_files, sources
+from code_rules import Found, Source, called, imports, parsed_sources, python_files
 
 LAYERS = (
     ("engine.static_typing",),
@@ -110,7 +110,7 @@ def upward_imports(files: dict[str, Source]) -> Iterator[str]:
 
 
 def test_imports_go_to_lower_layers() -> None:
-    found = sorted(upward_imports(product(sources())))
+    found = sorted(upward_imports(product(parsed_sources())))
     assert not found, "\n".join(found)
 
 
@@ -133,7 +133,7 @@ def test_packages_of_mapreduce_import_only_those_before_them() -> None:
 
     between = [
         (module, target)
-        for module, targets in graph(product(sources()), typing_too=True).items()
+        for module, targets in graph(product(parsed_sources()), typing_too=True).items()
         for target in targets
         if level(module) is not None and level(target) is not None
     ]
@@ -151,7 +151,7 @@ def imports_of_testing(files: dict[str, Source]) -> Iterator[str]:
 
 
 def test_production_never_imports_testing() -> None:
-    found = sorted(imports_of_testing(product(sources())))
+    found = sorted(imports_of_testing(product(parsed_sources())))
     assert not found, "\n".join(found)
 
 
@@ -193,14 +193,14 @@ def cycles(edges: dict[str, set[str]]) -> list[list[str]]:
 
 
 def test_no_import_cycle() -> None:
-    assert not cycles(graph(product(sources())))
+    assert not cycles(graph(product(parsed_sources())))
 
 
 def test_types_of_an_owner_are_protocols() -> None:
     """Outside of `engine.raft`, a part does not import its owner, not even for its type."""
     found = [
         cycle
-        for cycle in cycles(graph(product(sources()), typing_too=True))
+        for cycle in cycles(graph(product(parsed_sources()), typing_too=True))
         if not all(module.startswith("engine.raft.") for module in cycle)
     ]
     assert found == [["engine.mapreduce", "engine_cmd.main"]]  # a job file that runs itself
@@ -227,7 +227,7 @@ def impurities(source: Source) -> Found:
             yield line, f"imports {module}"
         if module == "random" and set(names) - {"Random"}:
             yield line, "uses the global random generator"
-    for node in ast.walk(source.tree()):
+    for node in source.nodes():
         if isinstance(node, ast.Call):
             name = called(node)
             if name in IMPURE_CALLS or name.startswith("random.") or name == "Random":
@@ -258,7 +258,7 @@ def impure_cores(files: dict[str, Source], cores: Iterable[str]) -> list[str]:
 
 
 def test_protocol_cores_do_no_io() -> None:
-    found = impure_cores(product(sources()), CORES)
+    found = impure_cores(product(parsed_sources()), CORES)
     assert not found, "\n".join(found)
 
 
@@ -309,7 +309,7 @@ def redeclared_attributes(files: dict[str, Source]) -> list[str]:
 
 
 def test_attributes_are_declared_once() -> None:
-    found = redeclared_attributes(product(sources()))
+    found = redeclared_attributes(product(parsed_sources()))
     assert not found, "\n".join(found)
 
 
@@ -336,7 +336,7 @@ def repeated_classes(files: dict[str, Source]) -> list[str]:
 
 
 def test_class_names_are_unique_in_a_package() -> None:
-    found = repeated_classes(product(sources()))
+    found = repeated_classes(product(parsed_sources()))
     assert not found, "\n".join(found)
 
 

@@ -20,8 +20,8 @@ from code_rules import (
     called,
     imports,
     outside_rule_tests,
+    parsed_sources,
     python_files,
-    sources,
 )
 
 FUNCTION_LINES_MAX = 100
@@ -60,7 +60,7 @@ def slow_imports(source: Source) -> Found:
 
 
 def swallowed_exceptions(source: Source) -> Found:
-    for node in ast.walk(source.tree()):
+    for node in source.nodes():
         if not isinstance(node, ast.ExceptHandler):
             continue
         wide = node.type is None or ast.unparse(node.type) in ("Exception", "BaseException")
@@ -74,7 +74,7 @@ def swallowed_exceptions(source: Source) -> Found:
 
 
 def shells(source: Source) -> Found:
-    for node in ast.walk(source.tree()):
+    for node in source.nodes():
         if isinstance(node, ast.keyword) and node.arg == "shell":
             yield node.value.lineno, "shell=: give the program and its arguments as a list"
         if isinstance(node, ast.Call) and called(node) in ("os.system", "os.popen"):
@@ -82,14 +82,14 @@ def shells(source: Source) -> Found:
 
 
 def syncs(source: Source) -> Found:
-    for node in ast.walk(source.tree()):
+    for node in source.nodes():
         name = getattr(node, "attr", None) or getattr(node, "id", None)
         if name in ("fsync", "fdatasync", "F_FULLFSYNC"):
             yield node.lineno, f"{name}: what is durable is decided in engine/storage"
 
 
 def sleeps(source: Source) -> Found:
-    for node in ast.walk(source.tree()):
+    for node in source.nodes():
         if isinstance(node, ast.Call) and called(node).split(".")[-1] == "sleep":
             yield node.lineno, "sleeping is not synchronisation: wait for what you wait for"
 
@@ -223,7 +223,7 @@ def violations(rule: Rule, files: Iterable[Source]) -> list[str]:
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name.replace(" ", "-"))
 def test_rule_holds(rule: Rule) -> None:
-    found = violations(rule, sources())
+    found = violations(rule, parsed_sources())
     assert not found, f"{rule.name}:\n" + "\n".join(found)
 
 
@@ -238,7 +238,7 @@ def test_rule_detects_its_sample(rule: Rule) -> None:
 def sizes(source: Source) -> Iterator[tuple[str, int, int]]:
     """Yield (name, lines, limit) of each function."""
     if source.path.endswith(".py"):
-        for node in ast.walk(source.tree()):
+        for node in source.nodes():
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 lines = (node.end_lineno or node.lineno) - node.lineno + 1
                 yield f"{source.path}:{node.name}", lines, FUNCTION_LINES_MAX
@@ -280,7 +280,7 @@ def too_long(files: Iterable[Source], known: dict[str, int]) -> list[str]:
 
 
 def test_functions_stay_short() -> None:
-    found = too_long(sources(), TOO_LONG)
+    found = too_long(parsed_sources(), TOO_LONG)
     assert not found, "\n".join(found)
 
 

@@ -145,6 +145,6 @@ def test_mutant_is_detected(
     mutant(monkeypatch)
     if mutant is not _zap_domain_not_enforced:  # an accepted connection may take a while
         # Do not wait long for events that never come.
-        monkeypatch.setattr(support, "TIME_FACTOR", 0.2)
+        monkeypatch.setattr(support, "TIME_FACTOR", 0.05)
     with pytest.raises(DETECTED):
         run_checks(body, tmp_path / "mutant", arguments)
