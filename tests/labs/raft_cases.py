@@ -605,6 +605,7 @@ def request_second_vote(lab: Tester, apart: int) -> bool:
     near = [at for at in range(3) if at != apart]
     lab.disconnect(0, 1, 2)
     assert lab.until(lambda: all(lab.role(at)[0] == "candidate" for at in range(3)), 10.0)
+    lab.restart(near[0])  # as a follower: two candidates would mostly split the vote
     lab.connect(*near)
     assert lab.until(lambda: find_leader(lab, *near) >= 0, 10.0)
     lab.disconnect(*near)  # before the leader's first messages reach the voter: links are slow
@@ -631,7 +632,7 @@ def vote_outlives_crash(make: Make, rounds: int = 3, delay: Nanos = 50 * MILLISE
     lab = make(3, delay=delay)
     lab.one(3)
     happened = 0
-    for turn in range(10 * rounds + 60):  # about one try in four succeeds
+    for turn in range(10 * rounds + 15):
         happened += request_second_vote(lab, turn % 3)
         lab.connect_all()
         lab.check_one_leader()
