@@ -43,7 +43,7 @@ from engine.shards import local_store
 from engine.shards.controller import ShardController
 from engine.shards.group_client import GroupClient
 from engine.shards.placement import place_shards
-from engine_cmd.shards import SHARDS
+from engine_cmd.shards_flags import SHARDS
 
 GROUPS = 1000
 PLACEMENT_GOAL = 0.010

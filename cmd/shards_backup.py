@@ -53,3 +53,6 @@ def restore(argv: list[str]) -> int:
     result = {"dir": os.path.abspath(flags.dir), "groups": groups}
     print_result(flags, result, f"engine shards up --dir {flags.dir}")
     return 0
+
+
+VERBS = (backup, restore)

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed, NotFoundError, RefusedError
 from engine.kv.admin.cluster_control import stop_cluster, supervisor_pid
-from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
 from engine.kv.admin.supervisor import replica_environment
 from engine.kv.cluster_config import (
     check_copy,
@@ -31,6 +31,7 @@ from engine.kv.cluster_config import (
 )
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.shards.controller import ShardController
+from engine.shards.deployment import CONTROLLER, Deployment, part_name
 from engine.shards.group_client import GroupClient, enable_sharding
 
 if TYPE_CHECKING:
@@ -202,15 +203,6 @@ def running_groups(folder: str) -> list[str]:
     return [path for path in paths if supervisor_pid(path)]
 
 
-def adopted_configuration(folder: str) -> ShardConfiguration | None:
-    """Return the newest configuration that a group follows; None if no group answers."""
-    found = []
-    for path in running_groups(folder):
-        with GroupClient(endpoints_of(path).clients) as client:
-            found.append(client.configuration())
-    return max(filter(None, found), key=lambda one: one.number, default=None)
-
-
 def check_running(folder: str) -> None:
     """Raise ConnectionFailed if the shard controller in a folder is down."""
     if not supervisor_pid(controllers_folder(folder)):
@@ -284,3 +276,40 @@ def add_group(folder: str, replica_count: int, flags: Sequence[str] = ()) -> int
     enable_sharding(resolve_cluster(path), group, count, controllers.peers)
     mark_as_sharded(path)
     return group
+
+
+class LocalDeployment(Deployment):
+    """Sharded store in a folder of this machine."""
+
+    def __init__(self, folder: str) -> None:
+        super().__init__(folder, {})
+
+    def folder_of(self, part: int) -> str:
+        """Return the folder of a group or of the controller."""
+        if part == CONTROLLER:
+            return controllers_folder(self.location)
+        return group_folder(self.location, part)
+
+    def group_numbers(self) -> list[int]:
+        return group_numbers(self.location)
+
+    def admin(self, part: int) -> ClusterEndpoints:
+        return resolve_cluster(self.folder_of(part))
+
+    def endpoints(self, part: int) -> GroupEndpoints:
+        return endpoints_of(self.folder_of(part))
+
+    def known_problem(self, part: int) -> str:
+        if supervisor_pid(self.folder_of(part)):
+            return ""
+        name = part_name(part) if running_groups(self.location) else "the store"
+        return (
+            f"{name.capitalize()} in {self.location} is down: start it with `engine shards up "
+            f"--dir {self.location}`."
+        )
+
+    def prepare_group(self, group: int) -> None:
+        """Do nothing: `add_group` has prepared the group."""
+
+    def remove_group(self, group: int) -> str:
+        raise RefusedError(f"Group {group} cannot be removed from a folder.")

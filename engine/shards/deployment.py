@@ -1,0 +1,118 @@
+"""Deployment of a sharded store: where its groups and its shard controller run.
+
+The commands of operators work with this interface. `engine.shards.lookup` returns the
+implementation for a folder of `engine shards up` or for a cluster file.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar
+
+from engine.errors import ConnectionFailed, EngineError
+from engine.kv.admin.endpoints import ClusterEndpoints
+from engine.kv.sharding import GroupEndpoints, ShardConfiguration
+from engine.shards.controller import ShardController
+from engine.shards.group_client import GroupClient
+from engine.shards.messages import GroupShards
+
+CONTROLLER = 0
+"""Number of the shard controller among the parts of a store; the groups are numbered from 1."""
+ANSWER_SECONDS = 2.0
+"""Time after which a part that has not answered counts as down."""
+
+Answer = TypeVar("Answer")
+
+
+def part_name(part: int) -> str:
+    """Return the name of a group or of the controller, for messages."""
+    return "the shard controller" if part == CONTROLLER else f"group {part}"
+
+
+class Deployment(ABC):
+    """Parts of a sharded store: its groups and its shard controller. `location` is the folder or
+    the cluster file, and `connection_options` has the keys and the address mapping for clients."""
+
+    def __init__(self, location: str, connection_options: Mapping[str, Any]) -> None:
+        self.location, self.connection_options = location, connection_options
+
+    @abstractmethod
+    def group_numbers(self) -> list[int]:
+        """Return all groups in ascending order, also those that are lost, have left or have not
+        joined yet, but not those that were removed."""
+
+    @abstractmethod
+    def admin(self, part: int) -> ClusterEndpoints:
+        """Return the replicas of a part for admin requests. Raises EngineError if they are unknown,
+        as when its folder is lost."""
+
+    @abstractmethod
+    def endpoints(self, part: int) -> GroupEndpoints:
+        """Return the endpoints of a part for clients and for peers. Raises like `admin`."""
+
+    @abstractmethod
+    def prepare_group(self, group: int) -> None:
+        """Make the running replicas of a new group a group of this store, so that it can join. Does
+        nothing if they are one already. Raises EngineError."""
+
+    @abstractmethod
+    def remove_group(self, group: int) -> str:
+        """Forget a group that has left and holds nothing, but keep its number used. Returns a
+        sentence about what remains for the operator to do. Raises EngineError."""
+
+    def known_problem(self, part: int) -> str:
+        """Return a sentence with the reason why a part cannot answer and the remedy, if that is
+        known without a request; otherwise ""."""
+        return ""
+
+    def connect_controller(self, timeout: float | None = 10.0) -> ShardController:
+        """Return a client of the shard controller. Raises ConnectionFailed if it is known to be
+        down."""
+        if problem := self.known_problem(CONTROLLER):
+            raise ConnectionFailed(problem)
+        clients = self.endpoints(CONTROLLER).clients
+        return ShardController(clients, timeout=timeout, **self.connection_options)
+
+    def connect_group(self, group: int, timeout: float | None = ANSWER_SECONDS) -> GroupClient:
+        """Return a client of a group. Raises like `admin`."""
+        clients = self.endpoints(group).clients
+        return GroupClient(clients, timeout=timeout, **self.connection_options)
+
+    def ask_groups(
+        self, ask: Callable[[GroupClient], Answer], groups: Iterable[int] | None = None
+    ) -> dict[int, Answer | None]:
+        """Call a function with a client of each group, by default of all, at the same time. The
+        result is None for a group that is known to be down."""
+        from concurrent.futures import ThreadPoolExecutor
+
+        def ask_group(group: int) -> Answer | None:
+            if self.known_problem(group):
+                return None
+            with self.connect_group(group) as client:
+                return ask(client)
+
+        numbers = self.group_numbers() if groups is None else list(groups)
+        with ThreadPoolExecutor(len(numbers) or 1) as threads:
+            return dict(zip(numbers, threads.map(ask_group, numbers), strict=True))
+
+    def group_shards(self, groups: Iterable[int] | None = None) -> dict[int, GroupShards | None]:
+        """Return the shards of each group, by default of all; None if no replica answers."""
+        return self.ask_groups(GroupClient.shards, groups)
+
+    def adopted_configuration(self) -> ShardConfiguration | None:
+        """Return the newest configuration that a group follows; None if no group answers."""
+        found = self.ask_groups(GroupClient.configuration).values()
+        return max(filter(None, found), key=lambda one: one.number, default=None)
+
+    def newest_configuration(self) -> tuple[ShardConfiguration, bool]:
+        """Return the newest configuration, and whether it comes from the controller; otherwise it
+        is the newest that a group follows. Raises EngineError if no part answers."""
+        try:
+            with self.connect_controller(ANSWER_SECONDS) as controller:
+                return controller.query(), True
+        except EngineError:
+            configuration = self.adopted_configuration()
+            if configuration is None:
+                raise
+            return configuration, False

@@ -1,0 +1,40 @@
+"""Lookup of a sharded store by the name that an operator gives: its folder or its cluster file."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from engine.errors import RefusedError, UsageError
+from engine.kv.cluster_config import has_cluster_file
+from engine.shards import local_store
+from engine.shards.deployment import Deployment
+
+
+def find_deployment(
+    location: str, token: str | None = None, via: Mapping[str, str] | None = None
+) -> Deployment | None:
+    """Return the sharded store in a folder or a cluster file; None if that is no sharded store.
+    Raises EngineError."""
+    if has_cluster_file(location):
+        return None
+    return local_store.LocalDeployment(location) if local_store.is_sharded(location) else None
+
+
+def open_deployment(
+    location: str, token: str | None = None, via: Mapping[str, str] | None = None
+) -> Deployment:
+    """Return the sharded store in a folder or a cluster file. Raises EngineError if there is
+    none."""
+    if deployment := find_deployment(location, token, via):
+        return deployment
+    if "://" in location:
+        raise UsageError(
+            "Name a sharded store by its folder or its cluster file, not by endpoints."
+        )
+    if has_cluster_file(location):
+        raise RefusedError(f"{location} describes a store of one group, which is not sharded.")
+    local_store.group_numbers(location)  # raises NotFoundError without a store
+    raise RefusedError(
+        f"{location} is a store of one group, which is not sharded: `engine shards up --groups 2` "
+        "adds groups."
+    )
