@@ -8,7 +8,7 @@
   the ways to start them, `zygote_process` is the process that forks them, `interpreter` starts
   fresh interpreters and sets hash seeds, `child_setup` runs first in each process
 * `progress_pages`: shared memory with the progress of workers; `limits`: cores, memory and
-  descriptors; `stderr_log`, `termination`: log lines, SIGTERM
+  descriptors; `stderr_log`, `termination`: log lines, SIGTERM; `forks`: detects a fork
 * `health`: whether a process works and can serve; `probe_server` reports it over HTTP, at one of
   the `tcp_ports`, and `systemd` to the service manager
 

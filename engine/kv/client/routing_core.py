@@ -401,7 +401,7 @@ class RoutingCore:
             group = self._groups[number] = LeaderCache(endpoints)
             group.connected = self.plain.leader_cache.connected
 
-    def _adopt(self, configuration: ShardConfiguration) -> None:
+    def adopt(self, configuration: ShardConfiguration) -> None:
         """Use a configuration, if it is a newer one, and send requests that get no responses to the
         owners of their shards."""
         was_plain = self.configuration is None
@@ -449,7 +449,7 @@ class RoutingCore:
         for event in events:
             message = event.message if isinstance(event, Received) else None
             if isinstance(message, Configuration) and message.configuration is not None:
-                self._adopt(message.configuration)
+                self.adopt(message.configuration)
                 return
         self._request_configuration([*self.plain.leader_cache.servers])
 
@@ -492,7 +492,7 @@ class RoutingCore:
         elif kind in (Time, WatchEvents, WatchStatus):
             routed.setdefault(shard_in(message.number), []).append(Received(link, message))
         elif kind is Configuration and message.configuration is not None:
-            self._adopt(message.configuration)
+            self.adopt(message.configuration)
         for shard in routed.keys() - self._cores.keys():
             del routed[shard]  # a late response to a request from before the store was sharded
 
