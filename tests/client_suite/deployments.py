@@ -1,0 +1,72 @@
+"""Stores that the client suite runs against, started as a user would."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+from kv.running_cluster import cluster
+from processes.test_cluster_file_replicas import Cluster, free_address
+from shards.running_store import sharded_store
+from support import engine, eventually
+
+SHARDS = 4
+
+
+class Deployment(NamedTuple):
+    """A running store; `cluster` is the first argument of its clients."""
+
+    cluster: str
+    is_sharded: bool
+    root: Path
+    """Folder that contains the folders of all replicas."""
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Stop all replicas with SIGSTOP during the block."""
+        replicas = [
+            process
+            for process in psutil.process_iter(["cmdline"])
+            if "serve" in (words := process.info["cmdline"] or ())
+            and any(f"{self.root}/" in word for word in words)
+        ]
+        assert replicas
+        try:
+            for process in replicas:
+                os.kill(process.pid, signal.SIGSTOP)
+            eventually(lambda: all(one.status() == psutil.STATUS_STOPPED for one in replicas))
+            yield
+        finally:
+            for process in replicas:
+                os.kill(process.pid, signal.SIGCONT)
+
+
+@contextmanager
+def plain_folder(root: Path) -> Iterator[Deployment]:
+    with cluster(root) as started:
+        yield Deployment(started.dir, False, root)
+
+
+@contextmanager
+def sharded_folder(root: Path) -> Iterator[Deployment]:
+    with sharded_store(root / "store", "--replicas", "1", "--shards", str(SHARDS)) as folder:
+        yield Deployment(folder, True, root)
+
+
+@contextmanager
+def plain_file(root: Path) -> Iterator[Deployment]:
+    with closing(Cluster(root)) as hosts:
+        assert engine("kv", "init", hosts.folder, "--hosts", free_address()).code == 0
+        hosts.start_from_new_copy(1)
+        hosts.kv("put", "ready", "")
+        yield Deployment(f"{hosts.folder}/client", False, root)
+
+
+DEPLOYMENTS: dict[str, Callable[[Path], AbstractContextManager[Deployment]]] = {
+    start.__name__: start for start in (plain_folder, sharded_folder, plain_file)
+}
