@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+from typing import TYPE_CHECKING
+
 from engine.errors import NotFoundError
 from engine_cmd.flags import (
     kv_parser,
@@ -16,13 +19,17 @@ from engine_cmd.kv_client import (
 )
 from engine_cmd.kv_values import read_value, text_bytes, value_flags
 
+if TYPE_CHECKING:
+    from engine.kv.client.store import Store
+
 TXN_HELP = """\
 Run the operations in `then` if all compares hold, else those in `else`. FILE has one JSON object:
   {"if": [["key", "version", "=", 0], ["key", "value", "!=", "text"]],
    "then": [["put", "key", "text"], ["append", "key", "text"], ["delete", "key"]],
    "else": [["get", "key"], ["range", "start", "end"]]}
 Compares test value, version, create, mod or lease, with = != < >. Exit code 3 if they do not hold
-and there is no `else`. Binary keys and values are written as {"base64": "/w=="}.
+and there is no `else`. Binary keys and values are written as {"base64": "/w=="}; so are
+`exact_value` in the answer to a get, and `rows` in that to a range.
 """
 
 
@@ -56,17 +63,31 @@ def append(argv: list[str]) -> int:
 def delete(argv: list[str]) -> int:
     """remove a key, or all with a prefix"""
     parser = key_parser("delete", "Delete a key; exit code 3 if it does not exist.")
-    parser.flag("--prefix", "all keys with this prefix")
+    parser.flag("--prefix", "all keys with this prefix; more than 10,000 are deleted in parts")
     flags = parse_flags(parser, argv)
     with connect(flags) as store:
         if flags.prefix:
-            count = store.delete_prefix(text_bytes(flags.key))
+            result = _delete_prefix(store, text_bytes(flags.key))
         else:
-            count = int(store.delete(text_bytes(flags.key)))
-    if not count:
+            result = {"deleted": int(store.delete(text_bytes(flags.key)))}
+    if not result["deleted"]:
         raise NotFoundError(f"The key {flags.key!a} does not exist.")
-    print_result(flags, {"deleted": count}, str(count))
+    print_result(flags, result, str(result["deleted"]))
     return 0
+
+
+def _delete_prefix(store: Store, prefix: bytes) -> dict[str, int]:
+    from engine.kv.client.deletes import RangeDeletion
+    from engine.kv.commands import prefix_end
+
+    deletion = RangeDeletion(prefix, prefix_end(prefix))
+    with deletion.reporting_progress():
+        for request in deletion.requests():
+            store.run(request)
+    if deletion.parts <= 1:
+        return {"deleted": deletion.deleted}
+    print(f"engine: the keys were deleted in {deletion.parts} parts, not at once", file=sys.stderr)
+    return {"deleted": deletion.deleted, "parts": deletion.parts}
 
 
 def cas(argv: list[str]) -> int:

@@ -329,7 +329,7 @@ def test_txn(
     assert json.loads(ran.out)["succeeded"] is False
     again = json_result(txn(**once, **{"else": [["get", "t/b"], ["delete", "t/a"]]}))
     assert again["succeeded"] is False
-    assert again["answers"] == [{"value": "2", "version": 1}, {"deleted": 1}]
+    assert again["answers"] == [{"value": "2", "exact_value": "2", "version": 1}, {"deleted": 1}]
     refused = txn(then=[["put", "t/a", "1"], ["put", "t/a", "2"]])
     assert (refused.code, refused.out) == (2, "")
     assert "may write a key only once, but writes 't/a' twice" in refused.err

@@ -16,6 +16,7 @@ from typing import Any, Self, Unpack
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations, reads
+from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.reads import RangeOptions
@@ -119,8 +120,12 @@ class AsyncStore:
         return bool(await self.run(operations.delete(key)))
 
     async def delete_range(self, start: Text, end: Text) -> int:
-        """Delete all keys from `start` to before `end` (b"": no end) and return their count."""
-        return int(await self.run(operations.delete_range(start, end)))
+        """Delete all keys from `start` to before `end`: see `Store.delete_range`."""
+        deletion = RangeDeletion(start, end)
+        with deletion.reporting_progress():
+            for request in deletion.requests():
+                await self.run(request)
+        return deletion.deleted
 
     async def delete_prefix(self, prefix: Text) -> int:
         """Delete all keys with a prefix and return their count."""

@@ -1,7 +1,7 @@
 """Blocking client of the store (`Store`), and the protocol logic that it shares with `AsyncStore`.
 
 `store.py` has the public classes. `operations.py` builds each request and its decoder,
-`response_errors.py` converts result codes to errors, and `reads.py` has the reads that take several
+`response_errors.py` converts result codes to errors; `reads.py` and `deletes.py` take several
 requests. `core.py` is the I/O-free core: batching, retries, leader redirects and sessions against
 duplicate requests; `pending_requests.py` has its records. `watch.py` is the client side of a watch,
 and `watch_registry.py` finds lost watch messages. `txn_json.py` reads the transactions of the

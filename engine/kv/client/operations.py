@@ -8,7 +8,7 @@ mean that nothing was done, OutcomeUnknown that the request may have been carrie
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from engine.errors import OutcomeUnknown, RefusedError, UsageError
@@ -17,6 +17,7 @@ from engine.kv.client.response_errors import CompareFailed as CompareFailed
 from engine.kv.client.response_errors import older_release_error, unwrap
 from engine.kv.messages import LOCAL, READ, WRITE
 from engine.kv.state.leases import TTL_MS_MAX
+from engine.kv.state.limits import by_position
 from engine.kv.validation import well_formed_read, well_formed_write
 from engine.record import Record
 
@@ -211,6 +212,7 @@ def delete(key: Text) -> PreparedRequest:
 
 
 def delete_range(start: Text, end: Text | None) -> PreparedRequest:
+    """Delete a range with one request, which is refused for more than `ROWS_MAX` keys."""
     return _write(commands.delete_range(as_bytes(start), as_optional_bytes(end)), _decode_count)
 
 
@@ -318,7 +320,11 @@ def limits() -> PreparedRequest:
     return _read(commands.get_limits(), lambda answer, attempts: unwrap(answer, attempts)[1])
 
 
-def configure(values: Sequence[int | None]) -> PreparedRequest:
+def configure(values: Mapping[str, int] | Sequence[int | None]) -> PreparedRequest:
+    """Change limits of the store: by their names in `engine.kv.state.limits.Limits`, or by position
+    with None for those that stay. Raises UsageError."""
+    if isinstance(values, Mapping):
+        values = by_position(values)
     return _write(_validated(WRITE, commands.configure(values)), _decode_revision)
 
 

@@ -27,7 +27,7 @@ _LIMIT_MESSAGES = {
     "key": "the key is too long",
     "value": "the value is too long",
     "request": "the request is too large",
-    "space": "the store is full: delete something, or raise its limit",
+    "space": "the store is full: delete keys, or see `engine kv quota`",
     "answer": "the response would be too large: read fewer keys at a time",
 }
 
@@ -52,6 +52,8 @@ def unwrap(answer: tuple[Any, ...], attempts: int) -> tuple[Any, ...]:
     reason = str(rest[0]) if rest else ""
     if code == commands.TOO_LARGE:
         reason = _LIMIT_MESSAGES.get(reason, reason)
+    elif (code, reason) == (commands.TOO_MANY, "range"):
+        reason = f"one request deletes at most {commands.ROWS_MAX} keys: use `delete_range`"
     elif code == commands.TOO_MANY:
         reason = f"the store has reached its limit of {reason}"
     elif code != commands.REFUSED:

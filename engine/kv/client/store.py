@@ -13,6 +13,7 @@ from engine.closeable import Closeable
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations, reads
+from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.operations import (
     CompareFailed,
     Info,
@@ -116,11 +117,19 @@ class Store(Client):
         return bool(self.run(operations.delete(key)))
 
     def delete_range(self, start: Text, end: Text) -> int:
-        """Delete all keys from `start` to before `end` (b"": no end) and return their count."""
-        return int(self.run(operations.delete_range(start, end)))
+        """Delete all keys from `start` to before `end` (b"": no end) and return their count.
+
+        Up to 10,000 keys are deleted atomically; in a sharded store, those of each shard. More are
+        deleted in parts, between which other requests are carried out.
+        """
+        deletion = RangeDeletion(start, end)
+        with deletion.reporting_progress():
+            for request in deletion.requests():
+                self.run(request)
+        return deletion.deleted
 
     def delete_prefix(self, prefix: Text) -> int:
-        """Delete all keys with a prefix and return their count."""
+        """Delete all keys with a prefix and return their count: see `delete_range`."""
         name = operations.as_bytes(prefix)
         return self.delete_range(name, commands.prefix_end(name))
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from engine.errors import UsageError
 from engine.kv import commands
-from engine.kv.client.json_bytes import bytes_from_json
+from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
 from engine.kv.commands import EQUAL, GREATER, LESS, NOT_EQUAL, Command
 
 TARGETS = {
@@ -108,17 +108,22 @@ def format_answers(operations: Sequence[Command], answers: Sequence[tuple[Any, .
 
 def _format_answer(op: int, answer: tuple[Any, ...]) -> Any:
     code, *rest = answer
+    if code == commands.TOO_LARGE:  # null would mean that the key does not exist
+        return {"error": "The response would be too large: read fewer keys at a time."}
     if code != commands.OK:
         return None
     if op == commands.GET:
-        return {"value": _decode_text(rest[1]), "version": rest[4]}
+        exact = bytes_to_json(rest[1])
+        return {"value": _decode_text(rest[1]), "exact_value": exact, "version": rest[4]}
     if op == commands.RANGE:
         values = {_decode_text(row[0]): _decode_text(row[1]) for row in rest[3]}
-        return {"keys": values, "more": rest[1]}
+        rows = [{"key": bytes_to_json(row[0]), "value": bytes_to_json(row[1])} for row in rest[3]]
+        return {"keys": values, "rows": rows, "more": rest[1]}
     if op == commands.DELETE:
         return {"deleted": rest[1]}
     return {"version": rest[1]}
 
 
 def _decode_text(data: bytes) -> str:
+    """Return data as text for people; different data may give the same text."""
     return data.decode("utf-8", "backslashreplace")

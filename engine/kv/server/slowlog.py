@@ -211,8 +211,15 @@ def format_key(key: bytes, cut: bool) -> str:
     """Return a key as printable text, with other bytes escaped; a cut key ends with …."""
     decoder = getincrementaldecoder("utf-8")("backslashreplace")
     text = decoder.decode(key.replace(b"\\", b"\\\\"), final=not cut)
-    parts = [character if character.isprintable() else repr(character)[1:-1] for character in text]
-    return "".join(parts) + "…" * cut
+    return "".join(map(_escape, text)) + "…" * cut
+
+
+def _escape(character: str) -> str:
+    if character.isprintable():
+        return character
+    if "\x80" <= character <= "\xff":  # \xNN stands for a byte that is not UTF-8
+        return f"\\u{ord(character):04x}"
+    return repr(character)[1:-1]
 
 
 def _ms(nanos: Nanos) -> int:

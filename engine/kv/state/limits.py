@@ -3,8 +3,9 @@ entry is applied, so that all replicas reject the same requests."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
+from engine.errors import UsageError
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
 
@@ -36,6 +37,19 @@ LIMITS_MIN = Limits(1, 0, 64, 0, 0, 0, 0, 0, 0, SECOND)
 LIMITS_MAX = Limits(
     1 << 16, 95 << 17, 96 << 17, 1 << 24, 1 << 24, 1 << 24, 1 << 24, 1 << 36, 1 << 50, YEAR
 )
+
+
+def by_position(changes: Mapping[str, int]) -> list[int | None]:
+    """Return the argument of `CONFIGURE` for limits by name. Raises UsageError."""
+    for name, value in changes.items():
+        if name not in Limits._fields:
+            raise UsageError(f"There is no limit {name!a}: choose {', '.join(Limits._fields)}.")
+        minimum, maximum = getattr(LIMITS_MIN, name), getattr(LIMITS_MAX, name)
+        if type(value) is not int or not minimum <= value <= maximum:
+            raise UsageError(
+                f"The limit {name} is an integer from {minimum} to {maximum}, not {value!a}."
+            )
+    return [changes.get(name) for name in Limits._fields]
 
 
 def with_changes(limits: Limits, values: Sequence[int | None]) -> Limits | None:

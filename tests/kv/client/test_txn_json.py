@@ -136,9 +136,10 @@ def test_answers() -> None:
     rows = [["put", "a", "1"], ["append", "b", "2"], ["delete", "none"], ["get", "z"]]
     assert execute(machine, rows) == [{"version": 1}, {"version": 1}, {"deleted": 0}, None]
     rows = [["get", "a"], ["range", "a", "c"], ["delete", "a"], ["append", "b", "3"]]
+    found = [{"key": "a", "value": "1"}, {"key": "b", "value": "2"}]
     assert execute(machine, rows) == [
-        {"value": "1", "version": 1},
-        {"keys": {"a": "1", "b": "2"}, "more": False},
+        {"value": "1", "exact_value": "1", "version": 1},
+        {"keys": {"a": "1", "b": "2"}, "rows": found, "more": False},
         {"deleted": 1},
         {"version": 2},
     ]
@@ -158,4 +159,21 @@ def test_values_that_are_no_text() -> None:
     machine = KvStateMachine()
     frame = c.pack_frame(1, c.request(b"", 1, c.put(b"k", b"\xff")))
     machine.apply(c.pack_entry(1, 0, [(1, frame)]))
-    assert execute(machine, [["get", "k"]]) == [{"value": "\\xff", "version": 1}]
+    expected = {"value": "\\xff", "exact_value": {"base64": "/w=="}, "version": 1}
+    assert execute(machine, [["get", "k"]]) == [expected]
+
+
+def test_range_tells_a_byte_from_its_escape() -> None:
+    machine, byte, text = KvStateMachine(), {"base64": "/w=="}, "\\xff"
+    execute(machine, [["put", byte, text], ["put", text, byte]])
+    (answer,) = execute(machine, [["range", "", ""]])
+    assert answer["keys"] == {text: text}
+    assert answer["rows"] == [{"key": text, "value": byte}, {"key": byte, "value": text}]
+
+
+def test_value_that_does_not_fit_differs_from_a_missing_key() -> None:
+    machine = KvStateMachine()
+    execute(machine, [["put", "k", "v" * 600_000]])
+    first, second, missing = execute(machine, [["get", "k"], ["get", "k"], ["get", "missing"]])
+    assert (first["version"], missing) == (1, None)
+    assert "too large" in second["error"]

@@ -354,6 +354,10 @@ def test_keys_as_text(key: bytes, cut: bool, text: str) -> None:
     assert found.isprintable()
 
 
+def test_control_character_differs_from_the_byte_of_its_number() -> None:
+    assert format_key("\x80".encode() + b"\x80", False) == "\\u0080\\x80"
+
+
 def test_client_name_prefers_proven_name() -> None:
     assert [slowlog.client_name(event) for event in (CLIENT, NAMED_CLIENT, Link("redis"))] == [
         "client 1",
