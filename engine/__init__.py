@@ -22,4 +22,4 @@ imports run downwards only:
 `testing` has the simulator and the fault injection, and is never imported by production code.
 """
 
-__version__ = "0.1.0"
+__version__ = "0.3.0"

@@ -8,6 +8,7 @@ requests; linearizable reads are confirmed by a read index.
 * `state/`: the replicated state machine `KvStateMachine`: keys, leases, sessions, event history,
   snapshots
 * `messages.py`, `validation.py`: messages between clients and replicas, and the check of requests
+* `format_level.py`: what all members of a group understand, so that they can be upgraded one by one
 * `server/`: one replica: `KvRequestHandler`, watches, slow log, corruption check
 * `client/`: the blocking client `Store`, and the I/O-free core that it shares with `AsyncStore`
 * `aio.py`: the client for asyncio, `AsyncStore`

@@ -18,7 +18,9 @@ carried out, but gets the same answer again. The session b"" has no such memory,
 any number from 1 on.
 
 An empty answer frame means that the request frame was malformed: none of its requests was carried
-out, and its sender does not follow the protocol. Everything else is an answer.
+out, and its sender does not follow the protocol. Everything else is an answer. A frame with a write
+above the group's format level (`engine.kv.format_level`) is dropped too, and the leader answers all
+its requests with REFUSED.
 
 Writes, with the answers of successful ones::
 

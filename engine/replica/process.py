@@ -38,6 +38,7 @@ from engine.runtime.process_activity import own_usage
 from engine.runtime.server_loop import new_incarnation, run
 from engine.runtime.stderr_log import log_error, log_info
 from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
+from engine.storage.files import is_disk_full
 from engine.storage.member_dir import MemberDirectory
 from engine.storage.snapshots import SnapshotStore
 from engine.wire.endpoint import Listener
@@ -76,6 +77,7 @@ class ReplicaProcess(ReplicaServer):
 
     environment: DurableEnvironment
     address_handler: AddressHandler
+    member_dir: MemberDirectory
     started_at: Nanos
     clients = ""
     gateway: Gateway | None = None
@@ -154,6 +156,18 @@ class ReplicaProcess(ReplicaServer):
             errors += [listener.warning for listener in environment.listeners]
             self.event_log.on_connection_errors(errors)
         self.event_log.check(now)
+
+    def reserve_level(self, level: int) -> None:
+        if level <= self.reserved_level:
+            return
+        try:
+            self.member_dir.raise_version(level)
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            return
+        self.reserved_level = level
+        log_info(f"format level {level}: releases that do not know it cannot open this data now")
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
         self.environment.send_encoded(kind, messages)
@@ -289,6 +303,7 @@ def serve(
         )
         replica = ReplicaProcess(raft, environment, log, snapshots, request_handler, config.limits)
         replica.started_at, replica.clients = monotonic_ns(), addresses["clients"]
+        replica.member_dir, replica.reserved_level = member_dir, member_dir.version
         former = member_dir.former_member
         replica.address_handler = AddressHandler(replica, config, addresses["peers"], former)
         if gateway is not None:

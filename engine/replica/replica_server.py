@@ -11,6 +11,7 @@ skips the Raft node and all timers. There are two kinds:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from engine.raft.leader import Leader
@@ -66,6 +67,8 @@ class ReplicaServer(RaftServer):
         request_handler.replica = self
         self.probes = ReadProbes(raft)
         self.short_iterations = 0
+        self.reserved_level = 1
+        """Format level that the data directory demands of a release: see `reserve_level`."""
         self._idle_until: Nanos = 0
         """Time at which the next full iteration is due."""
         self._postponed: list[Event] = []
@@ -175,6 +178,17 @@ class ReplicaServer(RaftServer):
         sends = self.request_handler.take_sends()
         if sends:
             self.environment.send(sends)
+
+    def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
+        membership = self.raft.membership
+        if len(membership.links) != len(membership.all_voters):
+            sends = self.request_handler.filter_learner_sends(sends)
+        return RaftServer.attach_payloads(self, sends)
+
+    def reserve_level(self, level: int) -> None:
+        """Keep releases that do not know a format level from opening the data, if the disk has
+        space for that."""
+        self.reserved_level = max(level, self.reserved_level)
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
         """Send encoded replies to clients whose requests arrived in bulk."""

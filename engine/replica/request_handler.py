@@ -66,6 +66,7 @@ class Replica(Protocol):
     log: WriteAheadLog
     group: int
     failed_snapshots: int
+    reserved_level: int
 
     @property
     def applied_index(self) -> int: ...
@@ -76,6 +77,7 @@ class Replica(Protocol):
     def log_entries(self, first: int, last: int) -> tuple[Entry, ...]: ...
     def read_snapshot_chunk(self, last: int, offset: int, size: int) -> bytes: ...
     def snapshot_now(self) -> bool: ...
+    def reserve_level(self, level: int) -> None: ...
 
 
 class RequestHandler(StateMachine):
@@ -145,6 +147,10 @@ class RequestHandler(StateMachine):
 
     def on_disconnect(self, link: Link) -> None:
         """Release what belongs to a closed connection."""
+
+    def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
+        """Return the messages of Raft that may be sent while the group has learners."""
+        return sends
 
     def build_proposals(self, batch: list[tuple[Link, bytes]]) -> Iterator[Propose]:
         """Build entries from requests, with `make_proposal`."""

@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Iterator
 
 from engine.errors import DamagedData
+from engine.kv.format_level import FIRST_LEVEL, check_level
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.kv.state.limits import Limits
 from engine.kv.state.snapshot_codec import END as STORE_END
@@ -27,7 +28,8 @@ from engine.sansio import Nanos
 from engine.shards.group_state import ArrivingShard, FrozenShard, GroupState
 from engine.wire.codec import DecodeError, decode, encode, register_message
 
-VERSION = 1
+VERSION = FIRST_LEVEL
+"""Lowest version; that of a snapshot is the format level of its group."""
 GROUP, SHARD, END = 16, 17, 18
 _SERVING, _FROZEN, _ARRIVING = range(3)
 _GROUP_KIND, _SHARD_KIND = 196, 197
@@ -69,7 +71,7 @@ def encode_group(state: GroupState) -> Iterator[bytes]:
     """Return the chunks of a snapshot. Changes after this call do not affect them."""
     received = tuple([state.received.get(shard, -1) for shard in range(state.shard_count)])
     head = GroupHead(
-        VERSION,
+        state.format_level,
         state.raft_group,
         state.group,
         state.time,
@@ -124,25 +126,27 @@ def _chain(first: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _read_head(chunk: bytes) -> GroupHead:
-    """Decode the first chunk. Raises DamagedData or DecodeError."""
+    """Decode the first chunk. Raises DamagedData, DecodeError or RefusedError."""
     if chunk[:1] != bytes((GROUP,)):
         raise DamagedData("snapshot", 0, "it begins with an unknown chunk")
     try:
         head: GroupHead = decode(_GROUP_KIND, zlib.decompress(chunk[1:]))
     except zlib.error as error:
         raise DecodeError(str(error)) from None
+    check_level(head.version)
     return head
 
 
 def _read_group(raft_group: int, first: bytes, chunks: Iterator[bytes]) -> GroupState:
     head = _read_head(first)
-    if (head.version, head.raft_group) != (VERSION, raft_group):
+    if head.version < VERSION or head.raft_group != raft_group:
         version = f"version {head.version} of group {head.raft_group}"
         raise DamagedData("snapshot", 0, f"{version} is not supported")
     shard_count = len(head.configuration.owners)
     if len(head.limits) != len(Limits._fields):
         raise DamagedData("snapshot", 0, f"it has {len(head.limits)} limits")
     state = GroupState(raft_group, head.group, shard_count, limits=Limits(*head.limits))
+    state.format_level = head.version
     state.time, state.digest, state.configuration = head.time, head.digest, head.configuration
     state.received = {shard: since for shard, since in enumerate(head.received) if since >= 0}
     state.owner_history = list(head.owner_history)

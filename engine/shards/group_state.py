@@ -29,6 +29,7 @@ from typing import TypeAlias
 from engine.errors import DamagedData
 from engine.kernels.checksum import crc32c
 from engine.kernels.request_frames import decode_entry, group_by_shard, shard_of_frame
+from engine.kv.format_level import FIRST_LEVEL, level_after
 from engine.kv.sharding import (
     NO_GROUP,
     SHARDS_MAX,
@@ -149,6 +150,7 @@ class GroupState:
         self.idle_time: Nanos = 0
         """See `StoreState.idle_time`."""
         self.digest = 0
+        self.format_level = FIRST_LEVEL
         start = initial_sharding(shard_count, controllers)
         self.configuration: ShardConfiguration = start._replace(number=-1)
         """The last configuration that was adopted; -1 is before the first."""
@@ -176,7 +178,7 @@ class GroupState:
         """Return an empty state machine for a shard."""
         machine = KvStateMachine(self.raft_group)
         machine.leases.id_step, machine.leases.id_residue = self.shard_count, shard
-        machine.limits = self.limits
+        machine.limits, machine.group_level = self.limits, self.format_level
         return machine
 
     # --- entries ----------------------------------------------------------------------------------
@@ -195,6 +197,11 @@ class GroupState:
             if entry is not None and entry[0] == self.raft_group:
                 self.time = max(self.time, entry[1])
                 answers = self._apply_frames(entry[2])
+            else:
+                self.format_level = level_after(body, self.format_level)
+                for held in (self.serving, self.frozen, self.arriving):
+                    for shard in held.values():
+                        shard.machine.group_level = self.format_level
         self.digest = crc32c(b"".join(answers), crc32c(body, self.digest))
         return answers
 
@@ -433,7 +440,7 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
     limits = shard_limits(store.limits, command.shard_count)
     state = GroupState(store.group, command.group, command.shard_count, command.controllers, limits)
     state.time = max(store.time, command.time)
-    state.digest = store.digest
+    state.digest, state.format_level = store.digest, store.format_level
     if not command.holds_all:
         return state
     machines = [state.new_machine(shard) for shard in range(command.shard_count)]

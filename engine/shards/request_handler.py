@@ -169,6 +169,7 @@ class ShardRequestHandler(KvRequestHandler):
         return []
 
     def on_connect(self, link: Link) -> None:
+        super().on_connect(link)
         if self._mover is not None and link.role == PEER:
             self._mover.on_connect(self.replica.environment.now(), link.principal)
 

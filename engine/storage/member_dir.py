@@ -6,7 +6,8 @@
       forced        exists after `--force-new-cluster`
       former-ID/    data directory of the member as it was before that
 
-Grammar of `member`, version 1: one JSON object, `{"version": 1, "member": NUMBER}`, and a newline.
+Grammar of `member`: one JSON object, `{"version": VERSION, "member": NUMBER}`, and a newline. The
+version is 1 at first, and rises before the log gets entries that earlier releases do not know.
 Worked example: `{"version": 1, "member": 2871983405}`.
 
 The ID is random and drawn when the directory is created. A member that lost its directory gets a
@@ -28,6 +29,8 @@ from engine.storage.files import DirectoryLock, remove_tree, sync_directory, wri
 from engine.storage.filesystem import LocalDirectory
 
 VERSION = 1
+VERSION_MAX = 2
+"""Highest version of `member`, and highest format level of a store, that this release knows."""
 MEMBER_BITS = 53
 """Small enough that every JSON parser represents the number exactly."""
 FORCED, NEXT_LOG = "forced", "next-log"
@@ -41,8 +44,9 @@ class MemberDirectory:
         """Open and lock it. Raises NotFoundError if it was never created, RefusedError if another
         process uses it, UsageError."""
         self.path = os.path.abspath(path)
-        self.member = read_member_id(path)
+        self.member, self.version = _read_member(path)
         self._lock = DirectoryLock(self.path)
+        self._member_file = os.path.join(relative_to_cwd(path), "member")
         self.log = LocalDirectory(os.path.join(relative_to_cwd(path), "log"))
         self.former_member = 0
         try:
@@ -51,6 +55,11 @@ class MemberDirectory:
         except BaseException:
             self.close()
             raise
+
+    def raise_version(self, version: int) -> None:
+        """Write a higher version, so that earlier releases refuse the directory. Raises OSError."""
+        _write_ids(self._member_file, version, member=self.member)
+        self.version = version
 
     def begin_next_log(self) -> LocalDirectory:
         """Return an empty directory for the log that `switch_member` installs. Raises OSError."""
@@ -79,9 +88,11 @@ class MemberDirectory:
             return
         if os.path.isdir(log):
             create_member_dir(self._former_path, self.former_member)
+            former_file = os.path.join(self._former_path, "member")
+            _write_ids(former_file, self.version, member=self.former_member)
             os.rename(log, os.path.join(self._former_path, "log"))
             sync_directory(self._former_path)
-        _write_ids(os.path.join(self.path, "member"), member=self.member)
+        _write_ids(self._member_file, self.version, member=self.member)
         os.rename(next_log, log)
         sync_directory(self.path)
 
@@ -137,8 +148,8 @@ def draw_member_id() -> int:
     return (int.from_bytes(os.urandom(8), "little") >> (64 - MEMBER_BITS)) or 1
 
 
-def _write_ids(path: str, **ids: int) -> None:
-    write_atomically(path, json.dumps({"version": VERSION, **ids}).encode() + b"\n", mode=0o600)
+def _write_ids(path: str, version: int = VERSION, **ids: int) -> None:
+    write_atomically(path, json.dumps({"version": version, **ids}).encode() + b"\n", mode=0o600)
 
 
 def _read_forced(name: str) -> tuple[int, int]:
@@ -162,6 +173,11 @@ def _read_forced(name: str) -> tuple[int, int]:
 def read_member_id(path: str) -> int:
     """Return the ID of the member that a directory belongs to. Raises NotFoundError if it is no
     member's."""
+    return _read_member(path)[0]
+
+
+def _read_member(path: str) -> tuple[int, int]:
+    """Return the ID and the version in the file `member` of a directory."""
     name = os.path.join(path, "member")
     try:
         with open(name, "rb") as file:
@@ -175,6 +191,9 @@ def read_member_id(path: str) -> int:
             f"{name} is damaged, so the member's ID is unknown. Remove the member from its "
             "group and add a new one."
         ) from None
-    if version != VERSION or type(member) is not int or member <= 0:
-        raise RefusedError(f"{name} has version {version!r}; this engine reads {VERSION}.")
-    return member
+    if version not in range(VERSION, VERSION_MAX + 1) or type(member) is not int or member <= 0:
+        raise RefusedError(
+            f"{name} has version {version!r}, and this release reads versions up to "
+            f"{VERSION_MAX}: install the release that wrote it."
+        )
+    return member, version

@@ -88,7 +88,7 @@ def test_damaged_member_file_is_rejected(tmp_path: Path, text: str) -> None:
 @pytest.mark.parametrize(
     "found",
     [
-        {"version": 2, "member": 3},
+        {"version": 99, "member": 3},
         {"version": "1", "member": 3},
         {"version": 1, "member": 0},
         {"version": 1, "member": -3},

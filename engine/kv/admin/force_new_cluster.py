@@ -25,6 +25,7 @@ from engine.kv.cluster_config import (
     unusable_directory_error,
     write_cluster,
 )
+from engine.kv.format_level import is_level_entry
 from engine.kv.server.process import check_quarantine
 from engine.kv.sharding import NEWEST_CONFIGURATION
 from engine.kv.state.snapshot_codec import HEAD
@@ -98,7 +99,7 @@ def rebuild_store(chunks: Iterator[bytes] | None, entries: Iterable[Entry]) -> I
         store.restore(chain((head,), chunks))
     for entry in entries:
         if entry.kind == COMMAND:
-            if decode_entry(entry.body) is None:
+            if decode_entry(entry.body) is None and not is_level_entry(entry.body):
                 raise sharded_store_error()
             store.apply(entry.body)
     if store.key_table.value(NEWEST_CONFIGURATION) is not None:

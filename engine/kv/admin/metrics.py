@@ -54,6 +54,7 @@ FIGURE_GAUGES = {
     "sessions": "Client sessions.",
     "leases": "Leases.",
     "watchers": "Watches of the replica's clients.",
+    "format_level": "Format level of the group; releases before 0.3 do not report it.",
 }
 SHARD_GAUGES = {
     "shards": "Shards that the group serves.",

@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from engine.errors import RefusedError
+from engine.kv.format_level import check_level
 from engine.kv.state.leases import REVOKED
 from engine.kv.state.snapshot_codec import (
     END,
@@ -25,7 +26,6 @@ from engine.kv.state.snapshot_codec import (
     HISTORY,
     LEASES,
     SESSIONS,
-    VERSION,
     pack_chunk,
     unpack_chunk,
 )
@@ -39,7 +39,8 @@ CLOCK_MIN: Nanos = 1_767_225_600 * 1_000_000_000
 def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
     """Yield the chunks of a snapshot for a new cluster. `now` is the time since 1970.
 
-    Raises RefusedError if the clock of this machine is behind the cluster of the backup.
+    Raises RefusedError if the clock of this machine is behind the cluster of the backup, or if the
+    backup has a newer format level.
     """
     offset = 0
     for chunk in chunks:
@@ -50,8 +51,9 @@ def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
             yield chunk
             continue
         content = unpack_chunk(chunk)
-        if kind == HEAD and content[0] == VERSION:
-            _, group, old_revision, time, digest, _, _, greatest, limits = content
+        if kind == HEAD:
+            check_level(content[0])
+            level, group, old_revision, time, digest, _, _, greatest, limits = content
             revision = now // MICROSECOND
             if now < max(CLOCK_MIN, time) or revision <= old_revision:
                 raise RefusedError(
@@ -61,15 +63,13 @@ def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
             offset = now - time
             # A client may have chosen a lease id that is greater than the clock.
             greatest = revision if greatest < revision else greatest + revision
-            head = VERSION, group, revision, now, digest, revision, now, greatest, limits
+            head = level, group, revision, now, digest, revision, now, greatest, limits
             yield pack_chunk(HEAD, head)
         elif kind == LEASES:
             rows = [(id_, ttl, _shift_deadline(deadline, offset)) for id_, ttl, deadline in content]
             yield pack_chunk(LEASES, rows)
-        elif kind == END:
-            yield pack_chunk(END, (content[0], 0, 0, content[3]))
         else:
-            yield chunk  # of another version, which is rejected when the snapshot is restored
+            yield pack_chunk(END, (content[0], 0, 0, content[3]))
 
 
 def _shift_deadline(deadline: Nanos, offset: Nanos) -> Nanos:

@@ -1,4 +1,4 @@
-"""Request frames of clients that may only read."""
+"""Request frames that a replica refuses: writes of readers, and operations of a newer release."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
+from engine.kv.format_level import FIRST_LEVEL, WRITE_LEVELS, refusal
 from engine.kv.messages import WRITE
 from engine.kv.validation import READS, UNPACK_ERRORS, well_formed_read, well_formed_write
 from engine.wire.read_only import READ_ONLY_KEY
@@ -29,16 +30,27 @@ def allowed_frame(mode: int, frame: bytes) -> bytes | None:
     return commands.pack_frame(message[0], *[commands.request(b"", 1, one) for one in requests])
 
 
-def refusal_frame(frame: bytes) -> bytes | None:
+def refusal_frame(frame: bytes, reason: str = READ_ONLY_KEY) -> bytes | None:
     """Return the answer frame that refuses all requests of a frame, or None if it is malformed."""
     message = _unpack(frame)
     if type(message) is not tuple or not 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1:
         return None
     if type(message[0]) is not int:
         return None
-    return commands.pack_frame(
-        message[0], *[(commands.REFUSED, READ_ONLY_KEY)] * (len(message) - 1)
-    )
+    return commands.pack_frame(message[0], *[(commands.REFUSED, reason)] * (len(message) - 1))
+
+
+def newer_operation_refusal(frame: bytes) -> bytes | None:
+    """Return the answer to a frame of writes that the state machine has dropped, if the reason is
+    an operation above the first format level, known to this release or not."""
+    message = _unpack(frame)
+    for request in message[1:] if type(message) is tuple else ():
+        op = request[2] if type(request) is tuple and len(request) > 2 else None
+        if type(op) is not int or op < commands.PUT or op in READS:
+            continue
+        if op not in WRITE_LEVELS or WRITE_LEVELS[op] > FIRST_LEVEL:
+            return refusal_frame(frame, refusal(f"operation {op}"))
+    return None
 
 
 def _is_reading_txn(command: commands.Command) -> bool:

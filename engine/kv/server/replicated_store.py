@@ -17,6 +17,7 @@ class ReplicatedStore(Protocol):
     time: Nanos
     idle_time: Nanos
     digest: int
+    format_level: int
 
     @property
     def revision(self) -> int: ...

@@ -20,6 +20,7 @@ from engine.kernels.request_frames import (
     shard_of_frame,
     split_requests,
 )
+from engine.kv.format_level import FORMAT_LEVEL
 from engine.kv.hosts.first_start import GetStartState, running_state
 from engine.kv.messages import (
     CLIENT_REQUEST,
@@ -40,8 +41,9 @@ from engine.kv.messages import (
     WrongShard,
 )
 from engine.kv.server.corruption_check import DIGEST_INTERVAL, CorruptionChecker
+from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
 from engine.kv.server.maintenance import Maintenance
-from engine.kv.server.read_only import allowed_frame, refusal_frame
+from engine.kv.server.read_only import allowed_frame, newer_operation_refusal, refusal_frame
 from engine.kv.server.replicated_store import ReplicatedStore, WatchServer
 from engine.kv.server.slowlog import SlowLog
 from engine.kv.server.watchers import Watchers
@@ -53,7 +55,7 @@ from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import Rejected, Status
 from engine.replica.disk_recovery import MAJORITY_LOST, AnnounceMember, DiskRecovery
 from engine.replica.request_handler import ENTRY_BYTES_MAX, RequestHandler
-from engine.sansio import NEVER, SECOND, Link, Nanos, ReadState, Send, earliest
+from engine.sansio import NEVER, PEER, SECOND, Link, Nanos, ReadState, Send, earliest
 from engine.storage.entries import COMMAND, Entry
 
 EXPIRY_INTERVAL: Nanos = SECOND // 20
@@ -82,7 +84,9 @@ class KvRequestHandler(RequestHandler):
     """Client requests of the store, and the adapter between its state machine and Raft."""
 
     bulk_kind = CLIENT_REQUEST
-    peer_message_classes = frozenset({StateDigest, AnnounceMember, GetStartState})
+    peer_message_classes = frozenset(
+        {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport}
+    )
     reader_message_classes = frozenset({GetTime, Watch, GetWatchStatus})
     is_sharded = False
     """Set if the store is a group of a sharded one."""
@@ -99,6 +103,7 @@ class KvRequestHandler(RequestHandler):
         self.disk_recovery = DiskRecovery()
         self.watchers: WatchServer = Watchers(state_machine)
         self.maintenance = Maintenance(self)
+        self.levels = LevelNegotiation(self)
         self.slowlog = SlowLog()
         self.read_batching = AdaptiveBatching()
         self.outcomes |= {"reads": 0, "local_reads": 0, "watched_events": 0}
@@ -194,6 +199,13 @@ class KvRequestHandler(RequestHandler):
                 self.malformed += 1
         return []
 
+    def on_connect(self, link: Link) -> None:
+        if link.role == PEER:
+            self.levels.ask_again()
+
+    def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
+        return self.levels.hold_back(sends)
+
     def on_disconnect(self, link: Link) -> None:
         self.watchers.on_disconnect(link)
         self.maintenance.on_disconnect(link)
@@ -211,7 +223,11 @@ class KvRequestHandler(RequestHandler):
             self._answer_reads()
         if self._pending_reads and self.reads_due_at(now) <= now:
             raft_events.append(RequestReadIndex(self.start_read_round()))
-        if self.replica.raft.leader == self.replica.raft.node_id and self._expiry_due(now):
+        if self.replica.raft.leader != self.replica.raft.node_id:
+            return raft_events
+        if now >= self.levels.due_at:
+            raft_events += self.levels.step(now)
+        if self._expiry_due(now):
             self._expiry_pending = True
             self._expiry_at = now + EXPIRY_INTERVAL
             body, _ = encode_entry(self.replica.group, self.replicated_time(now), [], 0, 0)
@@ -365,8 +381,19 @@ class KvRequestHandler(RequestHandler):
         header = self._response_header or self._encode_response_header()
         messages, requests, malformed = pack_responses(header, frames, answers, ANSWER_BYTES_MAX)
         self.outcomes[counter] += requests
-        self.malformed += malformed
         self.replica.send_encoded(CLIENT_RESPONSE, messages)
+        if malformed:
+            self._on_dropped(
+                [one for one, answer in zip(frames, answers, strict=True) if not answer]
+            )
+
+    def _on_dropped(self, frames: Frames) -> None:
+        """Refuse the frames that were dropped for an operation of a higher format level."""
+        for link, frame in frames:
+            if (refusal := newer_operation_refusal(frame)) is None:
+                self.malformed += 1
+            else:
+                self.send(link, ClientResponse(self.replica.raft.node_id, (refusal,)))
 
     def _encode_response_header(self) -> bytes:
         """Return the encoded beginning of a `ClientResponse`."""
@@ -410,6 +437,9 @@ class KvRequestHandler(RequestHandler):
     def on_peer_message(self, link: Link, message: Any) -> None:
         if type(message) is AnnounceMember:
             self.disk_recovery.on_announced(message, self.replica.environment.now())
+            return
+        if type(message) in (ReserveLevel, LevelSupport):
+            self.levels.on_message(link, message)
             return
         if type(message) is GetStartState:
             self.send(link, running_state(self.replica.raft, message))
@@ -462,6 +492,7 @@ class KvRequestHandler(RequestHandler):
         """Return the current figures of the store for its status."""
         info = self.store.info()
         return {
+            FORMAT_LEVEL: self.store.format_level,
             "keys": info.keys,
             "state_bytes": self.store.size,
             "sessions": info.sessions,

@@ -29,13 +29,15 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import DamagedData
+from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL
 from engine.kv.state.key_table import SnapshotIterator, unpack_head
 from engine.kv.state.leases import LeaseEntry, unpack_lease
 from engine.kv.state.limits import Limits
 from engine.kv.state.old_revisions import rebuild_replaced
 from engine.kv.state.store_state import StoreState
 
-VERSION = 1
+VERSION = FIRST_LEVEL
+"""Lowest version; that of a snapshot is the format level of its state."""
 HEAD, LEASES, SESSIONS, HISTORY, KEYS, END = range(1, 7)
 CHUNK_BYTES = 1 << 17
 """Size at which a chunk is complete; only a chunk with a long value is much larger."""
@@ -64,7 +66,7 @@ def encode_snapshot(state: StoreState, snapshot: SnapshotIterator) -> Iterator[b
     sessions, rows = list(state.sessions.sweep_order), state.sessions.rows.copy()
     events = state.history.events[state.history.head :]
     head = (
-        VERSION,
+        state.format_level,
         state.group,
         state.revision,
         state.time,
@@ -174,8 +176,9 @@ class SnapshotLoader:
     def _load_head(self, content: Any) -> None:
         state = self._state
         version, group, *rest = content
-        if (version, group) != (VERSION, state.group):
+        if not VERSION <= version <= CURRENT_LEVEL or group != state.group:
             raise self._damage(f"version {version} of group {group} is not supported")
+        state.format_level = version
         state.revision, state.time, state.digest, compacted, horizon, greatest_id, limits = rest
         state.limits = Limits(*limits)
         state.leases.restore(())

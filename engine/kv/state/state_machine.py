@@ -4,7 +4,7 @@ result.
 An entry contains frames of requests (`engine.kv.commands`). It advances the replicated time,
 expires leases, and carries out its requests in order, each on its own. Applying never fails: every
 replica treats arbitrary bytes in the same way. An invalid entry, or one of another group, has no
-effect.
+effect. Only a format level that this release does not know stops the replica.
 
 `digest` is a running CRC32C over the bodies of all entries and the answers to them. Replicas that
 have applied the same entries have the same digest, unless one of them is corrupt.
@@ -22,6 +22,7 @@ from engine.kernels.kv_get import execute_gets
 from engine.kernels.kv_put import execute_puts
 from engine.kernels.request_frames import decode_entry
 from engine.kv import commands
+from engine.kv.format_level import CURRENT_LEVEL, level_after, required_level
 from engine.kv.state import snapshot_codec
 from engine.kv.state.event_history import HistoryEvent
 from engine.kv.state.key_table import SnapshotIterator
@@ -65,6 +66,8 @@ class KvStateMachine(StoreState):
         if entry is not None and entry[0] == self.group:
             _, time, frames = entry
             self.apply_frames(time, frames, answers)
+        else:
+            self.format_level = level_after(body, self.format_level)
         self.digest = crc32c(b"".join(answers), crc32c(body, self.digest))
         return answers
 
@@ -106,6 +109,9 @@ class KvStateMachine(StoreState):
         message = _unpack_frame(frame)
         if not well_formed_write(message):
             return b""
+        level = max(self.format_level, self.group_level)
+        if level < CURRENT_LEVEL and required_level(message) > level:
+            return b""  # as members that do not know the operation answer
         budget = ResponseBudget()
         large = len(frame) > self.limits.request_bytes
         packed = [self._apply_request(request, budget, large) for request in message[1:]]
@@ -203,7 +209,7 @@ class KvStateMachine(StoreState):
         vars(self.history).update(vars(other.history))
         self.replaced = other.replaced
         self.revision, self.time, self.digest = other.revision, other.time, other.digest
-        self.limits = other.limits
+        self.limits, self.format_level = other.limits, other.format_level
 
     def state_hash(self) -> Iterator[int]:
         """Yield a running CRC32C over all keys and records in order, as they are now; the last

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.state.event_history import DELETE, PUT, EventHistory
 from engine.kv.state.key_table import HEAD_BYTES, HEAD_BYTES_MAX, KeyTable, pack_record
 from engine.kv.state.leases import LeaseEntry, LeaseTable
@@ -50,6 +51,11 @@ class StoreState:
         """Time since the last entry by the leader's clock, which is set before reads. It is not
         replicated, and only shortens the remaining time that a read reports for a lease."""
         self.digest = 0
+        self.format_level = FIRST_LEVEL
+        """Format level of an unsharded store. A shard stays at the first one, since it moves
+        between groups of different levels."""
+        self.group_level = FIRST_LEVEL
+        """Format level of the group that holds this state as a shard."""
         self.limits = Limits()
         self.key_table = KeyTable()
         self.leases = LeaseTable()

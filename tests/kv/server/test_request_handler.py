@@ -17,7 +17,7 @@ from engine.kv.server.request_handler import (
 from engine.kv.state.state_machine import KvStateMachine
 from engine.replica.client_messages import Rejected
 from engine.replica.request_handler import PendingProposal
-from engine.sansio import Link, ReadState
+from engine.sansio import NEVER, Link, ReadState
 from engine.wire.envelope import BODY_MAX
 
 ONE, OTHER = Link("client", 1), Link("client", 2)
@@ -59,6 +59,7 @@ class Replica:
 def _make_handler() -> tuple[Any, Replica]:
     handler: Any = KvRequestHandler(KvStateMachine(), lambda reason: None)
     handler.replica = replica = Replica()
+    handler.levels.due_at = NEVER
     return handler, replica
 
 

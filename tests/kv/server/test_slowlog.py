@@ -26,7 +26,7 @@ from engine.kv.server.slowlog import (
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.messages import Appended, Propose, RequestReadIndex, RequestRefused
 from engine.replica.client_messages import SlowRequest, Status
-from engine.sansio import SECOND, Link, ReadState, RequestBatch
+from engine.sansio import NEVER, SECOND, Link, ReadState, RequestBatch
 from engine.storage.entries import COMMAND, Entry
 
 CLIENT, NAMED_CLIENT = Link("client", 1), Link("client", 2, principal="ann")
@@ -56,7 +56,7 @@ class Leader:
     def __init__(self) -> None:
         self.raft, self.environment = RaftStatus(), FakeEnvironment()
         self.handler: Any = KvRequestHandler(KvStateMachine(), lambda why: None)
-        self.handler.replica = self
+        self.handler.replica, self.handler.levels.due_at = self, NEVER
         self.sent = self.index = 0
         self.bodies: dict[int, bytes] = {}
 

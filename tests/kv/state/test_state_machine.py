@@ -456,8 +456,8 @@ def test_damaged_snapshot_chunks_are_rejected() -> None:
             restored(machine, damaged)
     with pytest.raises(DamagedData, match="group 1"):
         KvStateMachine(2).restore(chunks)
-    newer = bytes([1]) + msgpack.packb((2, *msgpack.unpackb(chunks[0][1:])[1:]))
-    with pytest.raises(DamagedData, match="version 2"):
+    newer = bytes([1]) + msgpack.packb((99, *msgpack.unpackb(chunks[0][1:])[1:]))
+    with pytest.raises(DamagedData, match="version 99"):
         KvStateMachine(1).restore([newer, *chunks[1:]])
 
 

@@ -1,0 +1,81 @@
+"""Format level of a group: which operations, log entries and snapshots all its members understand.
+
+A replica ignores an entry or a frame that it does not know, so a group would diverge if some of its
+members carried out what others ignore. The level is therefore part of the replicated state, and
+what is new in a level has no effect on any replica before the group has reached it.
+`engine.kv.server.level_negotiation` raises it.
+
+    level  release   adds
+    1      0.1, 0.2
+    2      0.3       the entry below, and the identities of groups (`engine.shards.log_commands`)
+
+The level is also the version of the group's snapshots and of the file `member` in each data
+directory, so a release that does not know it opens neither.
+
+Grammar of the entry that raises the level, little-endian::
+
+    entry = 3:u8 "level" level:u16
+
+Worked example: 03 6c 65 76 65 6c 02 00 raises it to 2.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any
+
+from engine.errors import RefusedError
+from engine.kv import commands
+
+FIRST_LEVEL = 1
+CURRENT_LEVEL = 2
+"""Highest level that this release knows."""
+FORMAT_LEVEL = "format_level"
+"""Name of the level among the figures of a status; releases before 0.3 do not report it."""
+WRITE_LEVELS = dict.fromkeys(range(commands.PUT, commands.END_SESSION + 1), FIRST_LEVEL)
+"""Level of each write operation. Clients send one above `FIRST_LEVEL` in a frame of its own, since
+a group below its level drops the whole frame."""
+
+_ENTRY = struct.Struct("<6sH")
+_PREFIX = b"\x03level"
+
+
+def encode_level(level: int) -> bytes:
+    """Return the body of the entry that raises a group to a level."""
+    return _ENTRY.pack(_PREFIX, level)
+
+
+def is_level_entry(body: bytes) -> bool:
+    """Return whether the body of an entry is one of `encode_level`."""
+    return len(body) == _ENTRY.size and body.startswith(_PREFIX)
+
+
+def level_after(body: bytes, level: int) -> int:
+    """Return the level of a group after an entry. Raises RefusedError if this release does not know
+    it."""
+    if is_level_entry(body):
+        level = max(level, _ENTRY.unpack(body)[1])
+        check_level(level)
+    return level
+
+
+def check_level(level: int) -> None:
+    """Raise RefusedError if this release does not know the level of a store."""
+    if level > CURRENT_LEVEL:
+        raise RefusedError(
+            f"The store has format level {level}, and this release knows only levels up to "
+            f"{CURRENT_LEVEL}: install a newer release."
+        )
+
+
+def required_level(message: tuple[Any, ...]) -> int:
+    """Return the level that a well-formed frame of writes needs."""
+    return max([WRITE_LEVELS[request[2]] for request in message[1:]])
+
+
+def refusal(what: str) -> str:
+    """Return the reason for refusing something that needs a higher level than its group has."""
+    return (
+        f"{what} needs a newer release on all replicas of the group, and all must have answered "
+        "since: run `engine kv upgrade`, and start or remove replicas that are down"
+    )
