@@ -561,7 +561,7 @@ def test_range_is_deleted_in_all_shards(monkeypatch: pytest.MonkeyPatch) -> None
     for shard in range(2):
         for key in keys_of(shard, 2, 3 + 4 * shard):
             client.run(operations.put(key, b"v"))
-    with pytest.raises(EngineError, match="at most 10000 keys"):
+    with pytest.raises(EngineError, match="at most 6 keys"):
         client.run(operations.delete_range(b"", b""))
     assert client.run(operations.page(b"", b"", flags=c.COUNT_ONLY)).total == 10
     client.run(operations.delete(keys_of(1, 2, 1)[0]))
