@@ -280,6 +280,8 @@ def test_error_in_map_names_the_line_of_the_input():
         ({"total_order": True, "partition": lambda *_: 0}, UsageError, "remove it or partition"),
         ({"secondary_sort": "time"}, UsageError, "secondary_sort must be a method"),
         ({"shipped_files": "stop.txt"}, UsageError, "must be a list"),
+        ({"shipped_files": 3}, UsageError, "rename an attribute of your own"),
+        ({"shipped_files": [3]}, UsageError, "rename an attribute of your own"),
         ({"shipped_files": ["stop.txt"]}, NotFoundError, "stop.txt: this shipped file"),
     ],
 )

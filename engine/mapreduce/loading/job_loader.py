@@ -51,6 +51,11 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
         raise UsageError(f"{app}: options must be a dict of defaults, not {cls.options!r:.80}.")
     if isinstance(cls.shipped_files, str):
         raise UsageError(f"{app}: shipped_files must be a list, such as [{cls.shipped_files!r}].")
+    if not _is_list_of_paths(cls.shipped_files):
+        raise UsageError(
+            f"{app}: shipped_files lists the files that workers need, and cannot be "
+            f"{cls.shipped_files!r:.80}; rename an attribute of your own."
+        )
     unknown = [name for name, _ in options if name not in cls.options]
     if unknown:
         known = ", ".join(sorted(cls.options)) or "none"
@@ -69,6 +74,11 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
     if job.native and not is_native(cls):
         vars(job)["native"] = ""
     return job
+
+
+def _is_list_of_paths(value: Any) -> bool:
+    is_list = isinstance(value, list | tuple | set | frozenset | Mapping)
+    return is_list and all(isinstance(item, str | os.PathLike) for item in value)
 
 
 def _constructor_failed(error: BaseException, app: str) -> JobFailed:
