@@ -172,8 +172,14 @@ def suggestion(word: str, known: dict[str, str]) -> str:
 
 def report_failure(error: BaseException, as_json: bool) -> int:
     """Print an error, as text or JSON, and return the exit code."""
-    from engine.errors import EngineError
+    from engine.errors import EngineError, RefusedError
 
+    if isinstance(error, ModuleNotFoundError) and error.name in sys.stdlib_module_names:
+        module = error.name.lstrip("_")
+        error = RefusedError(
+            f"This command needs the module {module}, without which {sys.executable} was built; "
+            "install engine in a Python that has it."
+        )
     if not isinstance(error, EngineError):
         return report_bug(error, as_json)
     print_error(error, as_json)

@@ -96,6 +96,35 @@ def sleeps(source: Source) -> Found:
             yield node.lineno, "sleeping is not synchronisation: wait for what you wait for"
 
 
+OPTIONAL_NAMES = re.compile(
+    r"os\.(memfd_create|MFD_\w+|pidfd_open|P_PIDFD|copy_file_range|RWF_\w+|splice|SPLICE_\w+"
+    r"|eventfd\w*|EFD_\w+|timerfd_\w+|getrandom|setns|unshare|sched_\w+|pipe2|\w+xattr"
+    r"|posix_fadvise|O_TMPFILE|O_DIRECT|O_PATH|O_NOATIME|SEEK_HOLE|SEEK_DATA)"
+    r"|signal\.(pidfd_send_signal|sigtimedwait|sigwaitinfo|SIGRT\w+)"
+    r"|socket\.(TCP_(?!NODELAY)\w+|SO_INCOMING_CPU|SO_BUSY_POLL|IPPROTO_MPTCP|IPV6_\w*(MTU|FRAG))"
+    r"|select\.(EPOLLEXCLUSIVE|kqueue)|fcntl\.F_(\w*SEAL\w*|OFD_\w+|[GS]ETPIPE_SZ|FULLFSYNC)"
+    r"|mmap\.(MADV_\w+|MAP_POPULATE)|time\.CLOCK_(BOOTTIME|TAI)"
+    r"|resource\.(RLIMIT_RTTIME|RUSAGE_THREAD)"
+)
+"""Names that depend on the system for which Python was built. That of conda-forge is built for an
+old C library, and lacks many of them on any Linux."""
+
+
+def optional_names(source: Source) -> Found:
+    """Reject an optional name unless the file asks for it with `hasattr`."""
+    used, checked = [], set()
+    for node in source.nodes():
+        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+            used.append((node.lineno, f"{node.value.id.lstrip('_')}.{node.attr}"))
+        elif isinstance(node, ast.ImportFrom):
+            used += [(node.lineno, f"{node.module}.{one.name}") for one in node.names]
+        elif isinstance(node, ast.Call) and called(node) == "hasattr":
+            checked.add(".".join(ast.unparse(one).strip("'") for one in node.args))
+    for line, name in used:
+        if OPTIONAL_NAMES.fullmatch(name) and name not in checked:
+            yield line, f"{name} is missing in some builds of Python: check with hasattr"
+
+
 SET_ONCE = {"_installed", "_found"}
 """Variables of kernels that a setup function sets, to the same value in every thread."""
 
@@ -165,6 +194,12 @@ RULES = [
         not_storage,
         syncs,
         sample("engine/mapreduce/x.py", "import os\nos.fdatasync(3)\n"),
+    ),
+    Rule(
+        "optional system calls are checked",
+        python_files("engine", "cmd"),
+        optional_names,
+        sample("engine/x.py", "import os\nos.memfd_create('x')\n"),
     ),
     Rule("no sleep", is_production, sleeps, sample("engine/x.py", "import time\ntime.sleep(1)\n")),
     Rule(

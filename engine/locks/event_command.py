@@ -5,17 +5,17 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import tempfile
 from base64 import b64encode
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import IO, TYPE_CHECKING
+from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine.kernels.process import parent_death_signal
 from engine.kv.client.watch import Event
 from engine.locks.signals import FORWARDED_SIGNALS, SignalQueue, StoppedBySignal
+from engine.runtime.unnamed_files import unnamed_file
 
 if TYPE_CHECKING:
     from subprocess import Popen
@@ -70,7 +70,7 @@ class EventCommand:
         }
         try:
             # With a pipe, a large value would block this process if the command did not read it.
-            with _unnamed_file() as value:
+            with unnamed_file("value") as value:
                 value.write(event.value)
                 value.seek(0)
                 return Popen(
@@ -83,13 +83,6 @@ class EventCommand:
                 )
         except OSError as error:
             raise self._cannot_run(error.strerror) from None
-
-
-def _unnamed_file() -> IO[bytes]:
-    """Return a temporary file, in memory if the system has such files."""
-    if hasattr(os, "memfd_create"):
-        return open(os.memfd_create("value"), "w+b")
-    return tempfile.TemporaryFile()
 
 
 def _signal_group(group: int, number: int) -> None:

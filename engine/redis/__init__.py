@@ -10,7 +10,8 @@ Redis' own source where there is one. In the order of reading:
   encode the protocol;
 * `store_access`: interface to the store, which `whole_store` and `sharded_store` implement;
   `store_part` runs the commands whose keys are in one state machine;
-* `simple_commands`: commands that need one store request; `pending_command` collects its responses;
+* `simple_commands`: commands that do not read before they write, with `multi_key_writes` for MSET
+  and DEL; `pending_command` collects the responses; `internal_errors` reports exceptions;
 * `transaction`, `optimistic_batches`, `txn_view`: commands that read before they write, with
   `strings` and `scripts` as their functions; `expire` maps times to live to leases;
 * `script_commands`: EVAL and SCRIPT; `lua_process` sends `lua_jobs` to the child process

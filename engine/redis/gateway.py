@@ -24,6 +24,7 @@ from engine.redis.acl import Acl
 from engine.redis.command_table import EVAL_COMMANDS, Command, unknown_command
 from engine.redis.connection_commands import run_connection_command
 from engine.redis.inline_commands import split_args
+from engine.redis.internal_errors import INTERNAL_ERROR, report_exception
 from engine.redis.lua_process import LuaProcess
 from engine.redis.networking import Client, RespListener
 from engine.redis.replies import CommandError, EncodedReply
@@ -274,7 +275,10 @@ class Gateway:
             if command is None:
                 self.store.on_input_handled()
                 return
-            self._handle_input(client, command)
+            try:
+                self._handle_input(client, command)
+            except Exception:
+                self.finish_command(client, report_exception())
 
     def reject_input(self, client: Client, message: str) -> None:
         """Reply with an error and close the connection: the rest of its input cannot be parsed."""
@@ -355,6 +359,14 @@ class Gateway:
 
     def finish_command(self, client: Client, value: Any) -> None:
         """Send the reply of the command that was being executed, and go on with the next."""
-        self.reply(client, value)
+        if client.discard_input:  # the command has already failed with an internal error
+            return
+        try:
+            self.reply(client, value)
+        except Exception:
+            value = report_exception()
+            self.reply(client, value)
+        if value is INTERNAL_ERROR:
+            client.close_after_reply = client.discard_input = True
         client.busy = False
         self.process_input(client)

@@ -15,6 +15,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING
 
+from engine.redis.internal_errors import report_exception
 from engine.redis.lua_jobs import (
     CPU_SECONDS_MAX,
     LENGTH,
@@ -27,6 +28,7 @@ from engine.redis.lua_jobs import (
     unpack_result,
 )
 from engine.runtime.stderr_log import log_warning
+from engine.runtime.unnamed_files import unnamed_file
 from engine.sansio import SECOND, Nanos
 
 if TYPE_CHECKING:
@@ -61,8 +63,8 @@ class _Child:
 
         inherited = [name for name in os.environ if name.startswith(INHERITED_VARIABLES)]
         with ExitStack() as on_error:
-            self._progress = os.memfd_create("lua-progress")
-            on_error.callback(os.close, self._progress)
+            self._progress_file = on_error.enter_context(unnamed_file("lua-progress"))
+            self._progress = self._progress_file.fileno()
             os.write(self._progress, PROGRESS.pack(NOT_RUNNING))
             self.socket, theirs = socket.socketpair()
             on_error.enter_context(self.socket)
@@ -87,7 +89,7 @@ class _Child:
         self.process.kill()
         self.process.wait()
         self.socket.close()
-        os.close(self._progress)
+        self._progress_file.close()
 
 
 class LuaProcess:
@@ -152,12 +154,15 @@ class LuaProcess:
                 on_done(JobFailure(NOT_RUNNING, BUSY))
                 continue
             try:
-                child = self._running_child()
+                child, message = self._running_child(), pack_job(job)
             except OSError as error:
                 log_warning(f"script failed: the Lua process cannot be started: {error.strerror}")
                 on_done(JobFailure(NOT_RUNNING, CRASHED))
                 continue
-            message = pack_job(job)
+            except Exception:  # the job may be another than that of the caller
+                report_exception()
+                on_done(JobFailure(NOT_RUNNING, CRASHED))
+                continue
             self._unsent = memoryview(LENGTH.pack(len(message)) + message)
             self._on_done, self._started_at = on_done, time.monotonic_ns()
             self.next_wakeup = self._started_at + JOB_TIMEOUT

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -22,6 +23,7 @@ from engine.kv.commands import EQUAL, MOD, NOT_FOUND, OK, TOO_LARGE
 from engine.kv.messages import READ, WRITE
 from engine.redis import replies
 from engine.redis.expire import LeaseIds
+from engine.redis.internal_errors import report_exception
 from engine.redis.lua_jobs import (
     NOT_RUNNING,
     Deferred,
@@ -96,7 +98,7 @@ class OptimisticBatch:
         if self.uses_ttl:
             self._call(WRITE, [commands.txn((), ())], lambda _: self._read(sorted(self.keys)))
         else:
-            self._read(sorted(self.keys))
+            self._guarded(self._read, sorted(self.keys))
 
     def _read(self, keys: list[bytes]) -> None:
         if keys:
@@ -162,7 +164,7 @@ class OptimisticBatch:
         transactions = [transaction.for_lua_process() for transaction in self.transactions]
         oldest = min([transaction.arrived_at for transaction in self.transactions])
         job = LuaJob(transactions, self._read_values, now, oldest)
-        self._owner.run_lua(job, self._on_lua_result)
+        self._owner.run_lua(job, partial(self._guarded, self._on_lua_result))
 
     def _on_lua_result(self, result: JobResult | JobFailure) -> None:
         if isinstance(result, JobFailure):
@@ -171,15 +173,16 @@ class OptimisticBatch:
             self._fail(failed, result.error, self._execute)
             return
         results = zip(self.transactions, result.replies, strict=True)
-        self.transactions, self._replies = [], []
+        kept, self._replies = [], []
         for transaction, reply in results:
             if type(reply) is Deferred:
                 transaction.keys = transaction.keys.union(reply.keys)
                 transaction.uses_ttl |= reply.uses_ttl
                 self.deferred.append(transaction)
             else:
-                self.transactions.append(transaction)
+                kept.append(transaction)
                 self._replies.append(reply)
+        self.transactions = kept
         self._write(result.write_set, result.read_set)
 
     def _write(self, write_set: dict[bytes, PendingWrite], read_set: set[bytes]) -> None:
@@ -256,6 +259,19 @@ class OptimisticBatch:
         for transaction, reply in results:
             transaction.on_done(reply)
 
+    def _abort(self, reply: EncodedReply) -> None:
+        """Fail all transactions with the same reply."""
+        self._replies = [reply] * len(self.transactions)
+        self._finish()
+
+    def _guarded(self, step: Callable[[Any], None], argument: Any) -> None:
+        """Run a step; an exception in it fails this batch only. `PendingCommand` does the same for
+        the steps that follow a response."""
+        try:
+            step(argument)
+        except Exception:
+            self._abort(report_exception())
+
     def _call(
         self,
         mode: int,
@@ -266,8 +282,7 @@ class OptimisticBatch:
 
         def on_done(responses: list[Any] | EncodedReply) -> None:
             if isinstance(responses, EncodedReply):
-                self._replies = [responses] * len(self.transactions)
-                self._finish()
+                self._abort(responses)
             else:
                 on_responses(responses)
 

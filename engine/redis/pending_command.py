@@ -7,6 +7,7 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.redis.internal_errors import report_exception
 from engine.redis.replies import EncodedReply
 
 ResponsesCallback = Callable[[list[Any] | EncodedReply], None]
@@ -28,7 +29,10 @@ class PendingCommand:
     def on_response(self, raw: bytes) -> None:
         self.responses.append(msgpack.unpackb(raw, use_list=False))
         if len(self.responses) == self.expected:
-            self.on_done(self.responses)
+            try:
+                self.on_done(self.responses)
+            except Exception:
+                self.on_done(report_exception())
 
     def on_error(self, reply: EncodedReply) -> None:
         if len(self.responses) < self.expected:

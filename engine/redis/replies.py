@@ -14,6 +14,7 @@ UNKNOWN_OUTCOME = (
     b"may execute it twice\r\n"
 )
 CLUSTER_DOWN = b"-CLUSTERDOWN no leader responded; nothing was executed\r\n"
+PARTLY_WRITTEN = "UNKNOWN only some of the keys may have been written; repeat the command"
 TRY_AGAIN = "TRYAGAIN other clients keep writing these keys; nothing was executed"
 
 

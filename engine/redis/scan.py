@@ -1,12 +1,14 @@
 """Commands that iterate over many keys: SCAN, KEYS, DBSIZE.
 
-A cursor is a number that stands for the key at which the scan continues. Only this gateway knows
-it, and forgets it after a while. Keys are read in order, shard by shard, so a key that exists
-during the whole scan is returned exactly once, even if its shard moves.
+A cursor is a random number that stands for the key at which the scan continues. Only this gateway
+knows it, and forgets it after a while; in another gateway or process it is unknown. Keys are read
+in order, shard by shard, so a key that exists during the whole scan is returned exactly once, even
+if its shard moves.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
 
 CURSORS_MAX = 1 << 14
 """Maximum number of open scans; beyond it, the oldest cursor is forgotten."""
+GREATEST_CURSOR = (1 << 53) - 1
+"""Greatest integer that clients in JavaScript can parse exactly."""
 COUNT_MAX = 1000
 PATTERN_BYTES_MAX = 4096
 SCAN_PAGES_MAX = 32
@@ -39,7 +43,6 @@ class ScanCommands:
     def __init__(self, gateway: CommandGateway) -> None:
         self._gateway = gateway
         self._cursors: OrderedDict[int, KeyPosition] = OrderedDict()
-        self._last_cursor = 0
         self.commands: dict[str, Callable[[Client, Sequence[bytes]], None]] = {
             "scan": self._scan,
             "keys": self._keys,
@@ -107,11 +110,11 @@ class ScanCommands:
         return position
 
     def _new_cursor(self, position: KeyPosition) -> int:
-        self._last_cursor += 1
-        self._cursors[self._last_cursor] = position
+        cursor = 1 + int.from_bytes(os.urandom(8)) % GREATEST_CURSOR
+        self._cursors[cursor] = position
         if len(self._cursors) > CURSORS_MAX:
             self._cursors.popitem(last=False)
-        return self._last_cursor
+        return cursor
 
     # --- KEYS ------------------------------------------------------------------------------------
 

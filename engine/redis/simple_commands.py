@@ -1,4 +1,4 @@
-"""Commands that need one round trip to the store: they read, or write without reading first."""
+"""Commands that read keys, or write keys without reading them first."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from engine.kv.messages import READ, WRITE
 from engine.record import Record
 from engine.redis import strings
 from engine.redis.expire import LeaseIds
+from engine.redis.multi_key_writes import LIMIT_QUERIES, check_limits, transactions, write_answers
 from engine.redis.replies import CommandError, SimpleString, store_error
 from engine.redis.txn_view import KEEP_TTL, NO_EXPIRY, TTL_MAX
 
@@ -25,11 +26,14 @@ Args = Sequence[bytes]
 
 
 class StoreRequest(Record):
-    """Requests to the store, and the function that makes the reply from their responses."""
+    """Requests to the store, and the function that makes the reply from their responses. That
+    function may return the next `StoreRequest` instead."""
 
     mode: int
     requests: Sequence[commands.Command]
     make_reply: Callable[[list[Any]], Any]
+    partly_written: bool = False
+    """Set if earlier requests of the command have written keys, which an error must not deny."""
 
 
 Builder = Callable[[Args, LeaseIds, int], StoreRequest | None]
@@ -70,28 +74,51 @@ def _exists(responses: list[Any]) -> int:
     return sum([response[3] for response in _require_ok(responses)])
 
 
-def _delete(responses: list[Any]) -> int:
-    return sum([response[2] for response in _require_ok(responses)])
+def _delete(args: Args, _: LeaseIds, __: int) -> StoreRequest:
+    deletes = [commands.delete(key) for key in dict.fromkeys(args[1:])]
+
+    def next_frame(start: int, deleted: int) -> StoreRequest:
+        end = start + ATOMIC_REQUESTS_MAX
+
+        def make_reply(responses: list[Any]) -> StoreRequest | int:
+            total = deleted + sum([answer[2] for answer in write_answers(responses)])
+            return next_frame(end, total) if end < len(deletes) else total
+
+        return StoreRequest(WRITE, transactions(deletes[start:end]), make_reply, deleted > 0)
+
+    return next_frame(0, 0)
 
 
 def _type(responses: list[Any]) -> SimpleString:
     return SimpleString("string" if _exists(responses) else "none")
 
 
-def _for_each_key(
-    mode: int,
-    make_request: Callable[[bytes], commands.Command],
-    make_reply: Callable[[list[Any]], Any],
+def _read_each_key(
+    make_request: Callable[[bytes], commands.Command], make_reply: Callable[[list[Any]], Any]
 ) -> Builder:
-    """Return the builder of a command whose arguments are all keys."""
-    return lambda args, _, __: StoreRequest(mode, list(map(make_request, args[1:])), make_reply)
+    """Return the builder of a command that reads all its arguments as keys."""
+    return lambda args, _, __: StoreRequest(READ, list(map(make_request, args[1:])), make_reply)
 
 
 def _mset(args: Args, _: LeaseIds, __: int) -> StoreRequest:
     values = dict(zip(args[1::2], args[2::2], strict=True))
     if len(values) > ATOMIC_REQUESTS_MAX:
         raise CommandError(f"ERR MSET may set at most {ATOMIC_REQUESTS_MAX} keys")
-    return StoreRequest(WRITE, [commands.put(*pair) for pair in values.items()], _ok)
+    puts = [commands.put(*pair) for pair in values.items()]
+    write = StoreRequest(WRITE, transactions(puts), _all_written)
+    if len(write.requests) == 1:
+        return write
+
+    def write_if_it_fits(responses: list[Any]) -> StoreRequest:
+        check_limits(values, _require_ok(responses))
+        return write
+
+    return StoreRequest(READ, LIMIT_QUERIES, write_if_it_fits)
+
+
+def _all_written(responses: list[Any]) -> SimpleString:
+    write_answers(responses)
+    return SimpleString("OK")
 
 
 def _ok(responses: list[Any]) -> SimpleString:
@@ -125,13 +152,13 @@ def _put(key: bytes, value: bytes, ttl: int, leases: LeaseIds) -> StoreRequest |
 
 
 _BUILDERS: dict[str, Builder] = {
-    "get": _for_each_key(READ, commands.get, lambda responses: _value(responses[0])),
-    "mget": _for_each_key(READ, commands.get, lambda responses: list(map(_value, responses))),
-    "exists": _for_each_key(READ, _count_key, _exists),
-    "touch": _for_each_key(READ, _count_key, _exists),
-    "type": _for_each_key(READ, _count_key, _type),
-    "del": _for_each_key(WRITE, commands.delete, _delete),
-    "unlink": _for_each_key(WRITE, commands.delete, _delete),
+    "get": _read_each_key(commands.get, lambda responses: _value(responses[0])),
+    "mget": _read_each_key(commands.get, lambda responses: list(map(_value, responses))),
+    "exists": _read_each_key(_count_key, _exists),
+    "touch": _read_each_key(_count_key, _exists),
+    "type": _read_each_key(_count_key, _type),
+    "del": _delete,
+    "unlink": _delete,
     "mset": _mset,
     "set": _set,
     "setex": _setex,

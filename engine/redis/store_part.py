@@ -80,14 +80,18 @@ class StorePart:
         it may raise CommandError."""
 
         def on_done(responses: list[Any] | EncodedReply) -> None:
-            if isinstance(responses, EncodedReply):
-                on_reply(responses)
-                return
-            try:
-                reply = request.make_reply(responses)
-            except CommandError as error:
-                reply = error
-            on_reply(reply)
+            reply: Any = responses
+            if not isinstance(responses, EncodedReply):
+                try:
+                    reply = request.make_reply(responses)
+                except CommandError as error:
+                    reply = error
+            if type(reply) is StoreRequest:
+                self.run_request(reply, on_reply, budget)
+            elif request.partly_written and isinstance(reply, CommandError | EncodedReply):
+                on_reply(CommandError(replies.PARTLY_WRITTEN))
+            else:
+                on_reply(reply)
 
         self.call(request.mode, request.requests, on_done, budget)
 

@@ -48,7 +48,9 @@ class CoordinatorEnvironment(JobEnvironment):
         self._journal_ends: deque[tuple[int, int]] = deque()
         """Unsynced tickets, each with the size of the journal."""
         self._publish_thread: threading.Thread | None = None
-        self._wake_read, self._wake_write = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        self._wake_read, self._wake_write = os.pipe()
+        os.set_blocking(self._wake_read, False)
+        os.set_blocking(self._wake_write, False)
         self._poller = Poller()
         for source in listener.pollables():
             self._poller.add(source)
