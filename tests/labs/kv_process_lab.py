@@ -58,6 +58,23 @@ class KvGroup(RaftGroup):
         super().__init__(folder, members, verb="kv", **how)
 
 
+def request_timer(store: Store) -> Callable[[], None]:
+    """Return a function that makes the store's latest request time out at once."""
+    core: Any = store._connections().direct.core
+    submit, latest = core.submit, []
+
+    def submit_and_record(*arguments: Any, **options: Any) -> Any:
+        latest[:] = [submit(*arguments, **options)]
+        return latest[0]
+
+    def time_out() -> None:
+        for request in latest:
+            request.deadline = 1
+
+    core.submit = submit_and_record
+    return time_out
+
+
 class Clerk:
     """Client with the return values of the labs' clerks, which records its operations.
 
@@ -73,7 +90,8 @@ class Clerk:
         self.refused: list[tuple[str, str]] = []
         """(key, value) of writes that were certainly not executed."""
         self.unknown: list[tuple[str, str]] = []
-        core: Any = self.store._core.plain
+        self.time_out_request = request_timer(self.store)
+        core: Any = self.store._connections().direct.core.plain
         for patch in bug:
             make = patch.wrap(getattr(type(core), patch.name))
             setattr(core, patch.name, MethodType(make, core))
@@ -151,12 +169,6 @@ class Clerk:
             raise
         self.lab.record_operation(model, note._replace(returned=monotonic_ns(), result=result))
         return result
-
-    def time_out_request(self) -> None:
-        """Make the current request time out at once."""
-        ticket = self.store._core.current_request
-        if ticket is not None and not ticket.done:
-            ticket.deadline = 1
 
     def close(self) -> None:
         """Close the store. A second call does nothing."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 
-from kv_process_lab import CLERK_SECONDS, Clerk, KvLab
+from kv_process_lab import CLERK_SECONDS, KvLab, request_timer
 from support import scaled_timeout
 
 from engine.kv.client.store import Store
@@ -51,12 +51,11 @@ class ControllerClerk(ShardController):
     def __init__(self, lab: ControllerLab, name: str, seconds: float) -> None:
         super().__init__(lab.endpoints(), timeout=scaled_timeout(seconds), via=lab.via(name))
         self.name, self.store = name, self._store
+        self.time_out_request = request_timer(self.store)
         self.requested: list[Change] = []
         """Completed changes, without moves to the owner."""
         self.before_write: Callable[[], object] | None = None
         """Called once, when the next change has been computed and is about to be written."""
-
-    time_out_request = Clerk.time_out_request
 
     def add(self, *groups: int) -> ShardConfiguration:
         """Let these groups join, with their `endpoints`."""

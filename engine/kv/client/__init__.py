@@ -1,6 +1,9 @@
 """Blocking client of the store (`Store`), and the protocol logic that it shares with `AsyncStore`.
 
-`store.py` has the public classes. `operations.py` builds each request and its decoder,
+`store.py` and `watch_stream.py` have the public classes. `process_connections.py` lets threads
+share a `Store`, with the sockets of `connection.py` and the thread of `connection_thread.py`.
+
+`operations.py` builds each request and its decoder,
 `response_errors.py` converts result codes to errors; `reads.py` and `deletes.py` take several
 requests. `core.py` is the I/O-free core: batching, retries, leader redirects and sessions against
 duplicate requests; `pending_requests.py` has its records. `watch.py` is the client side of a watch,

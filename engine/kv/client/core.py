@@ -101,8 +101,6 @@ class ClientCore:
         """Time at which the watches have to be checked."""
         self._next_wakeup: Nanos = NEVER
         """Time of the next step if nothing arrives."""
-        self.current_request: PendingRequest | None = None
-        """The request that `CallRunner.run` waits for."""
         self.store_is_sharded = False
         """Set when the store rejects requests because it is sharded."""
         self.responded_at: Nanos = 0
@@ -112,21 +110,10 @@ class ClientCore:
         self._time_request = GetTime(0)
 
     @property
-    def outcome(self) -> PendingRequest | None:
-        """Return the current request once it is done, as `engine.runtime.blocking_client`
-        expects."""
-        request = self.current_request
-        return request if request is not None and request.done else None
-
-    @property
     def pending(self) -> bool:
         """Return whether the next step has something to send, or an earlier deadline than the last
         one had."""
         return bool(self._sends) or self._watch_check_at < self._next_wakeup
-
-    @property
-    def maybe_executed(self) -> bool:
-        return self.current_request is not None and self.current_request.send_count > 0
 
     def new_number(self) -> int:
         """Return a number for a frame or a watch."""

@@ -166,8 +166,6 @@ class RoutingCore:
         """Newest known configuration of a sharded store."""
         self.now: Nanos = 0
         self.contacted = self.plain.contacted
-        self.current_request: PendingRequest | None = None
-        """The request that `CallRunner.run` waits for."""
         self._rng = rng
         self._groups: dict[int, LeaderCache] = {}
         self._cores: dict[int, ShardCore] = {}
@@ -184,16 +182,6 @@ class RoutingCore:
         self._refresh_server = 0
 
     # --- requests ---------------------------------------------------------------------------------
-
-    @property
-    def outcome(self) -> PendingRequest | None:
-        """Return the current request once it is done."""
-        request = self.current_request
-        return request if request is not None and request.done else None
-
-    @property
-    def maybe_executed(self) -> bool:
-        return self.current_request is not None and self.current_request.send_count > 0
 
     @property
     def pending(self) -> bool:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import random
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from time import monotonic
@@ -13,6 +11,7 @@ from engine.closeable import Closeable
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations, reads
+from engine.kv.client.connection import ConnectionSettings
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.operations import (
     CompareFailed,
@@ -25,19 +24,30 @@ from engine.kv.client.operations import (
     Txn,
     VersionUnknown,
 )
+from engine.kv.client.process_connections import ProcessConnections
 from engine.kv.client.reads import RangeOptions
-from engine.kv.client.routing_core import RoutingCore
-from engine.kv.client.store_watch import StoreWatch
 from engine.kv.client.watch import Event
+from engine.kv.client.watch_stream import WatchStream
+from engine.kv.sharding import ShardConfiguration
 from engine.kv.state.event_history import Compacted
-from engine.runtime.blocking_client import CallRunner, Client
+from engine.runtime.forks import process_identity
 from engine.sansio import SECOND
 
-__all__ = ["Compacted", "CompareFailed", "KeyValue", "Lease", "Store", "VersionUnknown"]
+__all__ = [
+    "Compacted",
+    "CompareFailed",
+    "Event",
+    "KeyValue",
+    "Lease",
+    "Store",
+    "VersionUnknown",
+    "WatchStream",
+]
 
 
-class Store(Client):
-    """Connection to a store, for one thread. It is a context manager.
+class Store(Closeable):
+    """Client of a store, which threads may share. A forked child gets connections of its own. It is
+    a context manager.
 
     `cluster` is the list of the replicas' client endpoints, the folder of `engine kv up`, or a
     cluster file of `engine kv init` or its folder, whose keys are then used.
@@ -56,13 +66,23 @@ class Store(Client):
         via: Mapping[str, str] | None = None,
     ) -> None:
         endpoints, token = resolve_store(cluster, token)
-        self._core = RoutingCore(endpoints, random.Random(os.urandom(16)))
-        super().__init__(CallRunner(timeout=timeout, token=token, via=via))
+        self._settings = ConnectionSettings(endpoints, token, dict(via or {}))
+        self._timeout_ns = None if timeout is None else int(timeout * SECOND)
+        self._by_process = {process_identity(): ProcessConnections(self._settings, None)}
+        """Connections of this process, and those of its ancestors, which it never touches."""
+        self._is_closed = False
 
     @property
     def is_sharded(self) -> bool:
         """Return whether the store is known to be sharded, which the first response shows."""
-        return self._core.configuration is not None
+        return self._configuration() is not None
+
+    def close(self) -> None:
+        """Close the connections of this process. Pending requests and watches of other threads
+        fail with ConnectionFailed, or a write that was sent with OutcomeUnknown."""
+        self._is_closed = True
+        if (connections := self._by_process.get(process_identity())) is not None:
+            connections.close()
 
     # --- keys -------------------------------------------------------------------------------------
 
@@ -86,7 +106,7 @@ class Store(Client):
     ) -> list[KeyValue | None]:
         """Return the result of `get` for each key, all of one moment; in a sharded store, of one
         moment for each shard."""
-        steps = reads.get_many(keys, revision, self._core.shard_count, local=local)
+        steps = reads.get_many(keys, revision, self._shard_count, local=local)
         try:
             requests = next(steps)
             while True:
@@ -289,7 +309,7 @@ class Store(Client):
         begin, last = operations.watched_range(start, end, prefix)
         if after is None:
             after = self.info().revision
-        return WatchStream(self._core, self._runner, StoreWatch(self._core, begin, last, after))
+        return WatchStream(self._connections(), begin, last, after)
 
     # --- store ------------------------------------------------------------------------------------
 
@@ -306,43 +326,39 @@ class Store(Client):
     def run(self, plan: PreparedRequest, timeout: float | None = None) -> Any:
         """Run a request that `engine.kv.client.operations` built, with its own timeout if one is
         given."""
-        core, runner = self._core, self._runner
-        timeout_ns = runner.timeout_ns if timeout is None else int(timeout * SECOND)
-        now, once = runner.now(), plan.deduplicate
-        pending = core.submit(
-            plan.mode, plan.command, timeout_ns, now, deduplicate=once, key=plan.key
-        )
-        core.current_request = pending
-        try:
-            answer = runner.run(core)
-        finally:
-            pending.done = True  # a request that was reported as failed must not be sent again
-        return plan.decode(answer, pending.send_count)
+        timeout_ns = self._timeout_ns if timeout is None else int(timeout * SECOND)
+        (request,) = self._connections().exchange((plan,), timeout_ns)
+        return plan.decode(request.answer, request.send_count)
 
     def _run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
         """Send all requests at once, and return their results. Raises the first error."""
-        core, runner = self._core, self._runner
-        now, timeout = runner.now(), runner.timeout_ns
-        sent = [
-            core.submit(p.mode, p.command, timeout, now, deduplicate=p.deduplicate, key=p.key)
-            for p in plans
+        requests = self._connections().exchange(plans, self._timeout_ns)
+        return [
+            plan.decode(request.answer, request.send_count)
+            for plan, request in zip(plans, requests, strict=True)
         ]
-        results = []
-        try:
-            for plan, request in zip(plans, sent, strict=True):
-                core.current_request = request
-                if not request.done or request.error is not None:
-                    runner.run(core)  # raises the error
-                results.append(plan.decode(request.answer, request.send_count))
-        finally:
-            for request in sent:
-                request.done = True  # after a failure, the others must not be sent again
-        return results
+
+    def _connections(self) -> ProcessConnections:
+        """Return the connections of this process, which a forked child opens at its first call."""
+        process = process_identity()
+        if process not in self._by_process:
+            opened = ProcessConnections(self._settings, self._configuration())
+            if self._by_process.setdefault(process, opened) is not opened or self._is_closed:
+                opened.close()
+        return self._by_process[process]
+
+    def _configuration(self) -> ShardConfiguration | None:
+        """Return the newest known shard configuration; a forked child begins with its parent's."""
+        return [*self._by_process.values()][-1].configuration
+
+    def _shard_count(self) -> int:
+        configuration = self._configuration()
+        return 1 if configuration is None else len(configuration.owners)
 
 
 class Lease:
     """Lease: keys that were written with its `id` are deleted when it ends. A context manager that
-    revokes the lease."""
+    revokes the lease, except in a forked child."""
 
     def __init__(
         self, store: Store, number: int, ttl: float, until: float, key: Text | None = None
@@ -352,6 +368,7 @@ class Lease:
         """Key in whose shard the lease is renewed and revoked; None for all shards."""
         self.expires_at = until
         """Earliest end of the lease by the local clock; the store counts from a later moment."""
+        self._process = process_identity()
 
     def keep_alive(self, timeout: float | None = None) -> float:
         """Renew the lease for `ttl` seconds. Raises NotFoundError if it has ended."""
@@ -370,39 +387,9 @@ class Lease:
         return self
 
     def __exit__(self, *error: object) -> None:
-        try:
-            self.revoke()
-        except NotFoundError:
-            pass  # it has already expired
-
-
-class WatchStream(Iterator[Event], Closeable):
-    """Iterator over the events of a watch, see `Store.watch`; `after` is the last revision that was
-    delivered in full, from which a later watch of the same keys continues.
-
-    A context manager that cancels the watch: until then the replica keeps it for as long as the
-    client is connected.
-    """
-
-    def __init__(self, core: RoutingCore, caller: CallRunner, state: StoreWatch) -> None:
-        self._core, self._caller, self._state = core, caller, state
-
-    @property
-    def after(self) -> int:
-        return self._state.delivered_revision
-
-    def wait(self, seconds: float) -> Event | None:
-        """Return the next event, or None if none arrives within `seconds`."""
-        found = self._caller.run_until(self._core, lambda: self._state.poll(self._core), seconds)
-        return self._state.next_event() if found else None
-
-    def close(self) -> None:
-        """Cancel the watch."""
-        self._state.cancel(self._core)
-
-    def __next__(self) -> Event:
-        self._caller.run_until(self._core, lambda: self._state.poll(self._core))
-        return self._state.next_event()
+        if self._process == process_identity():
+            with suppress(NotFoundError):  # it has already expired
+                self.revoke()
 
 
 def resolve_store(cluster: str | Sequence[str], token: str | None) -> tuple[list[str], str | None]:

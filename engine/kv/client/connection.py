@@ -1,0 +1,89 @@
+"""Connection of a blocking client to all replicas of a store, and the tasks that run on it."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Generator, Mapping, Sequence
+from typing import TypeVar
+
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
+from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.client.routing_core import RoutingCore
+from engine.kv.messages import WRITE
+from engine.kv.sharding import ShardConfiguration
+from engine.record import Record
+from engine.runtime.blocking_client import connection_error, with_connection_error
+from engine.runtime.environment import SocketEnvironment
+from engine.sansio import Nanos, Server
+
+T = TypeVar("T")
+
+CLOSED = "The store's connection was closed."
+
+Task = Generator[Nanos | None, None, T]
+"""Work on a connection, which is resumed after each step until it returns. It yields the time at
+which it needs a step at the latest, or None."""
+
+
+class ConnectionSettings(Record):
+    """Addresses and credentials of a store: see `Store`."""
+
+    endpoints: Sequence[str]
+    token: str | None
+    via: Mapping[str, str] | None
+
+
+class StoreConnection:
+    """Sockets, sessions and protocol state, for one thread at a time.
+
+    `configuration` is the newest one that the client knows: the groups may have replaced all
+    replicas of `settings`.
+    """
+
+    def __init__(
+        self, settings: ConnectionSettings, configuration: ShardConfiguration | None
+    ) -> None:
+        self.core = RoutingCore(settings.endpoints, random.Random(os.urandom(16)))
+        if configuration is not None:
+            self.core.adopt(configuration)
+        self.environment = SocketEnvironment(token=settings.token, via=settings.via)
+        self.step = Server(self.core, self.environment).run_once
+        self.failure = ""
+        """Why the connection has ended, which any thread may set; every task then returns."""
+
+    def exchange(
+        self, plans: Sequence[PreparedRequest], timeout: Nanos | None
+    ) -> Task[list[PendingRequest] | EngineError]:
+        """Send all requests at once, and return them with their answers, or the first error."""
+        core, environment = self.core, self.environment
+        now = environment.now()
+        requests: list[PendingRequest] = []
+        try:
+            for plan in plans:
+                once, key = plan.deduplicate, plan.key
+                requests.append(
+                    core.submit(plan.mode, plan.command, timeout, now, deduplicate=once, key=key)
+                )
+            for request in requests:
+                while not request.done:
+                    yield None
+                    may_fail = self.failure or environment.connection_errors
+                    if may_fail and not request.done and (error := self._error_of(requests)):
+                        return error
+                if request.error is not None:
+                    return with_connection_error(environment, core.contacted, request.error)
+            return requests
+        finally:
+            for request in requests:
+                request.done = True  # a request that was reported as failed must not be sent again
+
+    def _error_of(self, requests: list[PendingRequest]) -> EngineError | None:
+        """Return the error that ends these requests before their deadline, if there is one."""
+        sent = any(request.mode == WRITE and request.send_count for request in requests)
+        if not self.failure:
+            return connection_error(self.environment, self.core.contacted, maybe_executed=sent)
+        if sent:
+            return OutcomeUnknown(f"{self.failure} The write may have been carried out.")
+        return ConnectionFailed(self.failure)

@@ -1,0 +1,134 @@
+"""The two connections that a `Store` has in each process.
+
+A request runs in the caller's thread on the *direct* connection, unless that is in use: by another
+thread, or by the call that a signal handler has interrupted. Such requests, and all watches, run on
+the *shared* connection of a `ConnectionThread`, which is opened at its first use. So no caller ever
+waits for another one, and a thread that is alone pays for no change of threads.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Sequence
+
+from engine.errors import ConnectionFailed, EngineError, UsageError
+from engine.kv.client.connection import CLOSED, ConnectionSettings, StoreConnection
+from engine.kv.client.connection_thread import FORKED, ConnectionThread
+from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.sharding import ShardConfiguration
+from engine.runtime.forks import process_identity
+from engine.sansio import Nanos
+
+
+class ProcessConnections:
+    """Connections of one process to a store, for any number of threads."""
+
+    def __init__(
+        self, settings: ConnectionSettings, configuration: ShardConfiguration | None
+    ) -> None:
+        self._settings, self._process = settings, process_identity()
+        self.direct = StoreConnection(settings, configuration)
+        self._direct_lock = threading.Lock()
+        """Held by the user of `direct`. No caller waits for it."""
+        self._is_interrupted = False
+        """Set if an exception, such as that of Ctrl-C, may have left `direct` in mid-step."""
+        self._threads: list[ConnectionThread] = []
+        """The last one is in use; an earlier one has failed, or lost a race with a signal
+        handler."""
+        self._start_lock = threading.RLock()
+        self._is_closed = False
+        # The threads keep only their connections alive, so a store that is dropped ends them.
+        weakref.finalize(self, _close_threads, self._threads, wait=False).atexit = False
+
+    @property
+    def configuration(self) -> ShardConfiguration | None:
+        """Return the newest shard configuration that a connection knows."""
+        connections = self.direct, *[thread.connection for thread in self._threads]
+        known = [found for one in connections if (found := one.core.configuration) is not None]
+        return max(known, key=lambda found: found.number, default=None)
+
+    def exchange(
+        self, plans: Sequence[PreparedRequest], timeout: Nanos | None
+    ) -> list[PendingRequest]:
+        """Send all requests at once, and return them with their answers. Raises the first error."""
+        if self._direct_lock.acquire(False):
+            try:
+                outcome = self._exchange_directly(plans, timeout)
+            finally:
+                self._direct_lock.release()
+                if self._is_closed:
+                    self._close_direct()
+        else:
+            thread = self.thread()
+            outcome = thread.run(thread.connection.exchange(plans, timeout))
+        if isinstance(outcome, list):
+            return outcome
+        raise outcome
+
+    def _exchange_directly(
+        self, plans: Sequence[PreparedRequest], timeout: Nanos | None
+    ) -> list[PendingRequest] | EngineError:
+        if self._is_interrupted and not self._is_closed:
+            self.direct.environment.close()
+            self.direct = StoreConnection(self._settings, self.configuration)
+        if self._is_closed:
+            return ConnectionFailed(CLOSED)
+        self._is_interrupted = True
+        connection = self.direct
+        task = connection.exchange(plans, timeout)
+        try:
+            next(task)
+            while True:
+                wake_at = connection.step()
+                next(task)
+                connection.environment.wait(wake_at)
+                if self._process != process_identity():  # a signal handler has forked
+                    return UsageError(FORKED)
+        except StopIteration as stop:
+            self._is_interrupted = False
+            outcome: list[PendingRequest] | EngineError = stop.value
+            return outcome
+
+    def thread(self) -> ConnectionThread:
+        """Return the thread of the shared connection. Raises ConnectionFailed after `close`."""
+        if self._needs_thread():
+            with self._start_lock:
+                if self._needs_thread():
+                    thread = ConnectionThread(StoreConnection(self._settings, self.configuration))
+                    try:
+                        thread.start()
+                        self._threads.append(thread)
+                    except BaseException:
+                        thread.close(wait=False)
+                        raise
+        if self._is_closed:
+            _close_threads(self._threads, wait=False)  # `close` may have missed a new one
+            raise ConnectionFailed(CLOSED)
+        return self._threads[-1]
+
+    def _needs_thread(self) -> bool:
+        has_thread = self._threads and not self._threads[-1].connection.failure
+        return not has_thread and not self._is_closed
+
+    def close(self) -> None:
+        """End all requests and watches. A caller that is using the direct connection closes it
+        when it returns."""
+        self._is_closed = True
+        self.direct.failure = CLOSED
+        self._close_direct()
+        _close_threads(self._threads, wait=True)
+
+    def _close_direct(self) -> None:
+        if self._process == process_identity() and self._direct_lock.acquire(False):
+            try:
+                self.direct.environment.close()
+            finally:
+                self._direct_lock.release()
+
+
+def _close_threads(threads: list[ConnectionThread], *, wait: bool) -> None:
+    for thread in threads:
+        if not thread.is_inherited:
+            thread.close(wait=wait)

@@ -1,0 +1,128 @@
+"""Watch of the blocking client, whose state lives in the thread of the shared connection."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from time import monotonic_ns
+
+from engine.closeable import Closeable
+from engine.errors import ConnectionFailed, EngineError, UsageError
+from engine.kv.client.connection import Task
+from engine.kv.client.process_connections import ProcessConnections
+from engine.kv.client.store_watch import StoreWatch
+from engine.kv.client.watch import Event
+from engine.sansio import NEVER, SECOND, Nanos
+
+
+class WatchStream(Iterator[Event], Closeable):
+    """Iterator over the events of a watch, see `Store.watch`. Any thread of the process that made
+    it may use it; each event goes to one of the threads that wait.
+
+    A context manager that cancels the watch: until then the replica keeps it for as long as the
+    client is connected.
+    """
+
+    def __init__(
+        self, connections: ProcessConnections, start: bytes, end: bytes | None, after: int
+    ) -> None:
+        self._connections, self._thread = connections, connections.thread()
+        self._connection = self._thread.connection
+        self._received: tuple[deque[tuple[int, Event]], int] = deque(), after
+        """Undelivered events, each with the `after` that would repeat it, and the `after` that
+        follows them. The thread replaces the pair when no event is left."""
+        self._error: EngineError | None = None
+        """Error that follows the received events."""
+        self._is_closed = False
+        self._state = self._thread.run(self._begin(start, end, after))
+
+    @property
+    def after(self) -> int:
+        """Return the last revision that was delivered in full, from which a later watch of the
+        same keys continues."""
+        events, position = self._received
+        with suppress(IndexError):
+            return events[0][0]
+        return position
+
+    def wait(self, seconds: float) -> Event | None:
+        """Return the next event, or None if none arrives within `seconds`. Raises ConnectionFailed
+        once the watch or its store is closed."""
+        event = self._next_event(monotonic_ns() + int(min(seconds * SECOND, NEVER)))
+        if event is None and self._is_closed:
+            raise ConnectionFailed("The watch was closed.")
+        return event
+
+    def close(self) -> None:
+        """Cancel the watch, which ends the iteration in every thread. In a forked child, the
+        parent's watch goes on."""
+        self._is_closed = True
+        if not self._thread.is_inherited:
+            self._thread.start_task(self._cancel())
+
+    def __next__(self) -> Event:
+        event = self._next_event(NEVER)
+        if event is None:
+            raise StopIteration
+        return event
+
+    def _next_event(self, deadline: Nanos) -> Event | None:
+        if self._thread.is_inherited:
+            raise UsageError(
+                "This watch belongs to the parent process: after a fork, call "
+                "store.watch(..., after=watch.after) in the child."
+            )
+        is_late = False
+        while not self._is_closed:
+            try:
+                return self._received[0].popleft()[1]
+            except IndexError:
+                if self._error is not None and not self._received[0]:
+                    raise self._error from None
+            if is_late:
+                break
+            is_late = self._thread.run(self._receive(deadline))
+        return None
+
+    # --- tasks of the thread ----------------------------------------------------------------------
+
+    def _begin(self, start: bytes, end: bytes | None, after: int) -> Task[StoreWatch]:
+        yield from ()
+        core = self._connection.core
+        # The meaning of `after` depends on whether the store was sharded when the caller read it.
+        if core.configuration is None:
+            if (configuration := self._connections.configuration) is not None:
+                core.adopt(configuration)
+            elif not core.knows_store:
+                core.plain.responded_at = self._connections.direct.core.plain.responded_at
+        return StoreWatch(core, start, end, after)
+
+    def _receive(self, deadline: Nanos) -> Task[bool]:
+        """Wait for events or an error; return whether the deadline has passed instead."""
+        yield None  # messages that have already arrived count, whatever the deadline is
+        while not (self._is_closed or self._received[0] or self._error):
+            if self._connection.failure:
+                raise ConnectionFailed(self._connection.failure)
+            if self._take_events():
+                break
+            if monotonic_ns() >= deadline:
+                return True
+            yield deadline
+        return False
+
+    def _take_events(self) -> bool:
+        """Take all events that have arrived; return whether there is one, or an error."""
+        state, events, failure = self._state, deque[tuple[int, Event]](), None
+        try:
+            while state.poll(self._connection.core):
+                events.append((state.delivered_revision, state.next_event()))
+        except EngineError as error:
+            failure = error
+        found = bool(events or failure)
+        self._received, self._error = (events, state.delivered_revision), failure
+        return found
+
+    def _cancel(self) -> Task[None]:
+        yield from ()
+        self._state.cancel(self._connection.core)
