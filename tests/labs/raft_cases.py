@@ -12,6 +12,7 @@ are those of commands, not log indexes.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from raft_common import ELECTION, LOG_BYTES_MAX, SNAPSHOT_EVERY, Steps, Tester
 
@@ -599,46 +600,21 @@ def unreliable_churn(make: Make, rounds: int = 20) -> None:
     churn(make(5, unreliable=True), rounds, unreliable=True)
 
 
-def request_second_vote(lab: Tester, apart: int) -> bool:
-    """A server votes for one of the other two, crashes, and gets a vote request of the remaining
-    one in the same term. Returns False if that did not happen."""
-    near = [at for at in range(3) if at != apart]
-    lab.disconnect(0, 1, 2)
-    assert lab.until(lambda: all(lab.role(at)[0] == "candidate" for at in range(3)), 10.0)
-    lab.restart(near[0])  # as a follower: two candidates would mostly split the vote
-    lab.connect(*near)
-    assert lab.until(lambda: find_leader(lab, *near) >= 0, 10.0)
-    lab.disconnect(*near)  # before the leader's first messages reach the voter: links are slow
-    leader = find_leader(lab, *near)
-    voter, term = sum(near) - leader, lab.role(leader)[1]
-    lab.restart(voter)
-    if lab.role(apart) != ("candidate", term - 1) or lab.last(voter) != lab.last(apart):
-        return False
-    lab.connect(apart)
-    assert lab.until(lambda: find_leader(lab, voter, apart) >= 0, 10.0)
-    after = lab.role(find_leader(lab, voter, apart))
-    assert after != ("leader", term), f"{leader} and {apart} both were given term {term}"
-    return True
-
-
-def find_leader(lab: Tester, *servers: int) -> int:
-    """Return which of these servers is leader; -1 if none."""
-    return next((at for at in servers if lab.role(at)[0] == "leader"), -1)
-
-
-def vote_outlives_crash(make: Make, rounds: int = 3, delay: Nanos = 50 * MILLISECOND) -> None:
+def vote_outlives_crash(make: Callable[..., Any]) -> None:
     """A server that has voted and restarts does not vote for another candidate of the same term.
-    The lab only tests this by chance."""
-    lab = make(3, delay=delay)
+
+    The lab only tests this by chance, and pre-votes keep a second candidate from asking at all. So
+    the test itself plays both candidates.
+    """
+    lab = make(3)
     lab.one(3)
-    happened = 0
-    for turn in range(10 * rounds + 15):
-        happened += request_second_vote(lab, turn % 3)
-        lab.connect_all()
-        lab.check_one_leader()
-        if happened == rounds:
-            break
-    assert happened == rounds, f"{happened} of {rounds} came about"
+    lab.crash(1, 2)
+    term = lab.role(0)[1] + 1
+    assert lab.request_vote(0, candidate=1, term=term)
+    lab.restart(0)
+    assert not lab.request_vote(0, candidate=2, term=term), f"two votes in term {term}"
+    assert lab.request_vote(0, candidate=1, term=term)
+    lab.restart(1, 2)
     lab.one(3)
 
 

@@ -35,11 +35,13 @@ from raft_common import (
 from raft_group import RaftGroup
 from support import TIME_FACTOR, check_speed, scaled_timeout
 
+from engine.raft.messages import VoteReply, VoteRequest
 from engine.replica.client_messages import AppliedEntries, GetStatus, ReadApplied, Started, Status
 from engine.replica.client_messages import Start as Ask
 from engine.runtime.environment import SocketEnvironment
 from engine.sansio import SECOND, LinkChanged, Nanos, Received, Send, peer
 from engine.testing.simulator.message_faults import LABRPC_REORDERING, LABRPC_UNRELIABLE, NO_FAULTS
+from engine.wire.endpoint import Dialer
 
 ANSWER_SECONDS = 5.0
 """A running server without a response for this long is broken."""
@@ -341,6 +343,20 @@ class ProcessLab(Tester):
         """Return (`follower`, `candidate` or `leader`, term)."""
         status = self.status(at)
         return status.role, status.term
+
+    def request_vote(self, at: int, *, candidate: int, term: int) -> bool:
+        """Ask a server for its vote in the name of another one, whose log is as long as its own.
+        Returns whether it was granted."""
+        ids = [self.group.ids[name] for name in self.group.names]
+        request = VoteRequest(term, ids[candidate], ids[at], term - 1, self.last(at), False, True)
+        address = self.group.cluster.address(self.replicas[at].name)
+        with Dialer(address, role="replica", incarnation=monotonic_ns()) as dialer:
+            dialer.connect(scaled_timeout(ANSWER_SECONDS))
+            dialer.send(request)
+            reply = dialer.receive(scaled_timeout(ANSWER_SECONDS))
+        assert type(reply) is VoteReply, reply
+        assert reply.term == term
+        return reply.granted
 
     def pause(self, at: int, seconds: float) -> None:
         """Stop a server with SIGSTOP. SIGCONT follows while the lab lets time pass."""

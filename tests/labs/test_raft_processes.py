@@ -85,7 +85,7 @@ CASES = [
     lab_case("2A", S.re_election),
     lab_case("2C", S.reliable_churn, rounds=ci_or_full(10, 20)),
     lab_case("2C", S.unreliable_churn, rounds=ci_or_full(10, 20)),
-    lab_case("2C", S.vote_outlives_crash, rounds=ci_or_full(1, 3)),
+    lab_case("2C", S.vote_outlives_crash)._replace(how=(("program", PROGRAM),)),
     lab_case("2C", S.figure8_step_by_step, delay=SLOW, tries=5)._replace(
         how=(("program", PROGRAM), ("flags", ("--entries-max", "1")))
     ),
@@ -119,6 +119,7 @@ CASES = [
 
 
 MUTANTS = [
+    Mutant("vote_not_persisted", "vote_outlives_crash"),
     Mutant("commit_index_not_sent", "basic_agree"),
     Mutant("waiters_not_woken", "leader_partition4a"),
     Mutant("applied_before_commit", "unreliable_churn"),
@@ -126,7 +127,6 @@ MUTANTS = [
     Mutant("no_up_to_date_check", "figure8"),
     Mutant("matching_tail_truncated", "figure8_unreliable"),
     Mutant("commit_old_term_by_counting", "figure8_step_by_step"),
-    Mutant("vote_not_persisted", "vote_outlives_crash"),
     Mutant("log_kept_after_install", "snapshot_install_unreliable"),
     Mutant("commit_index_not_sent", "leader_failure4a"),
     Mutant("commit_index_not_sent", "basic4a"),
@@ -168,7 +168,7 @@ MUTANTS = [
     Mutant("response_before_commit", "concurrent4a"),
     Mutant("response_before_commit", "shutdown4a"),
 ]
-CHECKED_MUTANTS = MUTANTS[: ci_or_full(2, len(MUTANTS))]
+CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, len(MUTANTS))]
 
 
 def run_case(

@@ -36,19 +36,6 @@ CAUGHT_WITHIN = 800
 MEDIAN_MAX = 20
 SEED_STRIDE = 1_000_000
 """Distance between the first seeds of two searches."""
-RARE = {
-    # Needs a leader without contact, a client that times out between two leaders, and an entry that
-    # survives the first of them.
-    "deposed_leader_reports_failure",
-    # Needs a request that is delayed for longer than its client retries it, without other requests
-    # meanwhile.
-    "failed_compare_not_recorded",
-    # Needs two nodes that consider themselves leader, and a read from one of them: Raft's own
-    # simulation finds it soon.
-    "read_confirmed_by_old_round",
-}
-"""Mutants that only a soak test searches for: they take about a hundred seeds, because several
-events must coincide."""
 
 REACHED = {
     "no faults": 1,
@@ -76,6 +63,7 @@ REACHED = {
     "truncated": 200,
     "clients partitioned": 400,
     "leader isolated": 80,
+    "split with leader": 700,
     "paused": 200,
     "TimeoutNow": 80,
     "change committed": 60,
@@ -152,9 +140,7 @@ TRIED: dict[str, list[int | None]] = {}
 CAUGHT: set[str] = set()
 
 
-@pytest.mark.parametrize(
-    "mutant", [b for b in SIMULATION.mutants if b not in ci_or_full(ci=RARE, full=set())]
-)
+@pytest.mark.parametrize("mutant", SIMULATION.mutants)
 def test_mutant_is_found(mutant: str) -> None:
     if known_seed_finds(SIMULATION, mutant, KV):
         CAUGHT.add(mutant)

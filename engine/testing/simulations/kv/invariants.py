@@ -8,7 +8,8 @@ revision, not older than the one acknowledged before the request · 3 a read ret
 its keys at its revision · 4 a write is applied once, at the acknowledged revision · 5 a write that
 was reported as failed is never applied · 6 watchers receive every change once, in order · 7 a lease
 lasts for its TTL after the last keep-alive request, and then expires · 8 the operations on each key
-are linearizable (`engine.verify`) · 9 once all faults have ended, every client gets its responses.
+are linearizable (`engine.verify`) · 9 once all faults have ended, every client gets its responses ·
+10 a repeated request gets its first answer again, also if that was a failure.
 """
 
 from __future__ import annotations
@@ -16,9 +17,19 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Any
 
+import msgpack  # type: ignore[import-untyped]
+
 from engine.kernels.checksum import crc32c
 from engine.kv.client.watch import Event
-from engine.kv.commands import COMPARE_FAILED, NOT_FOUND, OK
+from engine.kv.commands import (
+    COMPARE_FAILED,
+    NOT_FOUND,
+    OK,
+    SESSION_EXPIRED,
+    STALE,
+    unpack_answers,
+    unpack_entry,
+)
 from engine.kv.state.event_history import DELETE, matches
 from engine.kv.state.key_table import unpack_head, unpack_value
 from engine.kv.state.state_machine import KvStateMachine
@@ -86,6 +97,8 @@ class StoreInvariantChecker:
         self._key_history: dict[bytes, tuple[list[int], list[KeyRecord | None]]] = {}
         self._write_revisions: dict[bytes, int] = {}
         self._failed_writes: set[bytes] = set()
+        self._answers: dict[tuple[bytes, int], tuple[Any, ...]] = {}
+        """First answer to each request, by session and sequence number."""
 
     # --- replicas --------------------------------------------------------------------------------
 
@@ -101,6 +114,17 @@ class StoreInvariantChecker:
         counters["compacted"] += state_machine.history.compacted > self.compacted_revision
         self.compacted_revision = state_machine.history.compacted
         self._record_changes(state_machine)
+
+    def on_answered(self, body: bytes, answer_frames: list[bytes]) -> None:
+        """Check invariant 10 for the requests of an entry."""
+        entry = unpack_entry(body)
+        for frame, answer_frame in zip(entry.frames if entry else (), answer_frames, strict=True):
+            requests = msgpack.unpackb(frame, use_list=False)[1:]
+            for request, answer in zip(requests, unpack_answers(answer_frame)[1], strict=True):
+                if request[0] and answer[0] not in (STALE, SESSION_EXPIRED):
+                    first = self._answers.setdefault(request[:2], answer)
+                    if answer != first:
+                        raise InvariantViolation(f"10: {request} gets {first}, and then {answer}")
 
     def on_snapshot_loaded(self, node: Process, index: int, state_machine: KvStateMachine) -> None:
         """Check invariant 1 after a snapshot was loaded."""

@@ -101,6 +101,8 @@ class CheckedRequestHandler(KvRequestHandler):
         cluster = self._node.cluster
         cluster.checker.on_applied(self._node, index, entry)
         responses = super().apply_entry(index, entry)
+        if index == len(cluster.store_checker.fingerprints):  # no replica has applied it before
+            cluster.store_checker.on_answered(entry.body, responses)
         cluster.store_checker.on_applied(self._node, index, self.state_machine)
         return responses
 

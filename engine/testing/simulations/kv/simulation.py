@@ -5,13 +5,15 @@ clients run the production client core and watches. The faults are those of
 `engine.testing.simulations.raft.simulation`; besides, clients are partitioned from some replicas,
 and the monotonic clocks of computers start at random values. `invariants` lists the checks.
 
-After the fault period every pending request must get its response, leases expire, watchers receive
-all remaining events, and all replicas must have the same state, byte for byte.
+After the fault period every pending request must get its response. Then one aimed fault cuts off
+the leader with a client. At the end leases expire, watchers receive all remaining events, and all
+replicas must have the same state, byte for byte.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import product
 from typing import Any
 
 from engine.kv.client import operations
@@ -44,6 +46,8 @@ POLL_INTERVAL: Nanos = 20 * MILLISECOND
 ISOLATED_LEADER_SHARE = 0.3
 """Share of the seeds with faults in which leaders are partitioned from the replicas but not from
 clients: stale reads only show while two nodes consider themselves leader."""
+SPLIT_TIMEOUT: Nanos = 2 * LAN_TIMEOUTS.election_max
+"""Timeout of a request to a leader that is cut off; it steps down before."""
 SEARCH_STEPS_MAX = 20_000
 """Limit of configurations per key in the linearizability search."""
 
@@ -145,11 +149,7 @@ class KvCluster(CheckedCluster, StoreNetwork):
         names = list(self.member_ids)
         unreachable = rng.sample(names, rng.randint(1, len(names)))
         self.counters["clients partitioned"] += 1
-        self.block_links(affected, unreachable)
-        self.block_links(unreachable, affected)
-        for client in affected:
-            for name in unreachable:
-                self.break_connections(client, name)
+        self._cut(affected, unreachable)
         self.queue.schedule_within(SECOND // 2, self.heal)
 
     def _isolate_leader(self) -> None:
@@ -165,6 +165,44 @@ class KvCluster(CheckedCluster, StoreNetwork):
         self.block_links(others, [leader.name])
         pause = rng.randrange(SECOND // 5, SECOND)
         self.queue.schedule(pause, self.heal)
+
+    def _split_with_leader(self) -> None:
+        """Partition the leader and one client from all others, in one of two ways that chance
+        rarely produces. The cluster has settled before, and settles again afterwards."""
+        leader, (near, far, *_) = self.leader(), self.clients
+        if leader is None:
+            return
+        self.counters["split with leader"] += 1
+        followers = [name for name in self.member_ids if name != leader.name]
+        self._cut([near.name], followers)
+        self._cut([far.name], [leader.name])
+        if self.queue.rng.random() < 0.5:
+            # The followers store an entry that its leader cannot commit, and the next one does.
+            self.block_links(followers, [leader.name])
+            self._run_request(near, near.make_write("put", b"key 0"))
+        else:
+            # The followers elect another leader at once, while the old one still serves reads.
+            read = PlannedRequest("get", operations.get(b"key 0"), "key 0")
+            leader.pause(MILLISECOND)  # the read then takes a round of heartbeats, not probes
+            self._run_request(near, read)
+            self._cut([leader.name], followers)
+            self._run_request(far, far.make_write("put", b"key 0"))
+            self._run_request(near, read)
+        self.heal()
+        self._settle_by = self.queue.now + LIVENESS_TIMEOUT
+
+    def _cut(self, side: list[str], other_side: list[str]) -> None:
+        """Partition two sides, which see their connections break."""
+        self.block_links(side, other_side)
+        self.block_links(other_side, side)
+        for first, second in product(side, other_side):
+            self.break_connections(first, second)
+
+    def _run_request(self, client: SimulatedClient, request: PlannedRequest) -> None:
+        """Run until a request has its response or has timed out."""
+        client.submit(client.lanes[0], request, SPLIT_TIMEOUT)
+        while not client.idle:
+            self.queue.run_until(self.queue.now + MILLISECOND)
 
     def set_clock_rate(self, name: str, numerator: int, denominator: int) -> None:
         """Set the clock rate of a computer, and record the fastest one: leases expire by the
@@ -198,7 +236,10 @@ class KvCluster(CheckedCluster, StoreNetwork):
     def _check_liveness(self) -> None:
         """Check invariant 9, and invariant 1 at the end. It only applies if a quorum still has its
         data."""
+        self._settle_by = self.faults_end_at + LIVENESS_TIMEOUT
         self._wait_until("all requests have responses", self._all_idle)
+        if not self.counters["no faults"]:
+            self._split_with_leader()
         for number, client in enumerate(self.clients):
             client.submit(client.lanes[0], client.make_write("put", b"last %d" % number))
         self._wait_until("the last puts have responses", self._all_idle)
@@ -221,7 +262,7 @@ class KvCluster(CheckedCluster, StoreNetwork):
 
     def _wait_until(self, description: str, condition: Callable[[], bool]) -> None:
         """Run until the condition holds; invariant 9 sets the deadline."""
-        deadline = self.faults_end_at + LIVENESS_TIMEOUT
+        deadline = self._settle_by
         while not condition():
             if self.queue.now > deadline:
                 raise InvariantViolation(f"9: {description}: not by {deadline} ns; {self.nodes()}")
