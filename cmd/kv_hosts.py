@@ -44,12 +44,16 @@ def print_new_cluster(flags: Namespace, cluster: ClusterFile) -> None:
     from engine.kv.hosts.keys import CLIENT
 
     folders, client = host_folders(cluster), os.path.join(cluster.folder, CLIENT)
+    hosts: dict[str, list[str]] = {}
+    for replica in cluster.replicas:
+        hosts.setdefault(folders[replica.id], []).append(f"{replica.name} at {replica.address}")
+    command = "shards" if cluster.is_sharded else "kv"
     lines = [
-        "Copy each folder to its host, and run `engine kv serve --dir FOLDER` there:",
-        *[f"  {folders[one.id]}\treplica {one.id} at {one.address}" for one in cluster.replicas],
+        f"Copy each folder to its host, and run `engine {command} serve --dir FOLDER` there:",
+        *[f"  {folder}\t{', '.join(replicas)}" for folder, replicas in hosts.items()],
         f"Applications get a copy of {client}, or of `reader` beside it if they only read.",
         "The store answers when all replicas have started:",
-        f"  engine kv status --cluster {shlex.quote(cluster.folder)}",
+        f"  engine {command} status --cluster {shlex.quote(cluster.folder)}",
     ]
     result = {
         "dir": os.path.abspath(cluster.folder),
@@ -75,28 +79,75 @@ def change_hosts(flags: Namespace, endpoints: ClusterEndpoints) -> None:
     else:
         address = parse_address(flags.host) if flags.host else None
         cluster = change_replicas(endpoints, flags.id, address, flags.timeout)
-    new = cluster.replicas[-1] if flags.what in ("add", "replace") else None
-    hosts = ", ".join(dict.fromkeys(one.address.host for one in cluster.replicas if one != new))
-    steps = [f"Copy {cluster.path} into the folders on {hosts}, and into those of applications."]
-    result: dict[str, Any] = {"replicas": [host_json(one) for one in cluster.replicas]}
-    if old is not None and flags.what == "move":
-        target = cluster.replica(old.id).address.host
-        steps.insert(0, f"Stop replica {old.id}, and move its folder with its data to {target}.")
-        steps.append(f"Run `engine kv serve --dir FOLDER` on {target}.")
-    elif old is not None:
-        steps.insert(0, f"Stop replica {old.id} at {old.address}, and move its folder away.")
-    if new is not None:
-        folder = host_folders(cluster)[new.id]
-        result |= host_json(new, folder)
-        steps.append(
-            f"Copy {folder} to {new.address.host}, and run `engine kv serve --dir FOLDER` there: "
-            f"replica {new.id} votes when it has caught up."
+    if flags.what in ("add", "replace"):
+        new = cluster.replicas[-1]
+        print_steps(flags, before, cluster, **host_json(new, host_folders(cluster)[new.id]))
+    else:
+        print_steps(flags, before, cluster)
+
+
+def print_steps(
+    flags: Namespace, before: ClusterFile, cluster: ClusterFile, last: str = "", **result: Any
+) -> None:
+    """Print what the operator has to do on the hosts after a change of the cluster file, and then
+    the step `last`. `result` has further keys for JSON."""
+    from engine.kv.hosts.folders import host_folders
+
+    old = {replica.id: replica for replica in before.replicas}
+    added = [replica for replica in cluster.replicas if replica.id not in old]
+    moved = [one for one in cluster.replicas if one.id in old and one != old[one.id]]
+    removed = old.keys() - {replica.id for replica in cluster.replicas}
+    folders = {number: path for number, path in host_folders(cluster).items() if number not in old}
+    hosts = ", ".join({one.address.host: 0 for one in cluster.replicas if one not in added})
+    copy = f"Copy {cluster.path} into the folders on {hosts}, and into those of applications."
+    steps = [_move_step(old[replica.id], replica) for replica in moved]
+    if cluster.is_sharded:
+        steps += [copy, *[_removal_step(old[number]) for number in sorted(removed)]]
+    else:
+        steps += [*[_removal_step(old[number]) for number in removed], copy]
+    steps += [f"Run `engine kv serve --dir FOLDER` on {one.address.host}." for one in moved]
+    steps += [_start_step(replica, folders[replica.id]) for replica in added]
+    lines = [f"{number}. {step}" for number, step in enumerate(filter(None, (*steps, last)), 1)]
+    replicas = [host_json(one, folders.get(one.id, "")) for one in cluster.replicas]
+    print_result(flags, {"replicas": replicas, **result}, "\n".join(lines))
+
+
+def _move_step(old: HostReplica, new: HostReplica) -> str:
+    if new.group is None:
+        return f"Stop replica {new.id}, and move its folder with its data to {new.address.host}."
+    return (
+        f"Stop `serve` on {old.address.host}. Move its folder to {new.address.host}; or move only "
+        f"{_files(new)} into the folder there, and start it again."
+    )
+
+
+def _removal_step(replica: HostReplica) -> str:
+    if replica.group is None:
+        return f"Stop replica {replica.id} at {replica.address}, and move its folder away."
+    return f"The new file stops {replica.name} at {replica.address}: move {_files(replica)} away."
+
+
+def _files(replica: HostReplica) -> str:
+    return f"data/{replica.id} and keys/replica-{replica.id}.*"
+
+
+def _start_step(replica: HostReplica, folder: str) -> str:
+    host = replica.address.host
+    if replica.group is None:
+        return (
+            f"Copy {folder} to {host}, and run `engine kv serve --dir FOLDER` there: replica "
+            f"{replica.id} votes when it has caught up."
         )
-    lines = [f"{number}. {step}" for number, step in enumerate(steps, 1)]
-    print_result(flags, result, "\n".join(lines))
+    return (
+        f"Start {replica.name} at {replica.address}: `rsync -a --ignore-existing "
+        f"{shlex.quote(folder)}/ {host}:FOLDER`, and `engine shards serve --dir FOLDER` unless "
+        "that runs there already."
+    )
 
 
 def host_json(replica: HostReplica, folder: str = "") -> dict[str, Any]:
     """Return a replica and the folder for its host, if given, for JSON."""
-    known = {"id": replica.id, "member": replica.member, "client": replica.client}
+    known: dict[str, Any] = {"id": replica.id, "member": replica.member, "client": replica.client}
+    if replica.group is not None:
+        known["group"] = replica.group or "controller"
     return known | replica.address._asdict() | ({"dir": os.path.abspath(folder)} if folder else {})

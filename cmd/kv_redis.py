@@ -243,7 +243,9 @@ def _other_members(flags: Namespace) -> Callable[[], Mapping[int, str]]:
             if has_cluster_file(flags.dir):
                 from engine.kv.cluster_file import read_cluster_file
 
-                return {one.member: one.client for one in read_cluster_file(flags.dir).replicas}
+                file = read_cluster_file(flags.dir)
+                part = file.replica(flags.replica).group if file.is_sharded else None
+                return {one.member: one.client for one in file.replicas_of(part)}
             return {replica.member: replica.client for replica in load_cluster(folder)}
         except EngineError:
             return {}  # there is no cluster, or it is being written: the next call tries again

@@ -1,4 +1,4 @@
-"""`engine kv serve`: one replica of the store."""
+"""`engine kv serve`: one replica of the store, or those of a host of a sharded one."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, UsageError
+from engine.kv.store_parts import CONTROLLER, part_label
 from engine_cmd import kv_redis, kv_restart
 from engine_cmd.flags import (
     Parser,
@@ -26,12 +27,18 @@ SNAPSHOT_PAUSE = 3
 """Pause between the parts of a snapshot, relative to the time that a part takes."""
 CACHE_BYTES = 16 << 20
 """Log cache, for followers that lag a little; for others the log is read from disk."""
+DESCRIPTION = """\
+Run the replica in this folder until it is stopped. In the folder of a host of a sharded store, run
+and supervise all replicas of that host; --redis and --health then name the port of group 1, as
+with `engine shards up`."""
 
 
 def serve(argv: list[str]) -> int:
     """run one replica until it is stopped"""
-    parser = kv_parser("serve", "Run the replica in this folder until it is stopped.")
+    parser = kv_parser("serve", DESCRIPTION)
     add_replica_flags(parser)
+    help_text = "on a host of a sharded store: run only this replica, without a supervisor"
+    parser.option("--replica", "ID", help_text, type=non_negative_int, default=0)
     store_flags(parser)
     parent_flag(parser)
     kv_restart.check_flag(parser)
@@ -46,14 +53,15 @@ def serve(argv: list[str]) -> int:
 
     limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
     config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)
-    if flags.force_new_cluster and not flags.check:
-        from engine.kv.admin.force_new_cluster import force_new_store
-        from engine.kv.hosts.force_new_cluster import force_new_host
-
-        (force_new_host if has_cluster_file(flags.dir) else force_new_store)(config)
     if has_cluster_file(flags.dir):
         _serve_host(flags, argv, config)
     else:
+        if flags.replica:
+            raise UsageError(f"--replica is not valid with {flags.dir}, which has no cluster file.")
+        if flags.force_new_cluster and not flags.check:
+            from engine.kv.admin.force_new_cluster import force_new_store
+
+            force_new_store(config)
         if flags.check:  # a host's folder that has lost its cluster file would not start either
             from engine.storage.member_dir import read_member_id
 
@@ -63,7 +71,7 @@ def serve(argv: list[str]) -> int:
 
 
 def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None:
-    """Run the replica in the folder of a host."""
+    """Run the replica or the replicas in the folder of a host."""
     from engine.kv.hosts import replica as host
 
     if given.initial_members or any(given.advertised):
@@ -71,12 +79,31 @@ def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None
             f"--initial and --advertise are not valid with {flags.dir}: its cluster file has the "
             "addresses of all replicas."
         )
-    cluster, replica = host.open_host_folder(flags.dir)
+    if flags.force_new_cluster and not flags.check:
+        from engine.kv.hosts.force_new_cluster import force_new_host
+
+        force_new_host(given)
+    cluster = host.read_host_folder(flags.dir)
+    if cluster.is_sharded and not flags.replica:
+        from engine_cmd.shards_serve import supervise
+
+        supervise(flags, argv, cluster)
+        return
+    replica = host.host_replica(cluster, flags.replica)
     config = host.host_config(cluster, replica, given)
     flags.token = config.token  # the Redis gateway uses the same keys, and the users beside them
-    gateway_factory = kv_redis.gateway_factory(flags)
-    if flags.check or host.prepare_start(cluster, replica, config):
-        kv_restart.serve_restartable(flags, argv, config, gateway_factory)
+    gateway_factory = None if replica.group == CONTROLLER else kv_redis.gateway_factory(flags)
+    if not flags.check:
+        current_file, witness = host.follow_cluster_file(cluster), None
+        if replica.group is not None:
+            from engine.runtime.stderr_log import set_log_name
+            from engine.shards.host_replica import find_witness
+
+            set_log_name(part_label(replica.group))
+            witness = find_witness(current_file, replica)
+        if not host.prepare_start(current_file, replica, config, witness):
+            return
+    kv_restart.serve_restartable(flags, argv, config, gateway_factory)
 
 
 def store_flags(parser: Parser) -> None:

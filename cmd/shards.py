@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from engine_cmd import shards_backup, shards_changes, shards_up
+from engine_cmd import shards_backup, shards_changes, shards_hosts, shards_up
 from engine_cmd.flags import CommandGroup
 from engine_cmd.shards_status import status
 
@@ -14,11 +14,12 @@ examples:
   engine shards join --dir store                           start another group
   engine shards rebalance --dry-run --dir store
   engine shards backup store.backup --dir store
+  engine shards init cluster --hosts db1,db2,db3           for several hosts
 
 DIR can also be the folder of a store that is up under `engine kv up`: it becomes the first group
 and keeps serving.
 """
 
-VERBS = (*shards_up.VERBS, status, *shards_changes.VERBS, *shards_backup.VERBS)
+VERBS = (*shards_up.VERBS, *shards_hosts.VERBS, status, *shards_changes.VERBS, *shards_backup.VERBS)
 SHARDS_COMMANDS = CommandGroup("shards", EXAMPLES, VERBS)
 main = SHARDS_COMMANDS.main

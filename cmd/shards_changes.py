@@ -6,7 +6,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
-from engine_cmd import health_flags, kv_redis
+from engine_cmd import health_flags, kv_redis, shards_hosts
 from engine_cmd.flags import non_negative_int, print_json
 from engine_cmd.shards_flags import configuration_json, open_store, replicas_option, store_parser
 from engine_cmd.shards_up import port_flags
@@ -21,10 +21,13 @@ def join(argv: list[str]) -> int:
     parser = store_parser("join", "Start another group, or let an existing one join again.")
     parser.add_argument("group", metavar="GROUP", nargs="*", type=int)
     replicas_option(parser)
+    shards_hosts.hosts_flag(parser)
     health_flags.group_flag(parser)
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)
     store = open_store(flags)
+    if shards_hosts.create_group(flags, store):
+        return 0
     groups = flags.group or [_create_group(flags, store)]
     for group in groups:
         if group not in store.group_numbers():

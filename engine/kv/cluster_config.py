@@ -229,7 +229,7 @@ def open_or_create(folder: str, replica_count: int) -> tuple[list[ReplicaInfo], 
             f"{folder} has {len(replicas)} replicas, not {replica_count}: add and remove them with "
             "`engine kv member`, or name another folder."
         )
-    _wait_for_old_replicas(replicas)
+    wait_for_old_replicas([replica.folder for replica in replicas])
     is_copy = _is_copy(folder, recorded_identity)
     sockets = None if is_copy else SocketDirectory.acquire(replicas[0].sockets)
     has_moved = sockets is None
@@ -302,14 +302,14 @@ def _is_copy(folder: str, recorded_identity: DirectoryIdentity | None) -> bool:
     return False  # it was moved to another file system
 
 
-def _wait_for_old_replicas(replicas: Sequence[ReplicaInfo]) -> None:
+def wait_for_old_replicas(folders: Sequence[str]) -> None:
     """Wait until the replicas of a killed supervisor have stopped, which they do by themselves.
     Raises RefusedError if one keeps running."""
     deadline, poll = monotonic() + SHUTDOWN_SECONDS, select.poll()
-    for replica in replicas:
+    for folder in folders:
         while True:
             try:
-                DirectoryLock(replica.folder).close()
+                DirectoryLock(folder).close()
             except RefusedError:
                 if monotonic() > deadline:
                     raise

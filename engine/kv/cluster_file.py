@@ -20,6 +20,11 @@ clients and the one after it for operators. `listen`, HOST or HOST:PORT, is opti
 replica listens, if others reach it through another address. `member` is its ID in the Raft group,
 and `key` its public key. Founders form the first group; any other replica waits until the leader
 adds it. `next_id` is the `id` of the next replica, so that those of removed ones are not reused.
+
+Version 2 describes a sharded store, and is used for no other. It adds `next_group` at the top, the
+number of the next group, and to each replica `group`: a number, or "controller". The founders of
+all groups and of the controller start together. Those of a group that was created later, or of a
+controller that replaces a lost one, have `later = true`.
 """
 
 from __future__ import annotations
@@ -30,19 +35,22 @@ import os
 import re
 import stat
 import tomllib
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from engine.errors import NotFoundError, RefusedError, UsageError, unreadable_file
 from engine.kv.cluster_config import CLUSTER_FILE, REPLICAS_MAX
+from engine.kv.store_parts import CONTROLLER, part_name
 from engine.record import Record
 
-VERSION = 1
+VERSION, SHARDED_VERSION = 1, 2
 DEFAULT_PORT = 7000
 PORTS = 3
 """Consecutive ports of a replica: for peers, clients and operators."""
 PORT_MAX = 65536 - PORTS
-FILE_BYTES_MAX = 1 << 16
+FILE_BYTES_MAX = 1 << 18
+GROUP_MAX = (1 << 31) - 1
 HEAD = """\
 # The replicas of a store. After a change, copy this file into the folder of every host and client.
 # A replica uses three ports from `port` on. You may edit `host` and `port`, and add
@@ -60,6 +68,7 @@ _REPLICA_SETTINGS = {
     "key": str,
     "founder": bool,
 }
+_SHARDED_SETTINGS = {"group": int, "later": bool}
 _TYPE_NAMES = {int: "a number", str: "a text in quotes", bool: "true or false", list: "[[replica]]"}
 
 
@@ -79,7 +88,8 @@ class HostAddress(Record):
 
 
 class HostReplica(Record):
-    """A replica in the cluster file."""
+    """A replica in the cluster file. `group` is its part of a sharded store, otherwise None.
+    `later` is set for a founder of a part that is younger than the store."""
 
     id: int
     address: HostAddress
@@ -87,6 +97,13 @@ class HostReplica(Record):
     key: str
     founder: bool = True
     listen: HostAddress | None = None
+    group: int | None = None
+    later: bool = False
+
+    @property
+    def name(self) -> str:
+        """Return the name of the replica, for messages."""
+        return f"replica {self.id}" + ("" if self.group is None else f" of {part_name(self.group)}")
 
     @property
     def peers(self) -> str:
@@ -102,11 +119,35 @@ class HostReplica(Record):
 
 
 class ClusterFile(Record):
-    """Content of the cluster file at `path`."""
+    """Content of the cluster file at `path`. `next_group` is 0 unless the store is sharded."""
 
     path: str
     replicas: tuple[HostReplica, ...]
     next_id: int
+    next_group: int = 0
+
+    @property
+    def is_sharded(self) -> bool:
+        return self.next_group > 0
+
+    @property
+    def groups(self) -> list[int]:
+        """Return the numbers of the groups of a sharded store, in ascending order."""
+        return sorted({replica.group for replica in self.replicas if replica.group})
+
+    @property
+    def client_endpoints(self) -> list[str]:
+        """Return the endpoints of all replicas that have keys of applications."""
+        return [replica.client for replica in self.replicas if replica.group != CONTROLLER]
+
+    def replicas_of(self, part: int | None) -> tuple[HostReplica, ...]:
+        """Return the replicas of a part of a sharded store, or with None those of another store.
+        Raises NotFoundError."""
+        if replicas := tuple([replica for replica in self.replicas if replica.group == part]):
+            return replicas
+        known = ", ".join(map(str, self.groups))
+        reason = f"the groups are {known}" if known else "its store is not sharded"
+        raise NotFoundError(f"{self.path} does not list {part_name(part or 0)}: {reason}.")
 
     @property
     def folder(self) -> str:
@@ -124,10 +165,10 @@ class ClusterFile(Record):
 # --- addresses ------------------------------------------------------------------------------------
 
 
-def parse_hosts(text: str) -> list[HostAddress]:
+def parse_hosts(text: str, *, is_one_group: bool = True) -> list[HostAddress]:
     """Parse `HOST[:PORT],…`. Raises UsageError."""
     addresses = [parse_address(word.strip()) for word in text.split(",")]
-    check_addresses(addresses)
+    (check_addresses if is_one_group else _check_ports)(addresses)
     return addresses
 
 
@@ -163,11 +204,39 @@ def _checked_address(host: str, port: int, *, listens: bool = False) -> HostAddr
 
 def check_addresses(addresses: list[HostAddress]) -> None:
     """Raise UsageError unless the replicas of one cluster can have these addresses."""
-    if not 1 <= len(addresses) <= REPLICAS_MAX:
-        raise UsageError(f"A cluster has 1 to {REPLICAS_MAX} replicas, not {len(addresses)}.")
+    _check_count(len(addresses))
+    _check_ports(addresses)
+
+
+def check_replicas(replicas: Sequence[HostReplica]) -> None:
+    """Raise UsageError unless one cluster file can list these replicas."""
+    for count in Counter([replica.group for replica in replicas]).values() or (0,):
+        _check_count(count)
+    _check_ports([replica.address for replica in replicas])
+
+
+def free_address(first: HostAddress, replicas: Iterable[HostReplica]) -> HostAddress:
+    """Return the first address from this one on whose ports none of the replicas uses. Raises
+    UsageError."""
+    used, address = [replica.address for replica in replicas], first
+    while any(_share_a_port(address, other) for other in used):
+        address = _checked_address(address.host, address.port + 1)
+    return address
+
+
+def _share_a_port(one: HostAddress, other: HostAddress) -> bool:
+    return one.host == other.host and abs(one.port - other.port) < PORTS
+
+
+def _check_count(count: int) -> None:
+    if not 1 <= count <= REPLICAS_MAX:
+        raise UsageError(f"A cluster has 1 to {REPLICAS_MAX} replicas, not {count}.")
+
+
+def _check_ports(addresses: list[HostAddress]) -> None:
     for index, one in enumerate(addresses):
         for other in addresses[:index]:
-            if one.host == other.host and abs(one.port - other.port) < PORTS:
+            if _share_a_port(one, other):
                 raise UsageError(
                     f"The replicas at {other} and {one} would share a port: each uses {PORTS} "
                     f"ports, so give another one, as {one._replace(port=other.port + 10)}."
@@ -217,31 +286,46 @@ def _decode(data: bytes) -> dict[str, Any]:
 def _parse(path: str, document: dict[str, Any]) -> ClusterFile:
     if "version" not in document:
         raise UsageError(f"It does not begin with `version = {VERSION}`: is it a cluster file?")
-    if type(document["version"]) is int and document["version"] != VERSION:
+    version = document["version"]
+    if type(version) is int and version not in (VERSION, SHARDED_VERSION):
         raise UsageError(
-            f"It has version {document['version']!r}; this release reads version {VERSION}."
+            f"It has version {version}; this release reads {VERSION} and {SHARDED_VERSION}."
         )
-    _check_settings(document, {"version": int, "next_id": int, "replica": list}, ("replica",))
+    is_sharded = version == SHARDED_VERSION
+    settings = {"version": int, "next_id": int, "replica": list}
+    _check_settings(document, settings | ({"next_group": int} if is_sharded else {}), ("replica",))
     replicas = []
     for position, table in enumerate(document["replica"], 1):
         try:
-            replicas.append(_parse_replica(table))
+            replicas.append(_parse_replica(table, is_sharded=is_sharded))
         except UsageError as error:
             raise UsageError(f"[[replica]] number {position}: {error}") from None
-    check_addresses([replica.address for replica in replicas])
+    check_replicas(replicas)
     for name in ("id", "member", "key"):
         if len({getattr(replica, name) for replica in replicas}) < len(replicas):
             raise UsageError(
                 f"Two replicas have the same `{name}`: add replicas with `engine kv member add`."
             )
     next_id = max(document.get("next_id", 0), *[replica.id + 1 for replica in replicas])
-    return ClusterFile(path, tuple(replicas), next_id)
+    cluster = ClusterFile(path, tuple(replicas), next_id)
+    if not is_sharded:
+        return cluster
+    if not cluster.groups or all(replica.group for replica in replicas):
+        raise UsageError("It lists no group, or no controller: take it from another host.")
+    return cluster._replace(next_group=max(document.get("next_group", 0), cluster.groups[-1] + 1))
 
 
-def _parse_replica(table: Any) -> HostReplica:
+def _parse_replica(table: Any, *, is_sharded: bool) -> HostReplica:
     if type(table) is not dict:
         raise UsageError("It is not a table.")
-    _check_settings(table, _REPLICA_SETTINGS, ("id", "host", "member", "key", "founder"))
+    settings, required = _REPLICA_SETTINGS, ["id", "host", "member", "key", "founder"]
+    if is_sharded:
+        settings, required = settings | _SHARDED_SETTINGS, [*required, "group"]
+        if (group := table.get("group", 1)) == "controller":
+            table = table | {"group": CONTROLLER}
+        elif type(group) is not int or not 0 < group <= GROUP_MAX:
+            raise UsageError(f'`group` is a positive number or "controller", not {group!a:.40}.')
+    _check_settings(table, settings, required)
     for name in ("id", "member"):
         if not 0 < table[name] < 1 << 63:
             raise UsageError(f"`{name}` is a positive number of 63 bits, not {table[name]}.")
@@ -254,9 +338,8 @@ def _parse_replica(table: Any) -> HostReplica:
     listen = None
     if "listen" in table:
         listen = parse_address(table["listen"], address.port, listens=True)
-    return HostReplica(
-        table["id"], address, table["member"], table["key"], table["founder"], listen
-    )
+    known = table["id"], address, table["member"], table["key"], table["founder"], listen
+    return HostReplica(*known, table.get("group"), table.get("later", False))
 
 
 def _check_settings(table: dict[str, Any], types: dict[str, type], required: Iterable[str]) -> None:
@@ -275,16 +358,21 @@ def _check_settings(table: dict[str, Any], types: dict[str, type], required: Ite
 
 def format_cluster_file(cluster: ClusterFile) -> bytes:
     """Return the text of a cluster file."""
-    lines = [f"{HEAD}version = {VERSION}", f"next_id = {cluster.next_id}"]
+    version = SHARDED_VERSION if cluster.is_sharded else VERSION
+    lines = [f"{HEAD}version = {version}", f"next_id = {cluster.next_id}"]
+    lines += [f"next_group = {cluster.next_group}"] if cluster.is_sharded else []
     for replica in cluster.replicas:
+        group = '"controller"' if replica.group == CONTROLLER else replica.group
         lines += [
             "\n[[replica]]",
             f"id = {replica.id}",
+            *([f"group = {group}"] if cluster.is_sharded else []),
             f'host = "{replica.address.host}"',
             f"port = {replica.address.port}",
             *([f'listen = "{replica.listen}"'] if replica.listen else []),
             f"member = {replica.member}",
             f'key = "{replica.key}"',
             f"founder = {str(replica.founder).lower()}",
+            *(["later = true"] if replica.later else []),
         ]
     return "".join(f"{line}\n" for line in lines).encode()

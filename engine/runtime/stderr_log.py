@@ -15,6 +15,14 @@ STDERR = 2
 REPEAT_SECONDS = 0.0 if os.environ.get("ENGINE_LOG_ALL") == "1" else 10.0
 """Shortest time between two lines of a `ThrottledLog`."""
 
+_name = ""
+
+
+def set_log_name(name: str) -> None:
+    """Begin the text of all further events with `[NAME]`, for processes that share one stderr."""
+    global _name
+    _name = f"[{name}] "
+
 
 def log_line(text: str) -> None:
     """Write `engine: TEXT` as one line on stderr, in one system call. Never raises.
@@ -45,7 +53,7 @@ def log_error(text: str) -> None:
 
 def _log_event(level: str, text: str) -> None:
     now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    log_line(f"{now} {level} {' '.join(text.splitlines())}")
+    log_line(f"{now} {level} {_name}{' '.join(text.splitlines())}")
 
 
 class ThrottledLog:

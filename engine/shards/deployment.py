@@ -13,21 +13,16 @@ from typing import Any, TypeVar
 from engine.errors import ConnectionFailed, EngineError
 from engine.kv.admin.endpoints import ClusterEndpoints
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
+from engine.kv.store_parts import CONTROLLER as CONTROLLER
+from engine.kv.store_parts import part_name as part_name
 from engine.shards.controller import ShardController
 from engine.shards.group_client import GroupClient
 from engine.shards.messages import GroupShards
 
-CONTROLLER = 0
-"""Number of the shard controller among the parts of a store; the groups are numbered from 1."""
 ANSWER_SECONDS = 2.0
 """Time after which a part that has not answered counts as down."""
 
 Answer = TypeVar("Answer")
-
-
-def part_name(part: int) -> str:
-    """Return the name of a group or of the controller, for messages."""
-    return "the shard controller" if part == CONTROLLER else f"group {part}"
 
 
 class Deployment(ABC):

@@ -16,7 +16,13 @@ def find_deployment(
     """Return the sharded store in a folder or a cluster file; None if that is no sharded store.
     Raises EngineError."""
     if has_cluster_file(location):
-        return None
+        from engine.kv.cluster_file import read_cluster_file
+        from engine.kv.hosts.keys import client_keys
+        from engine.shards.host_deployment import HostDeployment
+
+        if not (file := read_cluster_file(location)).is_sharded:
+            return None
+        return HostDeployment(file, {"token": client_keys(file, token), "via": via})
     return local_store.LocalDeployment(location) if local_store.is_sharded(location) else None
 
 

@@ -14,6 +14,8 @@ from engine.errors import UsageError
 from engine.kv.admin.backup import NewCluster, check_new_folder, open_backup
 from engine.kv.admin.revision_bump import bump_revisions
 from engine.kv.cluster_config import ReplicaInfo, create_directory, mark_as_sharded
+from engine.kv.cluster_file import ClusterFile, HostReplica
+from engine.kv.hosts.initial_data import InitialSnapshot
 from engine.kv.sharding import (
     NEWEST_CONFIGURATION,
     GroupEndpoints,
@@ -22,6 +24,7 @@ from engine.kv.sharding import (
     encode_sharding,
 )
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.store_parts import CONTROLLER
 from engine.replica.config import GROUP
 from engine.sansio import Nanos
 from engine.shards import group_snapshot
@@ -60,13 +63,14 @@ def restore(path: str, folder: str, group_count: int = 0, replica_count: int = R
 
 
 class NewShardedStore:
-    """Sharded store in a new folder. Write all shards, then call `finish`; without that it cannot
-    be started. The exit stack closes its files."""
+    """Sharded store in a new folder, or in the folders of the hosts of a new cluster file. Write
+    all shards, then call `finish`; without that it cannot be started. The exit stack closes its
+    files."""
 
     def __init__(
         self,
         stack: ExitStack,
-        folder: str,
+        folder: str | ClusterFile,
         owners: tuple[int, ...],
         groups: Sequence[int],
         replica_count: int,
@@ -74,15 +78,16 @@ class NewShardedStore:
     ) -> None:
         self._owners = owners
 
-        def create(path: str, count: int) -> NewCluster:
+        def create(part: int, count: int) -> NewCluster | InitialSnapshot:
+            if isinstance(folder, ClusterFile):
+                return stack.enter_context(InitialSnapshot(folder, part, FIRST_ENTRY, FIRST_TERM))
+            path = controllers_folder(folder) if part == CONTROLLER else group_folder(folder, part)
             cluster = NewCluster(path, count, FIRST_ENTRY, FIRST_TERM)
             mark_as_sharded(path)
             return stack.enter_context(cluster)
 
-        self._clusters = {
-            group: create(group_folder(folder, group), replica_count) for group in groups
-        }
-        self._controller = create(controllers_folder(folder), min(replica_count, CONTROLLERS_MAX))
+        self._clusters = {group: create(group, replica_count) for group in groups}
+        self._controller = create(CONTROLLER, min(replica_count, CONTROLLERS_MAX))
         endpoints = {group: _endpoints(one.replicas) for group, one in self._clusters.items()}
         controllers = _endpoints(self._controller.replicas).peers
         configuration = ShardConfiguration(0, owners, (0,) * len(owners), endpoints, controllers)
@@ -111,7 +116,7 @@ class NewShardedStore:
             cluster.finish()
 
 
-def _endpoints(replicas: Sequence[ReplicaInfo]) -> GroupEndpoints:
+def _endpoints(replicas: Sequence[ReplicaInfo | HostReplica]) -> GroupEndpoints:
     clients = tuple([replica.client for replica in replicas])
     return GroupEndpoints(clients, tuple([replica.peers for replica in replicas]))
 

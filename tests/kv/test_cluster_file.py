@@ -118,7 +118,7 @@ def test_invalid_hosts_are_refused(hosts: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ("version = 1", "version = 2", "has version 2"),
+        ("version = 1", "version = 3", "has version 3"),
         ("version = 1", "", "does not begin with"),
         ('"db1"', "db1", r"not valid TOML.*line 9"),
         ('host = "db1"', 'hots = "db1"', "number 1: There is no setting 'hots'"),

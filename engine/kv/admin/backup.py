@@ -13,7 +13,7 @@ import os
 import secrets
 import select
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from math import inf
 from time import monotonic, time_ns
 
@@ -34,9 +34,10 @@ from engine.kv.admin.revision_bump import bump_revisions
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import ReplicaInfo, new_cluster, write_cluster
 from engine.kv.cluster_file import ClusterFile, HostAddress
-from engine.kv.hosts.data import founding_configuration, write_first_log
-from engine.kv.hosts.folders import RESTORED, create_cluster, host_folders, new_folder
+from engine.kv.hosts.data import write_first_log
 from engine.kv.hosts.folders import check_new_folder as check_new_folder
+from engine.kv.hosts.folders import create_cluster, new_folder
+from engine.kv.hosts.initial_data import InitialSnapshot
 from engine.kv.socket_directory import remove_socket_directory
 from engine.kv.state.snapshot_codec import HEAD
 from engine.raft.membership import encode_configuration, initial_configuration
@@ -192,18 +193,12 @@ def restore(path: str, folder: str, replica_count: int) -> Sequence[ReplicaInfo]
 def restore_for_hosts(path: str, folder: str, addresses: Sequence[HostAddress]) -> ClusterFile:
     """Create the folders of a new cluster on several hosts, each with the data of a backup. Raises
     EngineError."""
-    with _restoring(path, folder) as (backup, chunks), new_folder(folder), ExitStack() as resources:
-        cluster, writers = create_cluster(folder, addresses), []
-        config = founding_configuration(cluster.replicas)
-        for host_folder in host_folders(cluster).values():
-            os.mkdir(restored := os.path.join(host_folder, RESTORED), 0o700)
-            directory = resources.enter_context(closing(LocalDirectory(restored)))
-            writers.append(SnapshotStore(directory, GROUP).writer(backup.last, backup.term, config))
-        for chunk in chunks:
-            for writer in writers:
-                writer.write(chunk)
-        for writer in writers:
-            writer.finish()
+    with _restoring(path, folder) as (backup, chunks), new_folder(folder):
+        cluster = create_cluster(folder, addresses)
+        with InitialSnapshot(cluster, None, backup.last, backup.term) as snapshot:
+            for chunk in chunks:
+                snapshot.write(chunk)
+            snapshot.finish()
         return cluster
 
 

@@ -56,6 +56,8 @@ class ClusterEndpoints(Record):
     file: ClusterFile | None = None
     leader_timeout: float = 0.0
     """Time for which `wait_for_leader` goes on even if no majority answers."""
+    part: int | None = None
+    """Group or controller, if the cluster file is that of a sharded store."""
 
     def with_timeout(self, timeout: float | None) -> ClusterEndpoints:
         """Return endpoints that wait this long for the leader of a cluster file: a host that does
@@ -129,19 +131,34 @@ class ClusterEndpoints(Record):
             select.poll().poll(POLL_MS)
 
 
+def file_endpoints(
+    file: ClusterFile, part: int | None, connection_options: Mapping[str, Any]
+) -> ClusterEndpoints:
+    """Return the replicas of a part in a cluster file; None for a store that is not sharded. Raises
+    NotFoundError."""
+    replicas = file.replicas_of(part)
+    hosts = [AdminEndpoint(one.id, one.admin, one.member, one.client) for one in replicas]
+    return ClusterEndpoints(tuple(hosts), "", connection_options, file, part=part)
+
+
 def resolve_cluster(
-    cluster: str, token: str | None = None, via: Mapping[str, str] | None = None
+    cluster: str,
+    token: str | None = None,
+    via: Mapping[str, str] | None = None,
+    part: int | None = None,
 ) -> ClusterEndpoints:
     """Resolve the folder of `engine kv up`, a cluster file or its folder, or a list of endpoints:
-    A,B,C. Raises EngineError."""
+    A,B,C. Of the cluster file of a sharded store it returns one part, by default the first group.
+    Raises EngineError."""
     if has_cluster_file(cluster):
         from engine.kv.cluster_file import read_cluster_file
         from engine.kv.hosts.keys import client_keys
 
         file = read_cluster_file(cluster)
-        hosts = [AdminEndpoint(one.id, one.admin, one.member, one.client) for one in file.replicas]
         options = {"token": client_keys(file, token), "via": via}
-        return ClusterEndpoints(tuple(hosts), "", options, file)
+        return file_endpoints(
+            file, next(iter(file.groups), None) if part is None else part, options
+        )
     if "://" not in cluster:
         return ClusterEndpoints(tuple(load_cluster(cluster)), cluster, {})
     addresses = cluster.split(",")

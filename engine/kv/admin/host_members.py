@@ -9,9 +9,14 @@ from __future__ import annotations
 from engine.errors import RefusedError
 from engine.kv.admin import members
 from engine.kv.admin.endpoints import ClusterEndpoints
-from engine.kv.cluster_file import ClusterFile, HostAddress, HostReplica, check_addresses
+from engine.kv.cluster_file import (
+    ClusterFile,
+    HostAddress,
+    HostReplica,
+    check_replicas,
+    free_address,
+)
 from engine.kv.hosts import folders
-from engine.storage.files import remove_tree
 
 
 def change_replicas(
@@ -20,32 +25,26 @@ def change_replicas(
     add_at: HostAddress | None,
     timeout: float | None = members.CHANGE_SECONDS,
 ) -> ClusterFile:
-    """Remove a replica (0: none) and add one (None: none) in one change, and return the new cluster
-    file, in which an added replica is the last. It votes when it has started and caught up. Raises
-    EngineError."""
+    """Remove a replica of a group (0: none) and add one (None: none) in one change, and return the
+    new cluster file, in which an added replica is the last. It votes when it has started and
+    caught up. Raises EngineError."""
     cluster = endpoints.file
     assert cluster is not None
     if remove_id:
         cluster.replica(remove_id)
     kept = [replica for replica in cluster.replicas if replica.id != remove_id]
-    if not kept:
+    if all(replica.group != endpoints.part for replica in kept):
         raise RefusedError(f"Replica {remove_id} is the only one: add another one first.")
-    check_addresses([replica.address for replica in kept] + ([add_at] if add_at else []))
-    _check_members(endpoints, cluster)
-    changed, added, folder = cluster._replace(replicas=tuple(kept)), {}, ""
+    changed, added = cluster._replace(replicas=tuple(kept)), {}
     if add_at is not None:
-        new, pair = folders.new_replica(cluster.next_id, add_at)
-        replicas = (*kept, new._replace(founder=False))
-        changed = cluster._replace(replicas=replicas, next_id=new.id + 1)
-        added, folder = {new.member: new.peers}, folders.create_host_folder(changed, new, pair)
+        address = free_address(add_at, kept) if cluster.is_sharded else add_at
+        new, pair = folders.new_replica(cluster.next_id, address)
+        new = new._replace(founder=False, group=endpoints.part)
+        changed, added = cluster._replace(replicas=(*kept, new), next_id=new.id + 1), {new: pair}
     listed = {replica.member for replica in changed.replicas}
-    try:
-        members.set_members(endpoints, listed, added, timeout)
-    except BaseException:
-        if folder:
-            remove_tree(folder)
-        raise
-    folders.update_cluster(changed)
+    with folders.adding_replicas(changed, added):
+        _check_members(endpoints, cluster)
+        members.set_members(endpoints, listed, {one.member: one.peers for one in added}, timeout)
     return changed
 
 
@@ -66,7 +65,7 @@ def move_replica(cluster: ClusterFile, number: int, address: HostAddress) -> Clu
     address when the replica has started there. Raises EngineError."""
     moved = cluster.replica(number)._replace(address=address, listen=None)
     replicas: list[HostReplica] = [moved if one.id == number else one for one in cluster.replicas]
-    check_addresses([replica.address for replica in replicas])
+    check_replicas(replicas)
     changed = cluster._replace(replicas=tuple(replicas))
     folders.update_cluster(changed)
     return changed

@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import select
 import sys
-from collections.abc import Callable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from time import monotonic
 from typing import IO, TYPE_CHECKING
@@ -68,7 +69,112 @@ class SupervisedReplica:
         self.start_at = now + RESTART_DELAYS[min(len(recent), 3)]
 
 
-class ReplicaSupervisor:
+class ChildSupervisor(ABC):
+    """Starts a process for each replica in `children`, and with `restart` again when it exits."""
+
+    def __init__(self, numbers: Collection[int], *, restart: bool = True) -> None:
+        self.children = {number: SupervisedReplica() for number in numbers}
+        self.restart = restart
+        self._stopping: list[subprocess.Popen[bytes]] = []
+        self._environment = replica_environment()
+
+    @abstractmethod
+    def _spawn(self, number: int, child: SupervisedReplica) -> subprocess.Popen[bytes]:
+        """Start the process of a replica. Raises OSError or EngineError."""
+
+    def _last_error(self, number: int, child: SupervisedReplica) -> str:
+        """Return the error with which a replica has exited, unless that is in this process's
+        log."""
+        return ""
+
+    def _name(self, number: int) -> str:
+        return f"replica {number}"
+
+    def _on_refusal(self, child: SupervisedReplica, now: float) -> None:
+        """Leave a replica down that has refused to run: a restart would fail in the same way."""
+        child.start_at = None
+
+    def check(self) -> float:
+        """Start the replicas that are due and return the seconds until the next check."""
+        now = monotonic()
+        self._stopping = [process for process in self._stopping if process.poll() is None]
+        for number, child in self.children.items():
+            if child.process is not None and child.process.poll() is not None:
+                self._on_exit(number, child, now)
+            if child.start_at is not None and child.start_at <= now:
+                self._start(number, child, now)
+        starts = [child.start_at for child in self.children.values() if child.start_at is not None]
+        return min([CHECK_SECONDS, *[start_at - now for start_at in starts]])
+
+    def _keep_children(self, numbers: Collection[int]) -> None:
+        """Stop all other replicas, and schedule the start of those that are new."""
+        for number in self.children.keys() - set(numbers):
+            process = self.children.pop(number).process
+            if process is not None:
+                process.terminate()
+                self._stopping.append(process)
+        for number in numbers:
+            self.children.setdefault(number, SupervisedReplica())
+
+    def _on_exit(self, number: int, child: SupervisedReplica, now: float) -> None:
+        assert child.process is not None
+        exit_code, child.process = child.process.returncode, None
+        child.exit_code, child.last_error = exit_code, self._last_error(number, child)
+        reason = f"signal {-exit_code}" if exit_code < 0 else f"code {exit_code}"
+        detail = f": {child.last_error}" if exit_code > 0 and child.last_error else ""
+        log = log_error if exit_code else log_warning
+        log(f"{self._name(number)} ended with {reason}{detail}")
+        if exit_code == RefusedError.exit_code:
+            self._on_refusal(child, now)
+        elif self.restart:
+            child.schedule_restart(now)
+
+    def _start(self, number: int, child: SupervisedReplica, now: float) -> None:
+        """Start a replica. If the system lacks resources, the start is retried later."""
+        try:
+            child.process, child.start_at = self._spawn(number, child), None
+            if child.exit_times:
+                log_info(f"{self._name(number)} restarted (pid {child.pid})")
+        except (OSError, EngineError) as error:
+            detail = getattr(error, "strerror", None) or str(error)
+            if detail != child.last_error:
+                log_error(f"{self._name(number)} cannot be started and is retried: {detail}")
+            child.last_error = detail
+            child.schedule_restart(now)
+
+    def wait(self, seconds: float, wakeup_fd: int) -> None:
+        """Wait until a replica exits, `wakeup_fd` is readable, or the time has passed."""
+        poll = select.poll()
+        poll.register(wakeup_fd, select.POLLIN)
+        fds = []
+        for child in self.children.values():
+            if child.process is None:
+                continue
+            try:
+                fds.append(pidfd_open(child.process.pid))
+            except OSError:
+                seconds = min(seconds, 0.2)
+        for fd in fds:
+            poll.register(fd, select.POLLIN)
+        poll.poll(max(0, int(seconds * 1000) + 1))
+        for fd in fds:
+            os.close(fd)
+
+    def stop_children(self) -> None:
+        """Stop all replicas and wait for them."""
+        import subprocess
+
+        self._keep_children(())
+        deadline = monotonic() + SHUTDOWN_SECONDS
+        for process in self._stopping:
+            try:
+                process.wait(max(0.0, deadline - monotonic()))
+            except subprocess.TimeoutExpired:
+                process.kill()
+                process.wait()
+
+
+class ReplicaSupervisor(ChildSupervisor):
     """Supervisor of the replicas in a folder. As a context manager it changes to that folder, and
     stops all replicas at the end."""
 
@@ -97,16 +203,14 @@ class ReplicaSupervisor:
         except BaseException:
             self._lock.close()
             raise
-        self.folder, self.restart = folder, restart
+        super().__init__([replica.id for replica in self.replicas], restart=restart)
+        self.folder = self._path = folder
         self._flags = tuple(flags)
         self._redis_address_of, self._redis_flags_of = redis_address_of, redis_flags_of
         self.redis_addresses: dict[int, str] = {}
         """Addresses for Redis clients by replica id; they do not change while the cluster is up."""
         self._health_address_of = health_address_of
         self.health_addresses: dict[int, str] = {}
-        self.children = {replica.id: SupervisedReplica() for replica in self.replicas}
-        self._stopping: list[subprocess.Popen[bytes]] = []
-        self._environment = replica_environment()
         self._previous_directory = "/"
 
     def __enter__(self) -> ReplicaSupervisor:
@@ -122,19 +226,7 @@ class ReplicaSupervisor:
 
     def close(self) -> None:
         """Stop all replicas and wait for them."""
-        import subprocess
-
-        running = [child.process for child in self.children.values() if child.process is not None]
-        for process in running:
-            process.terminate()
-        deadline = monotonic() + SHUTDOWN_SECONDS
-        for process in (*running, *self._stopping):
-            try:
-                process.wait(max(0.0, deadline - monotonic()))
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
-        self.children.clear()
+        self.stop_children()
         self._sockets.remove()
         self._lock.close()
 
@@ -149,28 +241,14 @@ class ReplicaSupervisor:
         except EngineError as error:
             log_error(f"the set of replicas is unchanged: {error}")
             return
-        for number in self.children.keys() - replicas.keys():
-            process = self.children.pop(number).process
-            if process is not None:
-                process.terminate()
-                self._stopping.append(process)
-        for number in replicas.keys() - self.children.keys():
-            self.children[number] = SupervisedReplica()
+        self._keep_children(replicas)
         self.replicas = list(replicas.values())
 
     def check(self) -> float:
         """Start the replicas that are due and return the seconds until the next check. Raises
         NotFoundError if the folder was removed."""
-        path, now = self._current_path(), monotonic()
-        self._stopping = [process for process in self._stopping if process.poll() is None]
-        for replica in self.replicas:
-            child = self.children[replica.id]
-            if child.process is not None and child.process.poll() is not None:
-                self._on_exit(replica, child, now)
-            if child.start_at is not None and child.start_at <= now:
-                self._start(replica, child, path, now)
-        starts = [child.start_at for child in self.children.values() if child.start_at is not None]
-        return min([CHECK_SECONDS, *[start_at - now for start_at in starts]])
+        self._path = self._current_path()
+        return super().check()
 
     def _current_path(self) -> str:
         """Return the current path of the folder. Raises NotFoundError if it was removed."""
@@ -182,19 +260,6 @@ class ReplicaSupervisor:
                 "`engine kv restore` creates a new store from a backup."
             ) from None
 
-    def _on_exit(self, replica: ReplicaInfo, child: SupervisedReplica, now: float) -> None:
-        assert child.process is not None
-        exit_code, child.process = child.process.returncode, None
-        child.exit_code = exit_code
-        child.last_error = last_error_message(f"{replica.id}.log", child.log_offset)
-        reason = f"signal {-exit_code}" if exit_code < 0 else f"code {exit_code}"
-        detail = f": {child.last_error}" if exit_code > 0 and child.last_error else ""
-        log = log_error if exit_code else log_warning
-        log(f"replica {replica.id} ended with {reason}{detail}")
-        # After a refusal, a restart would fail in the same way.
-        if self.restart and exit_code != RefusedError.exit_code:
-            child.schedule_restart(now)
-
     def reserve_ports(self, replica: ReplicaInfo) -> None:
         """Reserve the TCP ports of a replica, unless that is done. Raises EngineError."""
         if self._redis_address_of is not None and replica.id not in self.redis_addresses:
@@ -202,32 +267,21 @@ class ReplicaSupervisor:
         if self._health_address_of is not None and replica.id not in self.health_addresses:
             self.health_addresses[replica.id] = self._health_address_of(replica)
 
-    def _start(self, replica: ReplicaInfo, child: SupervisedReplica, path: str, now: float) -> None:
-        """Start a replica. If the system lacks resources, the start is retried later."""
+    def _spawn(self, number: int, child: SupervisedReplica) -> subprocess.Popen[bytes]:
         import subprocess
 
-        try:
-            self.reserve_ports(replica)
-            self._sockets.ensure_exists()
-            command = self._command(replica, path)
-            with open_log(f"{replica.id}.log") as log:
-                child.log_offset = log.tell()
-                child.process = subprocess.Popen(
-                    command,
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    env=self._environment,
-                )
-            child.start_at = None
-            if child.exit_times:
-                log_info(f"replica {replica.id} restarted (pid {child.pid})")
-        except (OSError, EngineError) as error:
-            detail = getattr(error, "strerror", None) or str(error)
-            if detail != child.last_error:
-                log_error(f"replica {replica.id} cannot be started and is retried: {detail}")
-            child.last_error = detail
-            child.schedule_restart(now)
+        replica = next(replica for replica in self.replicas if replica.id == number)
+        self.reserve_ports(replica)
+        self._sockets.ensure_exists()
+        command = self._command(replica, self._path)
+        with open_log(f"{number}.log") as log:
+            child.log_offset = log.tell()
+            return subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment
+            )
+
+    def _last_error(self, number: int, child: SupervisedReplica) -> str:
+        return last_error_message(f"{number}.log", child.log_offset)
 
     def _command(self, replica: ReplicaInfo, path: str) -> list[str]:
         command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", "serve"]
@@ -248,24 +302,6 @@ class ReplicaSupervisor:
         if replica.id in self.health_addresses:
             command += ["--health", self.health_addresses[replica.id]]
         return command
-
-    def wait(self, seconds: float, wakeup_fd: int) -> None:
-        """Wait until a replica exits, `wakeup_fd` is readable, or the time has passed."""
-        poll = select.poll()
-        poll.register(wakeup_fd, select.POLLIN)
-        fds = []
-        for child in self.children.values():
-            if child.process is None:
-                continue
-            try:
-                fds.append(pidfd_open(child.process.pid))
-            except OSError:
-                seconds = min(seconds, 0.2)
-        for fd in fds:
-            poll.register(fd, select.POLLIN)
-        poll.poll(max(0, int(seconds * 1000) + 1))
-        for fd in fds:
-            os.close(fd)
 
 
 def replica_environment() -> dict[str, str]:

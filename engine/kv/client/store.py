@@ -409,4 +409,4 @@ def resolve_store(cluster: str | Sequence[str], token: str | None) -> tuple[list
     from engine.kv.hosts.keys import client_keys
 
     file = read_cluster_file(cluster)
-    return [replica.client for replica in file.replicas], client_keys(file, token)
+    return file.client_endpoints, client_keys(file, token)

@@ -3,6 +3,9 @@
 A replica that has a log and no file `first-start` has run before, and starts at once. The file is
 written when the replica has passed the check of `engine.kv.hosts.first_start`, and removed before
 it runs. Its content has no meaning.
+
+All founders of a sharded store take part in one check, so that the other groups notice when all
+replicas of one have lost their data. Those of a later group or controller have a `Witness`.
 """
 
 from __future__ import annotations
@@ -12,23 +15,25 @@ import os
 import secrets
 import zlib
 from collections.abc import Callable, Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
+from typing import Protocol
 
-from engine.errors import EngineError, RefusedError
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
 from engine.kv.cluster_file import ClusterFile, HostReplica
 from engine.kv.hosts.first_start import CHECKED, NEW, RUNNING, FirstStart, GetStartState, StartState
-from engine.kv.hosts.folders import RESTORED
-from engine.raft.membership import encode_configuration, initial_configuration
+from engine.kv.hosts.folders import data_folder, initial_folder
+from engine.kv.store_parts import CONTROLLER
+from engine.raft.membership import decode_configuration, encode_configuration, initial_configuration
 from engine.replica.config import GROUP, ReplicaConfig
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.server_loop import new_incarnation
 from engine.runtime.stderr_log import log_info, log_warning
 from engine.sansio import POLL_BYTES_MAX, POLL_FRAMES_MAX, SECOND, Nanos, Received, Send, peer
 from engine.storage.entries import HardState, SnapshotMarker
-from engine.storage.files import sync_directory, write_atomically
+from engine.storage.files import sync_directory, unlink_if_exists, write_atomically
 from engine.storage.filesystem import Directory, LocalDirectory
-from engine.storage.member_dir import FORCED, MemberDirectory, create_member_dir
+from engine.storage.member_dir import FORCED, MemberDirectory, create_member_dir, read_member_id
 from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import WalConfig, WriteAheadLog
 from engine.wire.endpoint import Listener
@@ -37,6 +42,50 @@ MARKER = "first-start"
 COPY_BYTES = 1 << 20
 REQUEST_INTERVAL: Nanos = SECOND // 20
 FIRST_REPORT, REPORT_INTERVAL = 2 * SECOND, 30 * SECOND
+
+
+class Witness(Protocol):
+    """Other parts of a sharded store, which know whether the founders of a later one have run. Both
+    methods raise ConnectionFailed or OutcomeUnknown if they do not answer."""
+
+    def has_run(self) -> bool:
+        """Return whether one of the founders has run."""
+
+    def record_start(self) -> None:
+        """Record that a founder is about to run."""
+
+
+def check_data(cluster: ClusterFile, replica: HostReplica) -> None:
+    """Raise RefusedError if a replica of a sharded store has the data directory of another one, or
+    has run and lost its own. Nothing is created, since a disk may only be unmounted."""
+    path = data_folder(cluster.folder, replica)
+    has_id = os.path.lexists(os.path.join(path, "member"))
+    if has_id and (member := read_member_id(path)) != replica.member:
+        owners = [one.name for one in cluster.replicas if one.member == member]
+        owner = owners[0] if owners else "a replica that was removed or belongs to another store"
+        raise RefusedError(
+            f"{path} has the data of {owner}, not of {replica.name}: put the right one there."
+        )
+    log = os.path.join(path, "log")
+    has_log = has_id and os.path.isdir(log) and os.listdir(log)
+    is_new = (initial_folder(cluster.folder, replica), os.path.join(path, MARKER))
+    if not has_log and not any(map(os.path.exists, is_new)):
+        raise lost_data_error(replica, path)
+
+
+def lost_data_error(replica: HostReplica, path: str) -> RefusedError:
+    """Return the error for a replica whose data directory is empty although it has run."""
+    if replica.group is None:
+        whole = ""
+    elif replica.group == CONTROLLER:
+        whole = "; if a majority is lost, `engine shards rebuild-controller`"
+    else:
+        whole = f"; if a majority is lost, `engine shards restore FILE --group {replica.group}`"
+    return RefusedError(
+        f"R{replica.name[1:]} has already run, but {path} has none of its data, so it would forget "
+        "its votes and acknowledged writes: put the data back, or run `engine kv member replace "
+        f"{replica.id} {replica.address}` and use the folder that it creates{whole}."
+    )
 
 
 def needs_first_start(config: ReplicaConfig, replica: HostReplica) -> bool:
@@ -62,6 +111,7 @@ def run_first_start(
     member: int,
     config: ReplicaConfig,
     report: Callable[[str], None],
+    witness: Witness | None = None,
 ) -> None:
     """Wait until the other replicas confirm that this one has never run, and create its log.
 
@@ -82,7 +132,7 @@ def run_first_start(
                 has_started = False
                 while not has_started:
                     starter = _Starter(current_file(), member, config.log, member_dir, environment)
-                    has_started = starter.run(current_file, report)
+                    has_started = starter.run(current_file, report, witness)
     except OSError as error:
         raise EngineError(f"{config.folder} cannot be written ({error}): check its disk.") from None
 
@@ -128,15 +178,18 @@ class _Starter:
             raise RefusedError(f"{cluster.path} no longer lists this replica: it was removed.")
         self._cluster, self._replica, self._log_config = cluster, replica, log_config
         self._member_dir, self._environment = member_dir, environment
-        self._others = {one.member: one for one in cluster.replicas if one != replica}
+        self._own_group = cluster.replicas_of(replica.group)
+        together = cluster.replicas if replica.founder and not replica.later else self._own_group
+        self._others = {one.member: one for one in together if one != replica}
         self._marker = os.path.join(member_dir.path, MARKER)
-        self._restored = os.path.join(cluster.folder, RESTORED)
+        self._restored = initial_folder(cluster.folder, replica)
         self._base = self._find_base()
-        members = sorted([one.member for one in cluster.replicas])
+        members = sorted([one.member for one in together])
         self._origin = zlib.crc32(repr((members, self._base.last)).encode())
         stage = CHECKED if replica.founder and os.path.exists(self._marker) else NEW
         self._check = FirstStart(self._others, stage, is_founder=replica.founder)
         self._reported: set[str] = set()
+        self._witness_problem = ""
 
     def _find_base(self) -> SnapshotMarker:
         """Return the beginning of the log: a restored backup, the founders, or nothing."""
@@ -144,27 +197,61 @@ class _Starter:
             with closing(LocalDirectory(path)) as directory:
                 store = SnapshotStore(directory, GROUP)
                 for snapshot in filter(store.verify, store.find()):
+                    if decode_configuration(snapshot.config).member(self._replica.member) is None:
+                        raise RefusedError(
+                            f"{path} has the data of another group than that of "
+                            f"{self._replica.name}: copy the folder again."
+                        )
                     return SnapshotMarker(GROUP, snapshot.last, snapshot.term, snapshot.config)
         if os.path.isdir(self._restored):
             raise RefusedError(f"The backup in {self._restored} is incomplete: copy it again.")
-        config = founding_configuration(self._cluster.replicas) if self._replica.founder else b""
+        config = founding_configuration(self._own_group) if self._replica.founder else b""
         return SnapshotMarker(GROUP, 0, 0, config)
 
-    def run(self, current_file: Callable[[], ClusterFile], report: Callable[[str], None]) -> bool:
+    def _file_shows_earlier_run(self) -> bool:
+        """Return whether the cluster file has a change that needs this founder to have run. Members
+        are only changed in a group that has run, and with it all of its founders."""
+        cluster, own = self._cluster, self._replica
+        if not own.later:
+            founders = [one for one in cluster.replicas if one.founder and not one.later]
+            return len(founders) + 1 != cluster.next_id
+        # A controller that is younger than the group is no witness.
+        controllers = cluster.replicas_of(CONTROLLER) if own.group != CONTROLLER else ()
+        is_younger = any(one.later and one.id > own.id for one in controllers)
+        return is_younger or not all(one.founder for one in self._own_group)
+
+    def _is_witnessed(self, witness: Witness, stage: str) -> bool:
+        """Return whether the witness allows the step to this stage. Raises RefusedError."""
+        try:
+            if stage == RUNNING:
+                witness.record_start()
+            elif witness.has_run():
+                raise lost_data_error(self._replica, self._member_dir.path)
+        except (ConnectionFailed, OutcomeUnknown) as error:
+            self._witness_problem = str(error)
+            return False
+        return True
+
+    def run(
+        self,
+        current_file: Callable[[], ClusterFile],
+        report: Callable[[str], None],
+        witness: Witness | None,
+    ) -> bool:
         """Return True when the replica may run, or False when the cluster file has changed."""
         environment, check = self._environment, self._check
-        founders = [one for one in self._cluster.replicas if one.founder]
-        # Members are only changed in a group that has run, and with it all of its founders.
         if self._replica.founder and check.stage == NEW:
-            check.has_lost_data = len(founders) + 1 != self._cluster.next_id
+            check.has_lost_data = self._file_shows_earlier_run()
         request_at, log_at = 0, environment.now() + FIRST_REPORT
         while current_file().replicas == self._cluster.replicas:
             for event in environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX):
                 if type(event) is Received:
                     self._on_message(event)
             if check.has_lost_data:
-                raise self._lost_data_error()
+                raise lost_data_error(self._replica, self._member_dir.path)
             while (stage := check.next_stage()) != check.stage:
+                if witness is not None and not self._is_witnessed(witness, stage):
+                    break
                 self._record(stage)
                 check.stage = stage
             if check.stage == RUNNING:
@@ -198,26 +285,25 @@ class _Starter:
 
     def _record(self, stage: str) -> None:
         write_atomically(self._marker, b"This replica has not run yet.\n", mode=0o600)
+        sync_directory(self._cluster.folder)
         if self._base.last and os.path.isdir(self._restored):
             for name in os.listdir(self._restored):
                 _move(os.path.join(self._restored, name), f"{self._member_dir.path}/log/{name}")
             sync_directory(f"{self._member_dir.path}/log")
             os.rmdir(self._restored)
         write_first_log(self._member_dir.log, self._log_config, self._base)
+        if self._replica.group is not None:
+            unlink_if_exists(self._restored)
+            with suppress(FileNotFoundError):  # the operator has deleted the empty folder
+                sync_directory(os.path.dirname(self._restored))
         if stage == RUNNING:
             os.unlink(self._marker)
             sync_directory(self._member_dir.path)
 
     def _waiting_text(self) -> str:
         silent = [self._others[member] for member in self._check.awaited()]
+        if self._witness_problem and not silent:
+            return f"first start: waiting for the rest of the store; {self._witness_problem}"
         names = ", ".join(f"replica {one.id} at {one.address}" for one in silent)
         needed = "all other replicas" if self._replica.founder else "the leader and a majority"
         return f"first start: waiting for {needed}" + (f"; no answer from {names}" if names else "")
-
-    def _lost_data_error(self) -> RefusedError:
-        number, address = self._replica.id, self._replica.address
-        return RefusedError(
-            f"Replica {number} has already run, but {self._member_dir.path} has none of its data, "
-            "so it would forget its votes and acknowledged writes: put the data back, or run "
-            f"`engine kv member replace {number} {address}` and use the folder that it creates."
-        )

@@ -9,54 +9,150 @@
 
 A replica adds `data/` (`engine.storage.member_dir`) to its folder at its first start. After
 `engine kv restore` a host's folder also has `restored/`, with the snapshot of the backup.
+
+A host of a sharded store has several replicas, those whose keys are in its folder:
+
+    db1/
+      cluster.toml
+      keys/             the secret keys `replica-1`, `replica-4`, …
+      initial/1 …       until a replica's first start: a directory with its first snapshot, or a
+                        file if it begins without data
+      data/1/ …         from then on: its data directory
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import cycle
 
-from engine.errors import RefusedError
+from engine.errors import RefusedError, UsageError
 from engine.kv.cluster_config import CLUSTER_FILE, create_directory, unusable_directory_error
 from engine.kv.cluster_file import (
     DEFAULT_PORT,
     ClusterFile,
     HostAddress,
     HostReplica,
+    check_replicas,
     format_cluster_file,
+    free_address,
 )
-from engine.kv.hosts.keys import ADMIN, APPLICATION_ROLES, KEYS, REPLICA, key_folder, update_allowed
+from engine.kv.hosts.keys import (
+    ADMIN,
+    APPLICATION_ROLES,
+    KEYS,
+    REPLICA,
+    host_keys,
+    key_folder,
+    key_name,
+    update_allowed,
+)
+from engine.kv.store_parts import CONTROLLER
 from engine.storage.files import remove_tree, sync_directory, write_atomically
 from engine.storage.member_dir import MEMBER_BITS
 from engine.wire import keyring
 
-DATA, RESTORED = "data", "restored"
+DATA, RESTORED, INITIAL = "data", "restored", "initial"
+DEFAULT_REPLICAS = 3
+"""Replicas of each group of a sharded store by default, and of its controller at most."""
 ALLOWED_HEAD = """\
 # Allowed keys. The lines of replica-1, replica-2, … follow cluster.toml; change others with
 # `engine keys allow` and `engine keys revoke`.
 """
 
+_NO_SNAPSHOT = b"This replica has not run yet, and begins without data.\n"
+
 KeyPair = tuple[str, str]
 """Public and secret key."""
 
 
-def create_cluster(folder: str, addresses: Sequence[HostAddress]) -> ClusterFile:
-    """Create the operator's folder, with those of the hosts and the clients in it. Raises
-    RefusedError if it is not empty, or UsageError."""
-    created = [new_replica(number, address) for number, address in enumerate(addresses, 1)]
-    replicas = tuple([replica for replica, _ in created])
-    cluster = ClusterFile(os.path.join(folder, CLUSTER_FILE), replicas, len(replicas) + 1)
+def create_cluster(
+    folder: str, addresses: Sequence[HostAddress], group_count: int = 0, replica_count: int = 0
+) -> ClusterFile:
+    """Create the operator's folder, with those of the hosts and the clients in it. With groups the
+    store is sharded, and each of its parts needs an `InitialSnapshot`. Raises RefusedError if the
+    folder is not empty, or UsageError."""
+    replicas: list[HostReplica] = []
+    hosts: dict[HostAddress, dict[HostReplica, KeyPair]] = {address: {} for address in addresses}
+    for part, address in _place_replicas(addresses, group_count, replica_count):
+        replica, pair = new_replica(len(replicas) + 1, free_address(address, replicas))
+        replicas.append(replica := replica._replace(group=part))
+        hosts[address][replica] = pair
+    path, next_group = os.path.join(folder, CLUSTER_FILE), group_count and group_count + 1
+    cluster = ClusterFile(path, tuple(replicas), len(replicas) + 1, next_group)
     pairs = {role: keyring.new_key_pair() for role in (ADMIN, *APPLICATION_ROLES)}
     users = [keyring.Allowed(role, public, role) for role, (public, _) in pairs.items()]
     allowed = ALLOWED_HEAD + "".join(f"{user.line}\n" for user in users)
     with new_folder(folder):
-        _write_folder(cluster, folder, ADMIN, pairs[ADMIN], allowed)
+        _write_folder(cluster, folder, {ADMIN: pairs[ADMIN]}, allowed)
         for role in APPLICATION_ROLES:
-            _write_folder(cluster, os.path.join(folder, role), role, pairs[role], ALLOWED_HEAD)
-        for replica, pair in created:
-            create_host_folder(cluster, replica, pair)
+            _write_folder(cluster, os.path.join(folder, role), {role: pairs[role]}, ALLOWED_HEAD)
+        for address, own in hosts.items():
+            _create_host_folder(cluster, _folder_name(address), own)
     return cluster
+
+
+def _place_replicas(
+    addresses: Sequence[HostAddress], group_count: int, replica_count: int
+) -> list[tuple[int | None, HostAddress]]:
+    """Return the part and the host of each replica of a new store. The parts of a sharded one take
+    the hosts in turn. Raises UsageError."""
+    if not group_count:
+        return [(None, address) for address in addresses]
+    replica_count = replica_count or min(len(addresses), DEFAULT_REPLICAS)
+    if replica_count > len(addresses):
+        raise UsageError(
+            f"A group of {replica_count} replicas needs as many hosts, not {len(addresses)}."
+        )
+    parts = [group for group in range(1, group_count + 1) for _ in range(replica_count)]
+    parts += [CONTROLLER] * min(replica_count, DEFAULT_REPLICAS)
+    if len(parts) < len(addresses):
+        raise UsageError(
+            f"{addresses[len(parts)]} would have no replica: name fewer hosts, or give more "
+            "--groups or --replicas."
+        )
+    return list(zip(parts, cycle(addresses)))
+
+
+@contextmanager
+def new_group(
+    cluster: ClusterFile, part: int, addresses: Sequence[HostAddress] | None = None
+) -> Iterator[ClusterFile]:
+    """Provide a cluster file in which a part of a sharded store has new founders, by default at the
+    addresses of the replicas that they replace. Raises EngineError.
+
+    The block has their folders, and may write an `InitialSnapshot`. At its end the cluster file is
+    written; after an error the folders are removed.
+    """
+    addresses = addresses or [replica.address for replica in cluster.replicas_of(part)]
+    replicas = [replica for replica in cluster.replicas if replica.group != part]
+    created = {}
+    for number, address in enumerate(addresses, cluster.next_id):
+        replica, pair = new_replica(number, free_address(address, replicas))
+        replicas.append(replica := replica._replace(group=part, later=True))
+        created[replica] = pair
+    next_id, next_group = cluster.next_id + len(created), max(cluster.next_group, part + 1)
+    changed = ClusterFile(cluster.path, tuple(replicas), next_id, next_group)
+    with adding_replicas(changed, created):
+        yield changed
+
+
+@contextmanager
+def adding_replicas(cluster: ClusterFile, added: Mapping[HostReplica, KeyPair]) -> Iterator[None]:
+    """Create a folder for each added replica of a changed cluster file, and write that file at the
+    end of the block. After an error the folders are removed. Raises EngineError."""
+    check_replicas(cluster.replicas)
+    folders = []
+    try:
+        for replica, pair in added.items():
+            folders.append(create_host_folder(cluster, replica, pair))
+        yield
+    except BaseException:
+        for folder in folders:
+            remove_tree(folder)
+        raise
+    update_cluster(cluster)
 
 
 def check_new_folder(folder: str) -> None:
@@ -91,29 +187,47 @@ def new_replica(number: int, address: HostAddress) -> tuple[HostReplica, KeyPair
 
 
 def create_host_folder(cluster: ClusterFile, replica: HostReplica, pair: KeyPair) -> str:
-    """Create the folder of a host in the operator's folder, and return its path. It allows the
-    same keys as the operator's folder. Raises EngineError."""
-    host, port = replica.address
-    name = host.replace(":", "_") + ("" if port == DEFAULT_PORT else f"-{port}")
+    """Create the folder for the host of one replica in the operator's folder, and return its path.
+    It allows the same keys as the operator's folder. Raises EngineError."""
+    name = _folder_name(replica.address)
+    if replica.group is not None:
+        name = f"{_folder_name(HostAddress(replica.address.host))}-{key_name(replica)}"
+    return _create_host_folder(cluster, name, {replica: pair})
+
+
+def _folder_name(address: HostAddress) -> str:
+    host, port = address
+    return host.replace(":", "_") + ("" if port == DEFAULT_PORT else f"-{port}")
+
+
+def _create_host_folder(
+    cluster: ClusterFile, name: str, replicas: Mapping[HostReplica, KeyPair]
+) -> str:
     while os.path.lexists(folder := os.path.join(cluster.folder, name)):
-        name += f"-{replica.id}"
+        name += f"-{next(iter(replicas)).id}"
     allowed = keyring.read_public(os.path.join(key_folder(cluster), keyring.ALLOWED))
     with new_folder(folder):
-        _write_folder(cluster, folder, REPLICA, pair, allowed)
+        pairs = {key_name(replica): pair for replica, pair in replicas.items()}
+        _write_folder(cluster, folder, pairs, allowed)
+        if cluster.is_sharded:
+            os.mkdir(os.path.join(folder, INITIAL), 0o700)
+            for replica in replicas:
+                write_atomically(initial_folder(folder, replica), _NO_SNAPSHOT, mode=0o600)
+            sync_directory(folder)
     return folder
 
 
 def _write_folder(
-    cluster: ClusterFile, folder: str, role: str, pair: KeyPair, allowed: str
+    cluster: ClusterFile, folder: str, pairs: Mapping[str, KeyPair], allowed: str
 ) -> None:
     keys = os.path.join(folder, KEYS)
     for path in (folder, keys):
         os.makedirs(path, 0o700, exist_ok=True)
-    for name, content in (
-        (role + keyring.PUBLIC, keyring.format_key("public", role, pair[0])),
-        (role + keyring.SECRET, keyring.format_key("secret", role, pair[1])),
-        (keyring.ALLOWED, allowed.encode()),
-    ):
+    files = {keyring.ALLOWED: allowed.encode()}
+    for name, (public, secret) in pairs.items():
+        files[name + keyring.PUBLIC] = keyring.format_key("public", name, public)
+        files[name + keyring.SECRET] = keyring.format_key("secret", name, secret)
+    for name, content in files.items():
         write_atomically(os.path.join(keys, name), content, mode=0o600)
     _write_copy(cluster, os.path.join(folder, CLUSTER_FILE))
 
@@ -129,7 +243,7 @@ def update_cluster(cluster: ClusterFile) -> None:
     try:
         _write_copy(cluster, cluster.path)
         applications = [os.path.join(cluster.folder, role) for role in APPLICATION_ROLES]
-        for folder in filter(os.path.isdir, (*applications, *host_folders(cluster).values())):
+        for folder in filter(os.path.isdir, {*applications, *host_folders(cluster).values()}):
             _write_copy(cluster, os.path.join(folder, CLUSTER_FILE))
     except OSError as error:
         raise unusable_directory_error(cluster.folder, error) from None
@@ -141,16 +255,29 @@ def host_folders(cluster: ClusterFile) -> dict[int, str]:
     folders = {}
     for name in sorted(os.listdir(cluster.folder)):
         folder = os.path.join(cluster.folder, name)
-        if os.path.exists(os.path.join(folder, KEYS, REPLICA + keyring.PUBLIC)):
-            folders[ids.get(replica_key(folder), 0)] = folder
+        for key in host_keys(folder):
+            folders[ids.get(replica_key(folder, key), 0)] = folder
     return {
         replica.id: folders[replica.id] for replica in cluster.replicas if replica.id in folders
     }
 
 
-def replica_key(folder: str) -> str:
-    """Return the public key in the folder of a host. Raises NotFoundError or RefusedError."""
-    path = os.path.join(folder, KEYS, REPLICA + keyring.PUBLIC)
+def data_folder(folder: str, replica: HostReplica) -> str:
+    """Return the data directory of a replica in the folder of its host."""
+    path = os.path.join(folder, DATA)
+    return path if replica.group is None else os.path.join(path, str(replica.id))
+
+
+def initial_folder(folder: str, replica: HostReplica) -> str:
+    """Return the directory with the first snapshot of a replica in the folder of its host."""
+    if replica.group is None:
+        return os.path.join(folder, RESTORED)
+    return os.path.join(folder, INITIAL, str(replica.id))
+
+
+def replica_key(folder: str, name: str = REPLICA) -> str:
+    """Return a public key in the folder of a host. Raises NotFoundError or RefusedError."""
+    path = os.path.join(folder, KEYS, name + keyring.PUBLIC)
     try:
         return keyring.parse_key(keyring.read_public(path), "public")[1]
     except keyring.KeyFileError as error:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from engine.kv.admin.force_new_cluster import force_new_store
+from engine.kv.admin.force_new_cluster import force_new_store, sharded_store_error
 from engine.kv.hosts.folders import update_cluster
-from engine.kv.hosts.replica import host_config, open_host_folder
+from engine.kv.hosts.replica import host_config, host_replica, read_host_folder
 from engine.replica.config import ReplicaConfig
 from engine.replica.force_new_cluster import no_data_error
 from engine.runtime.stderr_log import log_warning
@@ -16,7 +16,10 @@ def force_new_host(given: ReplicaConfig) -> None:
     """Make the replica in the folder of a host the only voter of a new group, and the only replica
     in its cluster file. After a crash between the two, a second call completes the file. Raises
     EngineError."""
-    cluster, replica = open_host_folder(given.folder)
+    cluster = read_host_folder(given.folder)
+    if cluster.is_sharded:
+        raise sharded_store_error()
+    replica = host_replica(cluster)
     config = host_config(cluster, replica, given)
     if not os.path.isdir(config.folder):
         raise no_data_error(given.folder)

@@ -27,6 +27,7 @@ APPLICATION_ROLES = (CLIENT, READER)
 LOCK_SECONDS = 10.0
 
 _REPLICA_LINE = re.compile(r"replica \S+ replica-[0-9]+( .*)?")
+_REPLICA_KEY = re.compile(r"(replica(-[1-9][0-9]*)?)\.secret")
 
 
 def key_folder(cluster: ClusterFile) -> str:
@@ -39,7 +40,7 @@ def client_keys(cluster: ClusterFile, given: str | None) -> str:
     beside the cluster file, which take precedence over `$ENGINE_KEYS`. Raises EngineError."""
     folder = key_folder(cluster)
     is_default = given is None or given == os.environ.get("ENGINE_KEYS")
-    if is_default and os.path.isdir(folder) and not has_key(cluster, REPLICA):
+    if is_default and os.path.isdir(folder) and not host_keys(cluster.folder):
         update_allowed(cluster)
         own = [role for role in (ADMIN, *APPLICATION_ROLES) if has_key(cluster, role)]
         return os.path.join(folder, own[0]) if own else folder
@@ -51,6 +52,20 @@ def client_keys(cluster: ClusterFile, given: str | None) -> str:
     if os.path.abspath(given if os.path.isdir(given) else os.path.dirname(given)) == folder:
         update_allowed(cluster)
     return given
+
+
+def key_name(replica: HostReplica) -> str:
+    """Return the name of a replica's key files. A host of a sharded store has several replicas."""
+    return REPLICA if replica.group is None else f"{REPLICA}-{replica.id}"
+
+
+def host_keys(folder: str) -> list[str]:
+    """Return the names of the replicas' secret keys in a folder; it is a host's if there is one."""
+    try:
+        names = sorted(os.listdir(os.path.join(folder, KEYS)))
+    except OSError:
+        return []
+    return [match[1] for match in map(_REPLICA_KEY.fullmatch, names) if match]
 
 
 def has_key(cluster: ClusterFile, role: str) -> bool:

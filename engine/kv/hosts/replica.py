@@ -12,9 +12,9 @@ from functools import partial
 
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.kv.cluster_file import ClusterFile, HostAddress, HostReplica, read_cluster_file
-from engine.kv.hosts.data import needs_first_start, run_first_start
-from engine.kv.hosts.folders import DATA, replica_key
-from engine.kv.hosts.keys import REPLICA, has_key, key_folder, update_allowed
+from engine.kv.hosts.data import Witness, check_data, needs_first_start, run_first_start
+from engine.kv.hosts.folders import data_folder, replica_key
+from engine.kv.hosts.keys import REPLICA, host_keys, key_folder, key_name, update_allowed
 from engine.replica.config import ReplicaConfig
 from engine.replica.reporting import reporting
 from engine.runtime.health import start_thread
@@ -25,23 +25,45 @@ from engine.wire.keyring import file_fingerprint
 RELOAD_SECONDS = 0.25
 
 
-def open_host_folder(folder: str) -> tuple[ClusterFile, HostReplica]:
-    """Return the cluster file in the folder of a host, and the replica whose key the folder has.
-    Raises EngineError."""
+def read_host_folder(folder: str) -> ClusterFile:
+    """Return the cluster file in the folder of a host, and allow the keys in it. Raises
+    EngineError."""
     cluster = read_cluster_file(folder)
-    if not has_key(cluster, REPLICA):
+    if not host_keys(cluster.folder):
         raise UsageError(
-            f"{folder} is not the folder of a host: `engine kv init` has created one for each "
-            "host, with its name, inside the cluster's folder."
+            f"{folder} is not the folder of a host: `engine "
+            f"{'shards' if cluster.is_sharded else 'kv'} init` has created one for each host, with "
+            "its name, inside the cluster's folder."
         )
     update_allowed(cluster)
-    key = replica_key(folder)
-    for replica in cluster.replicas:
-        if replica.key == key:
-            return cluster, replica
+    return cluster
+
+
+def open_host_folder(folder: str) -> tuple[ClusterFile, HostReplica]:
+    """Return the cluster file in the folder of a host, and its only replica. Raises EngineError."""
+    cluster = read_host_folder(folder)
+    return cluster, host_replica(cluster)
+
+
+def host_replica(cluster: ClusterFile, number: int = 0) -> HostReplica:
+    """Return the replica of the host beside a cluster file; in a sharded store that with this id.
+    Raises EngineError."""
+    if number and not cluster.is_sharded:
+        raise UsageError(f"{cluster.folder} has a single replica: start it without --replica.")
+    return replica_of_key(cluster, f"{REPLICA}-{number}" if number else REPLICA)
+
+
+def replica_of_key(cluster: ClusterFile, name: str) -> HostReplica:
+    """Return the replica whose key has this name beside the cluster file. Raises EngineError."""
+    if name in host_keys(cluster.folder):
+        key = replica_key(cluster.folder, name)
+        for replica in cluster.replicas:
+            if (replica.key, key_name(replica)) == (key, name):
+                return replica
+    where = key_folder(cluster) + ("" if name == REPLICA else f"/{name}.secret")
     raise RefusedError(
-        f"{cluster.path} has no replica with the key in {key_folder(cluster)}: the replica was "
-        "removed, or the file is outdated or belongs to another cluster."
+        f"{cluster.path} has no replica with the key in {where}: the replica was removed, or the "
+        "file is outdated or belongs to another cluster."
     )
 
 
@@ -50,30 +72,42 @@ def host_config(cluster: ClusterFile, replica: HostReplica, given: ReplicaConfig
     those for which it listens by default."""
     peers, clients, admin = listen_address(replica).endpoints
     return given._replace(
-        folder=os.path.join(cluster.folder, DATA),
+        folder=data_folder(cluster.folder, replica),
         peers=given.peers or peers,
         clients=given.clients or clients,
         admin=given.admin or admin,
         advertised=(replica.peers, replica.client, replica.admin),
-        initial_members={one.member: one.peers for one in cluster.replicas},
-        token=os.path.join(key_folder(cluster), REPLICA),
+        initial_members={one.member: one.peers for one in cluster.replicas_of(replica.group)},
+        token=os.path.join(key_folder(cluster), key_name(replica)),
         has_log=True,
     )
 
 
-def prepare_start(cluster: ClusterFile, replica: HostReplica, config: ReplicaConfig) -> bool:
-    """Follow changes of the cluster file from now on, and wait for the other replicas if this is
-    the first start. Return False if a signal has ended the wait. Raises EngineError."""
+def follow_cluster_file(cluster: ClusterFile) -> Callable[[], ClusterFile]:
+    """Follow changes of the cluster file from now on, and return a function for its content."""
     versions = deque([cluster], maxlen=1)
     path = os.path.abspath(cluster.path)
     start_thread("cluster file", partial(_follow_cluster_file, path, versions.append))
+    return lambda: versions[0]
+
+
+def prepare_start(
+    current_file: Callable[[], ClusterFile],
+    replica: HostReplica,
+    config: ReplicaConfig,
+    witness: Witness | None = None,
+) -> bool:
+    """Wait for the other replicas if this is the first start. Return False if a signal has ended
+    the wait. Raises EngineError."""
+    if replica.group is not None:
+        check_data(current_file(), replica)
     if not needs_first_start(config, replica):
         return True
     try:
         with Termination(), reporting(config, "first start") as reports:
             reports.systemd.ready()  # or `systemctl start` would wait for the other hosts
             report = partial(reports.health.report, False)
-            run_first_start(lambda: versions[0], replica.member, config, report)
+            run_first_start(current_file, replica.member, config, report, witness)
     except KeyboardInterrupt:
         return False
     return True

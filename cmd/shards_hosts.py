@@ -1,0 +1,88 @@
+"""A sharded store on several hosts: `engine shards init` and `serve`, and further groups."""
+
+from __future__ import annotations
+
+import shlex
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine_cmd import kv_serve
+from engine_cmd.flags import Parser, int_between
+from engine_cmd.kv_hosts import print_new_cluster, print_steps
+from engine_cmd.shards_flags import SHARDS
+
+if TYPE_CHECKING:
+    from engine.shards.deployment import Deployment
+
+GROUPS, GROUPS_MAX = 2, 100
+
+
+def init(argv: list[str]) -> int:
+    """create the cluster file, keys and folders for several hosts"""
+    from engine.kv.sharding import SHARDS_MAX
+
+    description = "Create the cluster file, keys, and a folder to copy to each host."
+    parser = Parser(prog="engine shards init", description=description)
+    parser.positional("dir", "DIR", "a new folder")
+    hosts_flag(parser, required=True)
+    help_text = f"number of groups (default: {GROUPS})"
+    parser.option("--groups", "N", help_text, type=int_between(1, GROUPS_MAX), default=GROUPS)
+    help_text = "replicas of each group, 1 to 9 (default: 3, or one on each host if they are fewer)"
+    parser.option("--replicas", "N", help_text, type=int_between(1, 9), default=0)
+    help_text = f"number of shards, which cannot be changed (default: {SHARDS})"
+    parser.option("--shards", "N", help_text, type=int_between(1, SHARDS_MAX), default=SHARDS)
+    parser.flag("--json", "print one JSON object, also for errors")
+    flags = parser.parse_args(argv)
+    if flags.groups > flags.shards:
+        parser.error(f"{flags.groups} groups need at least as many --shards, not {flags.shards}")
+    from engine.kv.cluster_file import parse_hosts
+    from engine.shards.host_store import create_store
+
+    hosts = parse_hosts(flags.hosts, is_one_group=False)
+    cluster = create_store(flags.dir, hosts, flags.groups, flags.replicas, flags.shards)
+    print_new_cluster(flags, cluster)
+    return 0
+
+
+def serve(argv: list[str]) -> int:
+    """run the replicas of a host until they are stopped; the same as `engine kv serve`"""
+    return kv_serve.serve(argv)
+
+
+def hosts_flag(parser: Parser, *, required: bool = False) -> None:
+    help_text = (
+        "name, IPv4 or [IPv6] address of each host; its replicas use three ports each, from PORT "
+        "on (default: 7000)"
+    )
+    parser.option("--hosts", "HOST[:PORT],…", help_text, required=required)
+
+
+def create_group(flags: Namespace, store: Deployment) -> bool:
+    """Create the folders of another group and print the remaining steps, if the store has a
+    cluster file; return whether it has. Raises EngineError."""
+    from engine.kv.cluster_file import parse_hosts
+    from engine.shards.host_deployment import HostDeployment
+
+    if not isinstance(store, HostDeployment):
+        if flags.hosts is not None:
+            raise UsageError(
+                f"The groups of {flags.dir} run on this machine: hosts need `engine shards init`."
+            )
+        return False
+    if flags.group and flags.hosts is not None:
+        raise UsageError("--hosts creates a group with a new number: give it without GROUP.")
+    if flags.group:
+        return False
+    if flags.hosts is None or flags.redis is not None or flags.health is not None:
+        raise UsageError(
+            f"A new group of {flags.dir} needs --hosts, one for each replica; --redis and --health "
+            "are flags of `serve` there."
+        )
+    before, group = store.file, store.add_group(parse_hosts(flags.hosts))
+    last = f"Run `engine shards join {group} --cluster {shlex.quote(flags.dir)}`: it gets shards."
+    print_steps(flags, before, store.file, last, group=group)
+    return True
+
+
+VERBS = (init, serve)
