@@ -1,6 +1,7 @@
 """Helpers of all tests: test sizes, timeouts, and commands in processes of their own.
 
-`ENGINE_DOSE=full` (`make soak`) selects the large size of property tests, seeds and repetitions.
+`ENGINE_DOSE=full` (`make soak`) selects all cases, and the large size of property tests, seeds and
+repetitions, but at most `ENGINE_SOAK_FACTOR` times that of CI; `inf` lifts this limit.
 `ENGINE_TIME_FACTOR=3` triples every timeout, for a slow or busy computer. No test passes because of
 a timeout, which only limits how long it waits before it fails.
 """
@@ -24,6 +25,7 @@ from engine.errors import EngineError
 T = TypeVar("T")
 
 TIME_FACTOR = float(os.environ.get("ENGINE_TIME_FACTOR", "1"))
+SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "10"))
 REPORT_LINES = pytest.StashKey[list[str]]()
 """Lines for the end of the test report, in the stash of pytest's configuration: figures that are
 shown even if nothing failed."""
@@ -31,11 +33,15 @@ IN_CI = bool(os.environ.get("CI"))
 
 
 def ci_or_full(ci: T, full: T) -> T:
-    """Return `ci` in a normal run, `full` in a soak."""
+    """Return `ci` in a normal run, `full` in a soak; a number grows by at most `SOAK_FACTOR`."""
     name = os.environ.get("ENGINE_DOSE", "ci")
     if name not in ("ci", "full"):
         raise pytest.UsageError(f"ENGINE_DOSE={name}: it is ci or full")
-    return full if name == "full" else ci
+    if name == "ci":
+        return ci
+    if type(ci) in (int, float) and type(full) in (int, float) and 0 < ci * SOAK_FACTOR < full:
+        return type(full)(ci * SOAK_FACTOR)
+    return full
 
 
 def scaled_timeout(seconds: float) -> float:

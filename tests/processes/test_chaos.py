@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import REPORT_LINES, TIME_FACTOR, ci_or_full, eventually
+from support import REPORT_LINES, SOAK_FACTOR, TIME_FACTOR, ci_or_full, eventually
 
 from engine.errors import EngineError
 from engine.testing.chaos.fault_plan import (
@@ -34,7 +34,7 @@ from engine.verify.store_model import StoreModel
 
 pytestmark = pytest.mark.processes
 
-SECONDS = ci_or_full(0.0, 1800.0)
+SECONDS = ci_or_full(0.0, min(1800.0, 10 * SOAK_FACTOR))
 """Duration of a soak test. In CI the plan is played to its end, however long that takes."""
 FAULT_SECONDS_MAX = ci_or_full(0.6, 3.0)
 FAULT_KINDS_MIN = ci_or_full(15, 23)
