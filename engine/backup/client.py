@@ -96,7 +96,7 @@ class StoreCall(RetryingCall):
 
 
 class Store(Client):
-    """A connection to a primary/backup store; for one thread, and a context manager.
+    """A connection to a primary/backup store; a context manager. Threads take turns.
 
     `views` is the address of the view service. `timeout` in seconds, None for no limit. Methods
     raise OutcomeUnknown (timeout, but it may have been executed), ConnectionFailed (no server was
@@ -129,4 +129,5 @@ class Store(Client):
         self._run(messages.APPEND, key, value)
 
     def _run(self, verb: str, key: str, value: str = "") -> Any:
-        return self._runner.run(self._state.call(verb, key, value, self._runner.timeout_ns))
+        with self._runner.turn():  # requests must be sent in the order of their IDs
+            return self._runner.run(self._state.call(verb, key, value, self._runner.timeout_ns))

@@ -128,7 +128,7 @@ class OperationCall(RetryingCall):
 
 
 class Locks(Client):
-    """A connection to a lock service; for one thread, and a context manager.
+    """A connection to a lock service; a context manager. Threads take turns.
 
     `servers`: the primary's address, then the backup's. `timeout` in seconds, None for no limit.
     Methods raise OutcomeUnknown (timeout, but it may have been executed), ConnectionFailed (no
@@ -151,8 +151,10 @@ class Locks(Client):
 
     def acquire(self, name: str) -> bool:
         """Take the lock. Returns False if it is held; this does not wait."""
-        return bool(self._runner.run(self._state.acquire(name, self._runner.timeout_ns)))
+        with self._runner.turn():
+            return bool(self._runner.run(self._state.acquire(name, self._runner.timeout_ns)))
 
     def release(self, name: str) -> bool:
         """Free the lock, even one that another client took. Returns False if it was free."""
-        return bool(self._runner.run(self._state.release(name, self._runner.timeout_ns)))
+        with self._runner.turn():
+            return bool(self._runner.run(self._state.release(name, self._runner.timeout_ns)))

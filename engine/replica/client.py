@@ -146,7 +146,7 @@ class LeaderCall(RetryingCall):
 
 
 class CommandClient(Client):
-    """Client of a replica group; a context manager, for use by one thread.
+    """Client of a replica group; a context manager. Threads take turns.
 
     `servers` are the client endpoints of the replicas. `timeout` is in seconds, None to wait
     forever. `token` is a token file or a key directory, for TCP. Methods raise OutcomeUnknown if
@@ -168,10 +168,6 @@ class CommandClient(Client):
         """Return the number of commands, including all that were completed before."""
         count: Count = self._run(GetCount(self._next_number()))
         return count
-
-    def _next_number(self) -> int:
-        self._leader_cache.number += 1
-        return self._leader_cache.number
 
     def _run(self, request: Submit | GetCount) -> Any:
         return self._runner.run(LeaderCall(self._leader_cache, request, self._runner.timeout_ns))
@@ -205,7 +201,7 @@ class AdminCall(RetryingCall):
 
 
 class AdminClient(Client):
-    """Client of one replica's admin endpoint; a context manager, for use by one thread.
+    """Client of one replica's admin endpoint; a context manager. Threads take turns.
 
     Methods raise ConnectionFailed if the replica does not answer, RefusedError with its reason.
     """
@@ -213,7 +209,6 @@ class AdminClient(Client):
     def __init__(self, address: str, **options: Unpack[ClientOptions]) -> None:
         self.address = address
         self._connected: set[str] = set()
-        self._number = 0
         super().__init__(CallRunner(**options, role="admin"))
 
     def status(self) -> Status:
@@ -244,10 +239,6 @@ class AdminClient(Client):
         answer: AdminReply = self._request(request)
         if answer.reason:
             raise RefusedError(f"{self.address} refused: {answer.reason}.")
-
-    def _next_number(self) -> int:
-        self._number += 1
-        return self._number
 
     def _request(self, request: Any) -> Any:
         call = AdminCall(self.address, self._connected, request, self._runner.timeout_ns)

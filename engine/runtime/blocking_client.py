@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Mapping, Set
+from itertools import count
 from typing import Any, TypedDict
 
 from engine.closeable import Closeable
-from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.runtime.environment import SocketEnvironment
+from engine.runtime.forks import process_identity
 from engine.sansio import SECOND, Core, Nanos, Server, earliest
 from engine.static_typing import Protocol
 
@@ -39,7 +42,8 @@ class ClientOptions(TypedDict, total=False):
 
 
 class CallRunner:
-    """Runs calls of a blocking client in the current thread.
+    """Runs calls of a blocking client in the caller's thread. Threads take turns, and a forked
+    child is refused.
 
     `timeout` is in seconds, 10 by default, None to wait forever. `via` and `token` are those of
     `SocketEnvironment`.
@@ -55,6 +59,18 @@ class CallRunner:
     ) -> None:
         self._timeout = timeout
         self._environment = SocketEnvironment(role=role, token=token, via=via)
+        self._process = process_identity()
+        self._lock = threading.RLock()
+        self._is_running = False
+
+    def turn(self) -> threading.RLock:
+        """Return the lock that a thread holds during a call. Raises UsageError in a forked child,
+        which would repeat its parent's request IDs on its parent's sockets."""
+        if self._process != process_identity():
+            raise UsageError(
+                "This client belongs to the parent process: create a new one after the fork."
+            )
+        return self._lock
 
     @property
     def timeout_ns(self) -> Nanos | None:
@@ -68,6 +84,19 @@ class CallRunner:
     def run(self, call: Runnable) -> Any:
         """Run a call and return its answer. Raises the error of the call, or the connection error
         if every contacted server refuses us."""
+        with self.turn():
+            if self._is_running:
+                raise UsageError(
+                    "A signal handler has interrupted a call of this client: use another client "
+                    "in the handler."
+                )
+            try:
+                self._is_running = True
+                return self._run(call)
+            finally:
+                self._is_running = False
+
+    def _run(self, call: Runnable) -> Any:
         environment = self._environment
         server = Server(call, environment)
         while True:
@@ -101,8 +130,10 @@ class CallRunner:
         return True
 
     def close(self) -> None:
-        """Close the connections."""
-        self._environment.close()
+        """Close the connections after the call in progress; in a forked child, do nothing."""
+        if self._process == process_identity():
+            with self._lock:
+                self._environment.close()
 
 
 def connection_error(
@@ -129,10 +160,13 @@ def with_connection_error(
 
 
 class Client(Closeable):
-    """Base class of all clients: a context manager that owns a `CallRunner`."""
+    """Base class of clients that make one call at a time: a context manager that owns a
+    `CallRunner`."""
 
     def __init__(self, runner: CallRunner) -> None:
         self._runner = runner
+        self._next_number = count(1).__next__
+        """Returns a new number for a request, also if threads call it at once."""
 
     def close(self) -> None:
         """Close the connections."""

@@ -63,12 +63,11 @@ class _GroupCall(RetryingCall):
 
 
 class GroupClient(Client):
-    """Client of a group's replicas at their client endpoints; a context manager, for one thread."""
+    """Client of a group's replicas at their client endpoints; a context manager."""
 
     def __init__(self, servers: Sequence[str], **options: Unpack[ClientOptions]) -> None:
         self._servers = tuple(servers)
         self._connected: set[str] = set()
-        self._number = 0
         super().__init__(CallRunner(**options))
 
     def shards(self) -> GroupShards | None:
@@ -91,8 +90,7 @@ class GroupClient(Client):
             select.poll().poll(POLL_MS)
 
     def _call(self, request: GetShards | GetConfiguration) -> _GroupCall:
-        self._number += 1
-        request = request._replace(number=self._number)
+        request = request._replace(number=self._next_number())
         call = _GroupCall(self._servers, request, self._connected, self._runner.timeout_ns)
         with suppress(ConnectionFailed, RefusedError):
             self._runner.run(call)

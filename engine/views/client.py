@@ -39,7 +39,7 @@ class ViewCall(RetryingCall):
 
 
 class Views(Client):
-    """A connection to a view service; for one thread, and a context manager.
+    """A connection to a view service; a context manager. Threads take turns.
 
     `timeout` in seconds, None for no limit. Methods raise ConnectionFailed (not reachable),
     OutcomeUnknown (a ping without a response) or RefusedError. `role` "server" is needed to ping.
