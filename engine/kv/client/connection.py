@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Generator, Mapping, Sequence
+from importlib import import_module
 from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
@@ -17,6 +18,8 @@ from engine.record import Record
 from engine.runtime.blocking_client import connection_error, with_connection_error
 from engine.runtime.environment import SocketEnvironment
 from engine.sansio import Nanos, Server
+from engine.wire.addresses import host_name_in
+from engine.wire.token_auth import is_keyring_path
 
 T = TypeVar("T")
 
@@ -33,6 +36,18 @@ class ConnectionSettings(Record):
     endpoints: Sequence[str]
     token: str | None
     via: Mapping[str, str] | None
+
+
+def import_transport(settings: ConnectionSettings) -> None:
+    """Import the modules that connecting would import. A child that is forked while another thread
+    imports a module inherits the lock of that module, and could never connect."""
+    if settings.token is not None:
+        import_module("hmac")
+        if is_keyring_path(settings.token):
+            import_module("engine.wire.curve_client")
+    if any(map(host_name_in, settings.endpoints)):
+        import_module("engine.wire.host_names")
+        import_module("encodings.idna")
 
 
 class StoreConnection:

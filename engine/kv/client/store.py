@@ -11,7 +11,7 @@ from engine.closeable import Closeable
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations, reads
-from engine.kv.client.connection import ConnectionSettings
+from engine.kv.client.connection import ConnectionSettings, import_transport
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.operations import (
     CompareFailed,
@@ -67,6 +67,7 @@ class Store(Closeable):
     ) -> None:
         endpoints, token = resolve_store(cluster, token)
         self._settings = ConnectionSettings(endpoints, token, dict(via or {}))
+        import_transport(self._settings)
         self._timeout_ns = None if timeout is None else int(timeout * SECOND)
         self._by_process = {process_identity(): ProcessConnections(self._settings, None)}
         """Connections of this process, and those of its ancestors, which it never touches."""

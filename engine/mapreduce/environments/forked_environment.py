@@ -33,6 +33,7 @@ from engine.mapreduce.execution.task_runner import (
     tune_gc,
 )
 from engine.runtime import child_setup
+from engine.runtime.forks import fork_safe_threads
 from engine.runtime.interpreter import has_pidfd, pidfd_open
 from engine.runtime.limits import peak_memory_of
 from engine.runtime.termination import flush_streams
@@ -56,9 +57,11 @@ _HEADER = struct.Struct("<IB")
 def can_fork() -> bool:
     """Return whether this program can fork a child: Linux with pidfds, and one Python thread.
 
-    Threads of C libraries, such as NumPy's, do not matter: they support forks.
+    Threads of C libraries, such as NumPy's, and that of a `Store` do not matter: they support
+    forks.
     """
-    return sys.platform == "linux" and len(sys._current_frames()) == 1 and has_pidfd()
+    threads = sys._current_frames().keys() - fork_safe_threads
+    return sys.platform == "linux" and len(threads) == 1 and has_pidfd()
 
 
 class _Child:
