@@ -10,10 +10,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psutil
+from harness import programs
 from kv.running_cluster import cluster
 from processes.test_cluster_file_replicas import Cluster, free_address
 from shards.running_store import sharded_store
-from support import engine, eventually
+from support import engine, eventually, scaled_timeout
+
+from engine.kv.client import Store
 
 SHARDS = 4
 
@@ -67,6 +70,22 @@ def plain_file(root: Path) -> Iterator[Deployment]:
         yield Deployment(f"{hosts.folder}/client", False, root)
 
 
+@contextmanager
+def sharded_file(root: Path) -> Iterator[Deployment]:
+    folder, host = root / "cluster", free_address(ports=9)
+    flags = "--hosts", host, "--groups", "2", "--shards", str(SHARDS)
+    assert engine("shards", "init", str(folder), *flags).code == 0
+    with programs(root) as start:
+        server = start("kv", "serve", "--dir", folder / host.replace(":", "-"))
+        try:
+            with Store(f"{folder}/client", timeout=scaled_timeout(60)) as store:
+                store.info()  # waits for every shard
+            yield Deployment(f"{folder}/client", True, root)
+        finally:
+            server.process.terminate()
+            server.wait()
+
+
 DEPLOYMENTS: dict[str, Callable[[Path], AbstractContextManager[Deployment]]] = {
-    start.__name__: start for start in (plain_folder, sharded_folder, plain_file)
+    start.__name__: start for start in (plain_folder, sharded_folder, plain_file, sharded_file)
 }

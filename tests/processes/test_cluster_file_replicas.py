@@ -38,12 +38,12 @@ CANDIDATE_PORTS = iter(random.SystemRandom().sample(range(12_000, 32_000, 10), 2
 """First ports of replicas, each of which is tried once."""
 
 
-def free_address() -> str:
+def free_address(ports: int = PORTS) -> str:
     """Return localhost with free consecutive ports, below those that the system assigns."""
     while True:
         port = next(CANDIDATE_PORTS)
         with suppress(OSError), ExitStack() as sockets:
-            for offset in range(PORTS):
+            for offset in range(ports):
                 sockets.enter_context(socket.create_server(("127.0.0.1", port + offset)))
             return f"localhost:{port}"
 
