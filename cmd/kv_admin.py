@@ -18,6 +18,7 @@ from engine_cmd.flags import (
     print_result,
 )
 from engine_cmd.kv_operator import parse_flags, replica_json, resolve_endpoints
+from engine_cmd.kv_quota import quota, quota_arguments, quota_json, quota_suffix
 from engine_cmd.kv_serve import exit_with_parent, parent_flag, store_flags
 from engine_cmd.kv_upgrade import upgrade
 from engine_cmd.replica_flags import default_segment_bytes, timing_flag
@@ -53,6 +54,7 @@ def up(argv: list[str]) -> int:
 
     folder = os.path.abspath(flags.dir)  # before the supervisor changes the working directory
     options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
+    options += quota_arguments(flags)
     with ExitStack() as resources:
         redis = kv_redis.RedisPorts(flags, resources)
         options += redis.flags
@@ -174,6 +176,7 @@ def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str,
         "snapshot": status.snapshot,
         "disk_bytes": status.disk_bytes,
         "disk_full": status.full,
+        "quota": quota_json(status),
         "redis": status.redis or None,
         "log_bytes": status.log_bytes,
         "figures": dict(status.figures),
@@ -195,7 +198,7 @@ def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Any) -> str:
     return (
         f"replica {replica.id} (pid {status.pid}): {status.role} of term {status.term}, revision "
         f"{status.commands}, committed {status.commit}, applied {status.applied}"
-        f"{', disk full' if status.full else ''}"
+        f"{', disk full' if status.full else ''}{quota_suffix(status)}"
     )
 
 
@@ -234,4 +237,4 @@ def hash_(argv: list[str]) -> int:
     return 0
 
 
-VERBS = (up, down, status, hash_, upgrade)
+VERBS = (up, down, status, quota, hash_, upgrade)

@@ -70,7 +70,7 @@ def serve_restartable(
         return handler
 
     try:
-        serve(config, gateway_factory, create_handler)
+        serve(config, gateway_factory, create_handler, flags.quota)
     except RestartRequested as restart:
         replace_process(command(chosen_ports(vars(flags), restart.addresses)))
 

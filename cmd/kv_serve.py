@@ -16,6 +16,7 @@ from engine_cmd.flags import (
     non_negative_int,
 )
 from engine_cmd.kv_hosts import init
+from engine_cmd.kv_quota import quota_flag
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 
 if TYPE_CHECKING:
@@ -109,6 +110,7 @@ def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None
 def store_flags(parser: Parser) -> None:
     help_text = "log size at which a snapshot is taken (default: 64 MiB); 0 for never"
     parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=SNAPSHOT_BYTES)
+    quota_flag(parser)
 
 
 def parent_flag(parser: Parser) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from engine.errors import UsageError
 from engine_cmd import health_flags, kv_redis, shards_hosts
 from engine_cmd.flags import non_negative_int, print_json
+from engine_cmd.kv_quota import quota_flag
 from engine_cmd.shards_flags import configuration_json, open_store, replicas_option, store_parser
 from engine_cmd.shards_up import port_flags
 
@@ -22,6 +23,7 @@ def join(argv: list[str]) -> int:
     parser.add_argument("group", metavar="GROUP", nargs="*", type=int)
     replicas_option(parser)
     shards_hosts.hosts_flag(parser)
+    quota_flag(parser)
     health_flags.group_flag(parser)
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from engine.errors import RefusedError, UsageError
 from engine_cmd import health_flags, kv_redis
 from engine_cmd.flags import int_between, print_json, print_result
+from engine_cmd.kv_quota import quota_arguments, quota_flag
 from engine_cmd.shards_flags import SHARDS, configuration_json, folder_parser, replicas_option
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ The store in {folder} has keys. Once it is sharded, it refuses
   - ranges of keys in transactions
   - Redis commands with several keys in different slots, and MULTI over such keys
   - the revision of a single key as the start of a watch of many keys
+  - keys of other shards for a lease that has exactly one key now
   - clients of releases that do not know shards
 This cannot be undone. Repeat the command with --yes to go on."""
 
@@ -45,6 +47,7 @@ def up(argv: list[str]) -> int:
     parser.option("--shards", "N", help_text, type=int_between(1, SHARDS_MAX))
     parser.flag("--detach", "return once all groups serve")
     parser.flag("--yes", "shard a store that has keys")
+    quota_flag(parser)
     health_flags.group_flag(parser)
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)
@@ -86,8 +89,10 @@ def up(argv: list[str]) -> int:
 
 
 def port_flags(flags: Namespace, group: int) -> list[str]:
-    """Return the flags of `engine kv up` for the ports of a group. Raises EngineError."""
-    return [*kv_redis.flags_of_group(flags, group), *health_flags.flags_of_group(flags, group)]
+    """Return the flags of `engine kv up` for the ports and the quota of a group. Raises
+    EngineError."""
+    ports = [*kv_redis.flags_of_group(flags, group), *health_flags.flags_of_group(flags, group)]
+    return ports + quota_arguments(flags)
 
 
 def _choose_groups(folder: str, flags: Namespace) -> list[int]:

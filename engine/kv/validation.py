@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import msgpack  # type: ignore[import-untyped]
+
 from engine.kv import commands
 
 Check = Callable[[Any], bool]
@@ -140,3 +142,17 @@ def well_formed_write(message: Any) -> bool:
 def well_formed_read(message: Any) -> bool:
     """Return whether a decoded message is [number, read, …]."""
     return _frame(message, _read)
+
+
+def unpack_frame(frame: bytes) -> Any:
+    """Decode a frame. Returns None if it is not valid msgpack."""
+    try:
+        return msgpack.unpackb(frame, use_list=False, strict_map_key=True, max_ext_len=0)
+    except UNPACK_ERRORS:
+        return None
+
+
+def write_requests(frame: bytes) -> tuple[Any, ...]:
+    """Return the requests in a frame of writes; a malformed frame has none."""
+    message = unpack_frame(frame)
+    return tuple(message[1:]) if well_formed_write(message) else ()

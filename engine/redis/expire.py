@@ -15,7 +15,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
 from engine.kv.messages import WRITE
-from engine.kv.state.leases import CLIENT_LEASE_ID_MAX
+from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.redis.pending_command import PendingCommand
 from engine.sansio import SECOND, Nanos
 
@@ -56,8 +56,8 @@ class KeyLeases:
         return len(self._granted)
 
     def new_id(self) -> int:
-        """Return a random ID for a new lease."""
-        lease = 1 + int.from_bytes(self._random_bytes(8), "little") % (CLIENT_LEASE_ID_MAX - 1)
+        """Return a random ID for a new lease, which stays with its key if the store is sharded."""
+        lease = 1 + int.from_bytes(self._random_bytes(8), "little") % (ALL_SHARDS_LEASE - 1)
         self._granted.append((lease, self._now()))
         return lease
 

@@ -32,10 +32,12 @@ def usable_cores(root: str = "") -> int:
     return max(cores, 1)
 
 
-def available_memory(root: str = "") -> int:
+def available_memory(root: str = "", *, with_active_cache: bool = False) -> int:
     """Return the bytes that this process can still allocate without swapping or hitting a limit.
 
     Where the kernel does not report available memory (macOS), half of the physical memory counts.
+    `with_active_cache` includes the files that a cgroup has used recently, which the kernel drops
+    last.
     """
     available = _fields(_read(f"{root}/proc/meminfo")).get("MemAvailable:", -1) << 10
     if available < 0:
@@ -46,7 +48,7 @@ def available_memory(root: str = "") -> int:
             for name in ("memory.max", "memory.high", "memory.limit_in_bytes")
         )
         if limit < UNLIMITED:
-            available = min(available, limit - _used(folder))
+            available = min(available, limit - _used(folder, with_active_cache))
     return max(available, 0)
 
 
@@ -75,6 +77,16 @@ def peak_memory_of(pid: int) -> int:
     return 0
 
 
+def own_memory_figures(root: str = "") -> dict[str, int]:
+    """Return the sizes in the status of this process, such as "VmData:", in bytes."""
+    lines = [
+        line
+        for line in _read(f"{root}/proc/self/status").splitlines()
+        if line.startswith(("Vm", "Rss"))
+    ]
+    return {name: size << 10 for name, size in _fields("\n".join(lines)).items()}
+
+
 def own_peak_memory() -> int:
     """Return the largest resident memory of this process so far, in bytes."""
     if peak := peak_memory_of(os.getpid()):  # Linux's ru_maxrss includes the parent's memory
@@ -84,12 +96,13 @@ def own_peak_memory() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
-def _used(folder: str) -> int:
+def _used(folder: str, with_active_cache: bool) -> int:
     """Return the bytes charged to a cgroup that the kernel cannot reclaim at once."""
     usage = _read(f"{folder}/memory.current") or _read(f"{folder}/memory.usage_in_bytes") or "0"
     statistics = _fields(_read(f"{folder}/memory.stat"))
     # In v1 only the fields with "total_" include the descendants, as the usage does.
-    cache = statistics.get("total_inactive_file", statistics.get("inactive_file", 0))
+    names = ("inactive_file", "active_file") if with_active_cache else ("inactive_file",)
+    cache = sum([statistics.get(f"total_{name}", statistics.get(name, 0)) for name in names])
     return max(int(usage) - cache, 0)
 
 

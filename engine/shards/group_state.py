@@ -38,6 +38,7 @@ from engine.kv.sharding import (
     initial_sharding,
     shard_of,
 )
+from engine.kv.state.leases import ALL_SHARDS_LEASE, LeaseEntry, LeaseTable
 from engine.kv.state.limits import Limits
 from engine.kv.state.snapshot_codec import SnapshotLoader
 from engine.kv.state.state_machine import KvStateMachine
@@ -431,8 +432,8 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
     """Return the state of a group that continues an unsharded store, or None if that is impossible:
     a store with keys can only be the first group, which holds all shards.
 
-    `store` must not be used afterwards. Its sessions and leases are copied to every shard, since
-    they do not say for which keys they were used.
+    `store` must not be used afterwards. Its sessions are copied to every shard, since they do not
+    say for which keys they were used.
     """
     is_empty = not store.revision and not store.leases.rows
     if not 1 <= command.shard_count <= SHARDS_MAX or not (is_empty or command.holds_all):
@@ -449,7 +450,6 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
     ):
         machine.key_table.records = records
         machine.revision, machine.time, machine.digest = store.revision, store.time, store.digest
-        machine.leases.copy_leases(store.leases)
         machine.sessions.copy_sessions(store.sessions)
         machine.history.compacted = store.history.compacted
         machine.replaced.compacted = store.replaced.compacted
@@ -457,10 +457,29 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
         machines[shard_of(event[2], command.shard_count)].history.add(*event)
     for event in store.replaced.events[store.replaced.head :]:
         machines[shard_of(event[2], command.shard_count)].replaced.add(*event)
-    for lease in store.leases.rows:
-        for key in store.leases.attached_keys(lease):
-            machines[shard_of(key, command.shard_count)].leases.attach(lease, key)
+    _split_leases(store, machines)
     for shard, machine in enumerate(machines):
         machine.trim_history()
         state._serve(shard, machine, 0)
     return state
+
+
+def _split_leases(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
+    """Give a lease with a single key to the shard of that key, as if it had been granted there, and
+    any other to all shards. Clients take a lease for ended if it is in some shards but not in all,
+    or if it has the id of a lease for all shards and is missing in one."""
+    shared = LeaseTable()
+    own: list[list[LeaseEntry]] = [[] for _ in machines]
+    for lease in store.leases.by_id.values():
+        is_single = lease.id < ALL_SHARDS_LEASE and store.leases.key_count(lease.id) == 1
+        if is_single and store.format_level > FIRST_LEVEL:
+            own[shard_of(store.leases.attached_keys(lease.id)[0], len(machines))].append(lease)
+        else:
+            shared.extend((lease,))
+    shared.greatest_id = store.leases.greatest_id
+    for machine, leases in zip(machines, own, strict=True):
+        machine.leases.copy_leases(shared)
+        machine.leases.extend(leases)
+    for number in store.leases.rows:
+        for key in store.leases.attached_keys(number):
+            machines[shard_of(key, len(machines))].leases.attach(number, key)

@@ -7,7 +7,7 @@ of the shard controller, which is an unsharded store, serve the configurations.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -44,6 +44,7 @@ from engine.shards.group_snapshot import encode_group, read_snapshot
 from engine.shards.group_state import REFUSED, GroupState, split_store
 from engine.shards.log_commands import (
     COMMAND_VERSION,
+    SNAPSHOT_CHUNK,
     EnableSharding,
     LogCommand,
     decode_command,
@@ -349,17 +350,28 @@ class ShardRequestHandler(KvRequestHandler):
         if self._mover is not None:
             self._mover.on_applied(command)
 
+    def served_machines(self) -> Mapping[int, KvStateMachine]:
+        if self.group_state is None:
+            return super().served_machines()
+        return {shard: served.machine for shard, served in self.group_state.serving.items()}
+
+    def moving_machines(self) -> Sequence[KvStateMachine]:
+        if (state := self.group_state) is None:
+            return ()
+        return [one.machine for held in (state.frozen, state.arriving) for one in held.values()]
+
     def snapshot_chunks(self) -> Iterator[bytes]:
         if self.group_state is not None:
             return encode_group(self.group_state)
         return super().snapshot_chunks()
 
     def read_snapshot(self, chunks: Iterator[bytes]) -> KvStateMachine | GroupState:  # type: ignore[override]
-        return read_snapshot(self.state_machine.group, chunks)
+        return read_snapshot(self.state_machine.group, self.admission.memory.guard_snapshot(chunks))
 
     def restore(self, state: KvStateMachine | GroupState) -> None:
         if isinstance(state, GroupState):
             self._replace_group_state(state)
+            self.admission.memory.is_reading_snapshot = False
             self.fail_pending()
         else:
             super().restore(state)
@@ -389,12 +401,23 @@ class ShardRequestHandler(KvRequestHandler):
             ]
             self.send(link, TakeoverStates(tuple(rows)))
         elif self._mover is not None:
-            self._mover.on_message(self.replica.environment.now(), link, message)
+            if kind is not ShardPart or self._has_room_for(message):
+                self._mover.on_message(self.replica.environment.now(), link, message)
         elif kind is FetchShard:
             membership, leader = self.replica.raft.membership, self.replica.raft.leader
             address = membership.links[leader].principal if leader in membership.links else ""
             part = ShardPart(message.number, message.shard, NOT_LEADER, leader=address)
             self.send(link, part)
+
+    def _has_room_for(self, part: ShardPart) -> bool:
+        """Return whether to accept a part of a shard; if not, it is requested again like a lost
+        one. What follows the snapshot is always accepted, since the shard may be frozen by then."""
+        has_snapshot = any(time == SNAPSHOT_CHUNK for time, _ in part.items)
+        return (
+            not has_snapshot
+            or part.digest is not None
+            or self.admission.admits_shard_part(part.shard)
+        )
 
     def periodic_events(self, now: Nanos) -> list[Any]:
         events = super().periodic_events(now)

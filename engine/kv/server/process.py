@@ -4,18 +4,31 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from time import monotonic
 
-from engine.errors import RefusedError
+from engine.errors import EngineError, RefusedError
+from engine.kv.server.memory_watch import MemoryWatch
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.state_machine import KvStateMachine
 from engine.replica.config import GROUP, ReplicaConfig
 from engine.replica.process import Gateway
 from engine.replica.process import serve as serve_member
+from engine.runtime.process_memory import (
+    measure_memory,
+    room_after_threads,
+    share_heap_under_rlimit,
+)
 from engine.storage.files import write_atomically
 from engine.storage.member_dir import relative_to_cwd
 
 QUARANTINE = "quarantine"
 """File in the folder of a corrupt replica that contains the reason."""
+THREAD_COUNT = 8
+"""Number of threads that a replica starts."""
+START_BYTES = 24 << 20
+"""Memory that a replica without data needs beside its code and the stacks of these threads."""
+STABLE_SECONDS = 60
+"""Time after which a replica that runs out of memory is worth restarting."""
 Quarantine = Callable[[str], None]
 """Stops a replica for good, with a reason."""
 
@@ -24,10 +37,11 @@ def serve(
     config: ReplicaConfig,
     gateway_factory: Callable[[], Gateway] | None = None,
     make_handler: Callable[[KvStateMachine, Quarantine], KvRequestHandler] = KvRequestHandler,
+    quota: int = 0,
 ) -> None:
     """Run a replica until a signal stops it, with the gateway that `gateway_factory` creates, if
-    any, and the request handler that `make_handler` creates. Raises NotFoundError, RefusedError,
-    UsageError or another EngineError."""
+    any, and the request handler that `make_handler` creates. `quota` is in bytes, 0 for the
+    default. Raises NotFoundError, RefusedError, UsageError or another EngineError."""
     check_quarantine(config.folder)
     path = os.path.join(relative_to_cwd(config.folder), QUARANTINE)
 
@@ -35,7 +49,39 @@ def serve(
         write_atomically(path, reason.encode() + b"\n", mode=0o600)
         raise _quarantine_error(config.folder, reason)
 
-    serve_member(config, make_handler(KvStateMachine(GROUP), quarantine), gateway_factory)
+    if room_after_threads(THREAD_COUNT) < START_BYTES:
+        raise _out_of_memory(config.folder, "to start")
+    share_heap_under_rlimit()
+    handler = make_handler(KvStateMachine(GROUP), quarantine)
+    watch = handler.admission.memory = MemoryWatch(measure_memory, quota)
+    started_at = monotonic()
+    try:
+        serve_member(_fit_into_memory(config), handler, gateway_factory)
+        return
+    except MemoryError:
+        pass  # the traceback holds what was being loaded, and an error message needs memory
+    if watch.is_reading_snapshot:
+        can_restart = watch.data > 0  # it then loads the snapshot without the state before it
+    else:
+        can_restart = monotonic() - started_at > STABLE_SECONDS or watch.has_room
+    if not can_restart:
+        raise _out_of_memory(config.folder, "for its data")
+    raise EngineError(f"The replica in {config.folder} has run out of memory: start it again.")
+
+
+def _fit_into_memory(config: ReplicaConfig) -> ReplicaConfig:
+    """Return the parameters with a log whose cache and index take a small share of the memory."""
+    memory = min(measure_memory().total, room_after_threads(THREAD_COUNT))
+    log = config.log._replace(cache_bytes=min(config.log.cache_bytes, memory // 32))
+    snapshot_bytes = min(config.limits.snapshot_bytes, max(START_BYTES, memory) // 4)
+    return config._replace(log=log, limits=config.limits._replace(snapshot_bytes=snapshot_bytes))
+
+
+def _out_of_memory(folder: str, purpose: str) -> RefusedError:
+    return RefusedError(
+        f"The replica in {folder} has too little memory {purpose}: raise its limit (ulimit -d, "
+        "ulimit -v, or that of its cgroup), or free memory on the machine, and start it again."
+    )
 
 
 def check_quarantine(folder: str) -> None:

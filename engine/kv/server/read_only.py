@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import msgpack  # type: ignore[import-untyped]
-
 from engine.kv import commands
 from engine.kv.format_level import FIRST_LEVEL, WRITE_LEVELS, refusal
 from engine.kv.messages import WRITE
-from engine.kv.validation import READS, UNPACK_ERRORS, well_formed_read, well_formed_write
+from engine.kv.validation import READS, unpack_frame, well_formed_read, well_formed_write
 from engine.wire.read_only import READ_ONLY_KEY
 
 
@@ -19,7 +15,7 @@ def allowed_frame(mode: int, frame: bytes) -> bytes | None:
     Transactions are sent as writes even if they only read. Those are carried out without their
     session, which the store would otherwise keep.
     """
-    message = _unpack(frame)
+    message = unpack_frame(frame)
     if mode != WRITE:
         return frame if well_formed_read(message) else None
     if not well_formed_write(message):
@@ -32,7 +28,7 @@ def allowed_frame(mode: int, frame: bytes) -> bytes | None:
 
 def refusal_frame(frame: bytes, reason: str = READ_ONLY_KEY) -> bytes | None:
     """Return the answer frame that refuses all requests of a frame, or None if it is malformed."""
-    message = _unpack(frame)
+    message = unpack_frame(frame)
     if type(message) is not tuple or not 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1:
         return None
     if type(message[0]) is not int:
@@ -43,7 +39,7 @@ def refusal_frame(frame: bytes, reason: str = READ_ONLY_KEY) -> bytes | None:
 def newer_operation_refusal(frame: bytes) -> bytes | None:
     """Return the answer to a frame of writes that the state machine has dropped, if the reason is
     an operation above the first format level, known to this release or not."""
-    message = _unpack(frame)
+    message = unpack_frame(frame)
     for request in message[1:] if type(message) is tuple else ():
         op = request[2] if type(request) is tuple and len(request) > 2 else None
         if type(op) is not int or op < commands.PUT or op in READS:
@@ -58,10 +54,3 @@ def _is_reading_txn(command: commands.Command) -> bool:
         return False
     _, _, then, otherwise = command
     return all(operation[0] in READS for operation in (*then, *otherwise))
-
-
-def _unpack(frame: bytes) -> Any:
-    try:
-        return msgpack.unpackb(frame, use_list=False, max_ext_len=0)
-    except UNPACK_ERRORS:
-        return None

@@ -8,7 +8,7 @@ one read-index round.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -40,11 +40,14 @@ from engine.kv.messages import (
     WatchStatus,
     WrongShard,
 )
+from engine.kv.server.admission import Admission
 from engine.kv.server.corruption_check import DIGEST_INTERVAL, CorruptionChecker
 from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
 from engine.kv.server.maintenance import Maintenance
+from engine.kv.server.memory_watch import MemoryReport
 from engine.kv.server.read_only import allowed_frame, newer_operation_refusal, refusal_frame
 from engine.kv.server.replicated_store import ReplicatedStore, WatchServer
+from engine.kv.server.revocations import Revocations
 from engine.kv.server.slowlog import SlowLog
 from engine.kv.server.watchers import Watchers
 from engine.kv.sharding import NO_GROUP, UNSHARDED
@@ -62,6 +65,9 @@ EXPIRY_INTERVAL: Nanos = SECOND // 20
 """Interval between entries that only expire leases."""
 EXPIRY_BACKLOG_INTERVAL: Nanos = SECOND // 200
 """The same interval while more leases are due than one entry can end."""
+CLOCK_INTERVAL: Nanos = SECOND // 2
+"""Longest time without an entry while there are leases. The next leader continues from the time of
+the last entry, so this is what a change of leader gives back to them."""
 NOTIFY_PAUSE: Nanos = SECOND // 1000
 """Pause between batches of watch events while an entry or a read-index round is in flight: other
 replicas may need the processor."""
@@ -69,6 +75,8 @@ replicas may need the processor."""
 NO_LEADER_TIMEOUT: Nanos = SECOND
 """Time without a known leader after which a replica rejects watches. A replica that is not a
 member, or not yet, never learns of events."""
+NEW_LEADER = "the leader has not applied the entries of earlier terms yet"
+SHARD_MOVED = "the shard has moved"
 NO_LEADER = "this replica has no leader"
 ANSWER_BYTES_MAX = FRAME_BYTES_MAX
 """Limit of the answers in one message; the transport does not accept much more."""
@@ -85,7 +93,7 @@ class KvRequestHandler(RequestHandler):
 
     bulk_kind = CLIENT_REQUEST
     peer_message_classes = frozenset(
-        {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport}
+        {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport, MemoryReport}
     )
     reader_message_classes = frozenset({GetTime, Watch, GetWatchStatus})
     is_sharded = False
@@ -104,6 +112,8 @@ class KvRequestHandler(RequestHandler):
         self.watchers: WatchServer = Watchers(state_machine)
         self.maintenance = Maintenance(self)
         self.levels = LevelNegotiation(self)
+        self.admission = Admission(self)
+        self.revocations = Revocations()
         self.slowlog = SlowLog()
         self.read_batching = AdaptiveBatching()
         self.outcomes |= {"reads": 0, "local_reads": 0, "watched_events": 0}
@@ -162,13 +172,30 @@ class KvRequestHandler(RequestHandler):
 
     def build_proposals(self, batch: Frames) -> Iterator[Propose]:
         self.slowlog.entry_proposed()
-        position = 0
+        admission, position = self.admission, 0
         while position < len(batch):
             time = self.replicated_time(self.replica.environment.now())
             body, end = encode_entry(self.replica.group, time, batch, position, ENTRY_BYTES_MAX)
             frames = batch[position:end] if end - position < len(batch) else batch
+            if not position:
+                size = len(body) if frames is batch else sum([len(frame) for _, frame in batch])
+                admission.credit -= size
+                if admission.credit < 0 and self._is_leader and admission.needs_guard(size):
+                    yield from self._propose_guarded(batch, time)
+                    return
             yield self.make_proposal(body, self.on_batch_appended, frames)
             position = end
+
+    def _propose_guarded(self, batch: Frames, time: Nanos) -> Iterator[Propose]:
+        """Propose an entry within the quota, and queue the requests that are not in it again."""
+        raft = self.replica.raft
+        if raft.log.term(self.replica.applied_index) != raft.term:
+            self.reply_rejected(batch, NEW_LEADER, raft.node_id, unknown=False)
+            return
+        frames, count = self.admission.guard(batch)
+        body, _ = encode_entry(self.replica.group, time, frames, 0, 2 * FRAME_BYTES_MAX)
+        self._queued_requests += batch[count:]
+        yield self.make_proposal(body, self.on_batch_appended, batch[:count])
 
     def handle_request(self, link: Link, request: Any) -> list[Any]:
         kind, node_id = type(request), self.replica.raft.node_id
@@ -202,6 +229,7 @@ class KvRequestHandler(RequestHandler):
     def on_connect(self, link: Link) -> None:
         if link.role == PEER:
             self.levels.ask_again()
+            self.admission.memory.report_again()
 
     def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
         return self.levels.hold_back(sends)
@@ -211,9 +239,11 @@ class KvRequestHandler(RequestHandler):
         self.maintenance.on_disconnect(link)
 
     def periodic_events(self, now: Nanos) -> list[Any]:
-        """Start a read-index round for waiting reads, and append an entry if leases have to
-        expire."""
+        """Start a read-index round for waiting reads, and append an entry if leases need
+        one."""
         raft_events: list[Any] = []
+        if now >= self.admission.check_at:
+            self.admission.check(now)
         if not self.maintenance.is_idle:
             for link, answer in self.maintenance.pop_answers():
                 self.send(link, answer)
@@ -322,23 +352,27 @@ class KvRequestHandler(RequestHandler):
         """Return the replicated time: the value at the start of the term plus the time that has
         passed since. It stands still without a leader, so leases can only last longer."""
         term = self.replica.raft.term
-        if self._time_base[0] != term:
-            self._time_base = term, self.store.time, now
-        _, start_time, local_start = self._time_base
-        return max(self.store.time, start_time + now - local_start)
+        base_term, start_time, local_start = self._time_base
+        time = start_time + now - local_start
+        # Entries of earlier terms may be applied after this one has begun.
+        if base_term != term or time < self.store.time:
+            time = self.store.time
+            self._time_base = term, time, now
+        return time
 
     def _next_deadline(self) -> Nanos | None:
-        """Return the deadline of the lease that ends next, or None if there is none or the leader
-        cannot append an entry for it now."""
+        """Return the replicated time at which leases need an entry, to end or to keep their time;
+        None if there are none, or if the leader cannot append an entry now."""
         if self._expiry_pending or self._pending_proposals or self.replica.has_backlog:
             return None
-        return self.store.next_deadline()
+        deadline = self.store.next_deadline()
+        return None if deadline is None else min(deadline, self.store.time + CLOCK_INTERVAL)
 
     def _expiry_due(self, now: Nanos) -> bool:
         deadline = self._next_deadline()
         if deadline is None:
             return False
-        return now >= self._next_expiry(deadline) and deadline <= self.replicated_time(now)
+        return deadline <= self.replicated_time(now) and now >= self._next_expiry(deadline)
 
     def _next_expiry(self, deadline: Nanos) -> Nanos:
         if deadline > self.store.time:
@@ -441,6 +475,10 @@ class KvRequestHandler(RequestHandler):
         if type(message) in (ReserveLevel, LevelSupport):
             self.levels.on_message(link, message)
             return
+        if type(message) is MemoryReport:
+            if message.sender in self.replica.raft.membership.peers:
+                self.admission.memory.on_report(message, self.replica.environment.now())
+            return
         if type(message) is GetStartState:
             self.send(link, running_state(self.replica.raft, message))
             return
@@ -458,7 +496,14 @@ class KvRequestHandler(RequestHandler):
 
     def reply_applied(self, requests: Frames, answers: list[bytes]) -> int:
         self.outcomes["submitted"] += len(requests)
-        self._answer("write_requests", requests, answers)
+        if len(answers) != len(requests):
+            answers = self.admission.client_answers(answers, len(requests))
+        deadline = self.store.next_deadline()
+        if deadline is not None and deadline <= self.store.time:  # a lease is ending
+            ready = self.revocations.hold(requests, answers, self.served_machines())
+            self._answer("write_requests", *ready)
+        else:
+            self._answer("write_requests", requests, answers)
         synced_index, now = self.replica.raft.synced_index, self.replica.environment.now()
         self.slowlog.on_writes_ended(requests, answers, synced_index, now)
         return len(requests)
@@ -469,16 +514,25 @@ class KvRequestHandler(RequestHandler):
             self.slowlog.on_writes_ended(proposal.requests, None, synced_index, now)
         super().fail_pending()
 
+    def served_machines(self) -> Mapping[int, KvStateMachine]:
+        """Return the state machines that serve requests, by shard."""
+        return {UNSHARDED: self.state_machine}
+
+    def moving_machines(self) -> Sequence[KvStateMachine]:
+        """Return the copies of shards that arrive or have left."""
+        return ()
+
     def snapshot_chunks(self) -> Iterator[bytes]:
         return self.state_machine.snapshot_chunks()
 
     def read_snapshot(self, chunks: Iterator[bytes]) -> KvStateMachine:
         state_machine = KvStateMachine(self.state_machine.group)
-        state_machine.restore(chunks)
+        state_machine.restore(self.admission.memory.guard_snapshot(chunks))
         return state_machine
 
     def restore(self, state: KvStateMachine) -> None:
         self.state_machine.replace_state(state)
+        self.admission.memory.is_reading_snapshot = False
         self.fail_pending()
 
     def status(self, number: int) -> Status:
@@ -498,6 +552,7 @@ class KvRequestHandler(RequestHandler):
             "sessions": info.sessions,
             "leases": info.leases,
             "watchers": self.watchers.watch_count,
+            **self.admission.figures()._asdict(),
         }
 
     # --- end of an iteration ----------------------------------------------------------------------
@@ -510,6 +565,10 @@ class KvRequestHandler(RequestHandler):
         if self._pending_proposals:
             index = self._pending_proposals[-1].entry_index
             self.slowlog.on_entry_progress(index, self.replica.raft.synced_index)
+        if self.revocations.held:
+            frames, answers, moved = self.revocations.release(self.served_machines())
+            self._answer("write_requests", frames, answers)
+            self.reply_rejected(moved, SHARD_MOVED, self.replica.raft.leader, unknown=True)
         if self.watchers.busy:
             for link, message in self.watchers.notifications():
                 self.outcomes["watched_events"] += len(message.events)

@@ -32,7 +32,7 @@ from engine.kv.state.sessions import STALE as LATE_REQUEST
 from engine.kv.state.store_state import Answer, Arguments, StoreState
 from engine.kv.state.txn import txn
 from engine.kv.state.writes import WRITE_HANDLERS
-from engine.kv.validation import UNPACK_ERRORS, well_formed_read, well_formed_write
+from engine.kv.validation import unpack_frame, well_formed_read, well_formed_write
 from engine.sansio import Nanos
 
 REJECTED_RESPONSES: dict[str, Answer] = {
@@ -106,7 +106,7 @@ class KvStateMachine(StoreState):
 
     def _apply_frame(self, frame: bytes) -> bytes:
         """Apply a frame that the kernel did not handle, and return the answer frame."""
-        message = _unpack_frame(frame)
+        message = unpack_frame(frame)
         if not well_formed_write(message):
             return b""
         level = max(self.format_level, self.group_level)
@@ -167,7 +167,7 @@ class KvStateMachine(StoreState):
         )
         if answer is not None:
             return answer
-        message = _unpack_frame(frame)
+        message = unpack_frame(frame)
         if not well_formed_read(message):
             return b""
         budget = ResponseBudget()
@@ -215,14 +215,6 @@ class KvStateMachine(StoreState):
         """Yield a running CRC32C over all keys and records in order, as they are now; the last
         value is the hash. Operators compare it between replicas of the same revision."""
         return _started(_hash_keys(self.key_table.start_snapshot()))
-
-
-def _unpack_frame(frame: bytes) -> Any:
-    """Decode a frame. Returns None if it is not valid msgpack."""
-    try:
-        return msgpack.unpackb(frame, use_list=False, strict_map_key=True, max_ext_len=0)
-    except UNPACK_ERRORS:
-        return None
 
 
 def _started(iterator: Iterator[Any]) -> Iterator[Any]:

@@ -1,0 +1,65 @@
+"""Quota of a replica as operators see it: its figures in a status, and sizes as text."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from engine.record import Record
+
+WARNING_PERCENT = 80
+UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
+
+
+class QuotaFigures(Record):
+    """Quota of a replica; the fields are figures of its status."""
+
+    quota_bytes: int
+    quota_used_bytes: int
+    """Size of the keys, records and sessions of all shards, also of those that move."""
+    quota_by_memory: int
+    """1 if the memory of a replica allows less than the quota that was set."""
+    quota_full: int
+    """1 while writes are refused."""
+
+    @property
+    def percent(self) -> int:
+        return 100 * self.quota_used_bytes // self.quota_bytes if self.quota_bytes else 100
+
+    @property
+    def state(self) -> str:
+        """Return "ok", "warning" or "full"."""
+        if self.quota_full:
+            return "full"
+        return "warning" if self.percent >= WARNING_PERCENT else "ok"
+
+    def describe(self) -> str:
+        """Return the quota for people, such as `1.7 MiB of 2.0 MiB (85 %, nearly full)`."""
+        notes = [f"{self.percent} %"]
+        notes += {"ok": [], "warning": ["nearly full"], "full": ["full"]}[self.state]
+        notes += ["limited by memory"] * self.quota_by_memory
+        used, quota = format_size(self.quota_used_bytes), format_size(self.quota_bytes)
+        return f"{used} of {quota} ({', '.join(notes)})"
+
+    def as_json(self) -> dict[str, object]:
+        return {
+            "bytes": self.quota_bytes,
+            "used_bytes": self.quota_used_bytes,
+            "limited_by_memory": bool(self.quota_by_memory),
+            "state": self.state,
+        }
+
+
+def quota_of(figures: Mapping[str, int]) -> QuotaFigures | None:
+    """Return the quota among the figures of a status; None for releases before 0.3."""
+    if "quota_bytes" not in figures:
+        return None
+    return QuotaFigures(*[figures[name] for name in QuotaFigures._fields])
+
+
+def format_size(size: float) -> str:
+    """Return a number of bytes with a binary unit, as quotas are given."""
+    unit, *larger = UNITS
+    while size >= 1024 and larger:
+        size /= 1024
+        unit, *larger = larger
+    return f"{size:.{0 if unit == 'B' else 1}f} {unit}"

@@ -1,0 +1,253 @@
+"""Admission of writes: the leader keeps the data of a replica, with all its shards, within the
+quota and within the memory of the smallest member.
+
+The leader refuses nothing by itself, since a request may be the retry of one that was carried out.
+Near the quota it *guards* an entry instead: before the requests of the clients it sets
+`Limits.state_bytes` of each shard to what is left for it, and after them it restores the limit.
+All replicas, of any release, then refuse the same requests, and only those that need more space.
+If memory is short, the entry also compacts the event history.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kernels.request_frames import shard_of_frame
+from engine.kv import commands
+from engine.kv.quota import WARNING_PERCENT, QuotaFigures, format_size
+from engine.kv.server.memory_watch import DATA_SHARE, SET_QUOTA_SHARE, MemoryReport, MemoryWatch
+from engine.kv.sharding import UNSHARDED, number_for
+from engine.kv.state.limits import LIMITS_MAX, Limits, by_position
+from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.usage import LEASE_OVERHEAD, Usage, history_bytes, usage_of
+from engine.kv.validation import write_requests
+from engine.record import Record
+from engine.replica.request_handler import ENTRY_BYTES_MAX, Replica
+from engine.runtime.stderr_log import ThrottledLog, log_info, log_warning
+from engine.sansio import SECOND, Link, Nanos
+
+DEFAULT_QUOTA = Limits().state_bytes
+"""Value of `Limits.state_bytes` that gives way to `--quota`."""
+HISTORY_SHARE = 1 / 20
+"""Share of the memory for the event history, which also has what the data does not use."""
+GROWTH_MAX = 64
+"""Bound of the memory that a byte of a request adds to the data."""
+CREDIT_BYTES = 1 << 14
+"""Size of the requests that are admitted between two computations of the usage, for every
+`CREDIT_SHARDS` shards."""
+CREDIT_SHARDS = 16
+CHECK_INTERVAL: Nanos = SECOND // 10
+CHECK_SHARDS = 256
+"""Number of shards for which the interval of the checks grows by `CHECK_INTERVAL`."""
+MOVE_PERCENT = 90
+"""Use of the quota up to which shards are copied to this group; the rest is left for writes."""
+RELIEF_PERCENT = 75
+"""Use of the quota below which a warning ends."""
+_NO_SPACE = msgpack.packb((commands.TOO_LARGE, "space"))
+
+Frames = list[tuple[Link, bytes]]
+
+
+class MachineHolder(Protocol):
+    """Part of the request handler that `Admission` uses."""
+
+    replica: Replica
+
+    def served_machines(self) -> Mapping[int, KvStateMachine]: ...
+    def moving_machines(self) -> Sequence[KvStateMachine]: ...
+    def send(self, link: Link, message: Any) -> None: ...
+
+
+class Budget(Record):
+    """Usage and limits of a replica at one moment, in bytes."""
+
+    usage: Usage
+    stored: int
+    """Quota in the replicated state."""
+    wanted: int
+    """Quota that applies if there is enough memory."""
+    smallest: MemoryReport
+    capacity: int
+    """Memory that the data may take."""
+
+    @property
+    def quota(self) -> int:
+        return max(0, min(self.wanted, self.capacity - self.usage.overhead))
+
+    @property
+    def room(self) -> int:
+        return self.quota - self.usage.size
+
+    @property
+    def history_limit(self) -> int:
+        return int(HISTORY_SHARE * self.smallest.memory) + max(0, self.capacity - self.usage.data)
+
+
+class Admission:
+    """Quota of a replica. Every replica calls `check` from `check_at` on. The leader subtracts the
+    size of each batch from `credit`, and calls `needs_guard` when that is negative."""
+
+    def __init__(self, handler: MachineHolder) -> None:
+        self._handler = handler
+        self.memory = MemoryWatch()
+        self.credit = 0
+        self.check_at: Nanos = 0
+        self._leading_frames = 0
+        """Number of frames before those of the clients in the last guarded entry."""
+        self._refused_room: int | None = None
+        """Room that was left when a write was refused, until there is clearly more."""
+        self._logged_state = "ok"
+        self._has_logged_flag = False
+        self._move_log = ThrottledLog()
+
+    def budget(self) -> Budget:
+        """Return the current usage and limits."""
+        handler, replica = self._handler, self._handler.replica
+        served = handler.served_machines().values()
+        smallest = self.memory.smallest(replica.environment.now())
+        limits = {machine.limits.state_bytes for machine in served} - {DEFAULT_QUOTA}
+        stored = min(limits, default=DEFAULT_QUOTA)
+        wanted = stored if limits else smallest.quota or DEFAULT_QUOTA
+        share = SET_QUOTA_SHARE if limits or smallest.quota else DATA_SHARE
+        usage = usage_of(served, handler.moving_machines())
+        return Budget(usage, stored, wanted, smallest, int(share * smallest.memory))
+
+    # --- writes -----------------------------------------------------------------------------------
+
+    def needs_guard(self, size: int) -> bool:
+        """Return whether requests of this size could exceed a limit; if not, renew `credit`."""
+        budget = self.budget()
+        usage, self.credit = budget.usage, 0
+        safe_size = min(budget.room, budget.stored - usage.size) // GROWTH_MAX
+        if size > safe_size or usage.history > budget.history_limit:
+            return True
+        if usage.history_max <= budget.history_limit:  # short appends can fill the history
+            shard_count = len(self._handler.served_machines())
+            self.credit = min(safe_size - size, CREDIT_BYTES * (1 + shard_count // CREDIT_SHARDS))
+        return False
+
+    def guard(self, batch: Frames) -> tuple[Frames, int]:
+        """Return the frames of a guarded entry, and how many frames of the batch are among them.
+        No earlier entry that changes limits may be waiting to be applied."""
+        budget, served = self.budget(), self._handler.served_machines()
+        size_max = min(ENTRY_BYTES_MAX, budget.capacity // 16)
+        sizes: Counter[int] = Counter()
+        count = size = 0
+        for _, frame in batch:
+            # A change of limits must follow the frames that restore them.
+            if (count and size + len(frame) > size_max) or _changes_limits(frame):
+                break
+            sizes[shard_of_frame(frame)] += len(frame)
+            count, size = count + 1, size + len(frame)
+        before = self._compactions(budget)
+        after = []
+        for shard in sorted(sizes.keys() & served.keys()):
+            limits = served[shard].limits
+            lowered = _limits_for(served[shard], budget, sizes[shard] / (size or 1))
+            before.append(_frame(shard, commands.configure(by_position(lowered))))
+            restored = {name: getattr(limits, name) for name in lowered}
+            after.append(_frame(shard, commands.configure(by_position(restored))))
+        link, count, self._leading_frames = batch[0][0], max(1, count), len(before)
+        frames = [(link, frame) for frame in before] + batch[:count]
+        return frames + [(link, frame) for frame in after], count
+
+    def _compactions(self, budget: Budget) -> list[bytes]:
+        """Return frames that halve the larger event histories, if they take too much memory."""
+        served, total = self._handler.served_machines(), budget.usage.history
+        if total <= budget.history_limit:
+            return []
+        frames = []
+        for shard, machine in sorted(served.items()):
+            history, revision = machine.history, machine.revision
+            if 2 * history_bytes(machine) * len(served) >= total:
+                if len(history):
+                    revision = history.events[history.head + (len(history) - 1) // 2][0]
+                frames.append(_frame(shard, commands.compact(revision)))
+        return frames
+
+    def client_answers(self, answers: list[bytes], count: int) -> list[bytes]:
+        """Return the answers to the `count` frames of clients in the last guarded entry."""
+        answers = answers[self._leading_frames : self._leading_frames + count]
+        if any(_NO_SPACE in answer for answer in answers):
+            self._refused_room, self.check_at = self.budget().room, 0
+        return answers
+
+    def admits_shard_part(self, shard: int) -> bool:
+        """Return whether there is room for another part of a shard that arrives."""
+        figures = self.figures()
+        if figures.percent >= MOVE_PERCENT:
+            self._move_log.log(
+                f"shard {shard} cannot arrive, since this group has {figures.describe()}: delete "
+                "keys, raise the quota, or call the move off"
+            )
+        return figures.percent < MOVE_PERCENT
+
+    # --- monitoring -------------------------------------------------------------------------------
+
+    def figures(self) -> QuotaFigures:
+        """Return the current quota and its use."""
+        return self._figures(self.budget())
+
+    def _figures(self, budget: Budget) -> QuotaFigures:
+        quota, used = budget.quota, budget.usage.size
+        if self._refused_room is not None:
+            has_more_room = budget.room > self._refused_room + quota // 100
+            if has_more_room or 100 * used < WARNING_PERCENT * quota:
+                self._refused_room = None
+        is_full = budget.room <= 0 or self._refused_room is not None
+        return QuotaFigures(quota, used, int(quota < budget.wanted), int(is_full))
+
+    def check(self, now: Nanos) -> None:
+        """Measure and report the memory, and log changes. Raises MemoryError."""
+        handler, raft = self._handler, self._handler.replica.raft
+        served = handler.served_machines().values()
+        self.memory.check(usage_of(served, handler.moving_machines()), now)
+        if (report := self.memory.due_report(raft.node_id, now)) is not None:
+            for member in raft.membership.peers:
+                handler.send(raft.membership.links[member], report)
+        self.credit = 0
+        if not handler.replica.has_backlog:  # otherwise the data may grow with every iteration
+            self.check_at = now + CHECK_INTERVAL * (1 + len(served) // CHECK_SHARDS)
+            self._log_changes(self.budget())
+
+    def _log_changes(self, budget: Budget) -> None:
+        flag, figures = self.memory.own.quota, self._figures(budget)
+        if flag and budget.stored not in (flag, DEFAULT_QUOTA) and not self._has_logged_flag:
+            self._has_logged_flag = True
+            log_info(f"--quota is replaced by `engine kv quota {format_size(budget.stored)}`")
+        state = figures.state
+        if state == self._logged_state or (state == "ok" and figures.percent >= RELIEF_PERCENT):
+            return
+        self._logged_state, text = state, f"quota: {figures.describe()}"
+        if figures.quota_by_memory:
+            member = budget.smallest.sender or self._handler.replica.raft.node_id
+            text += f"; member {member} has the least memory"
+        if state == "ok":
+            log_info(text)
+        else:
+            log_warning(text + ("; writes that need space are refused" * figures.quota_full))
+
+
+def _limits_for(machine: KvStateMachine, budget: Budget, share: float) -> dict[str, int]:
+    """Return the limits of a shard that gets a share of the room. Leases are limited somewhat later
+    than keys, so that a put with a ttl fails because the store is full."""
+    size = machine.size + int(share * budget.room)
+    lease_room = max(0, budget.capacity + budget.capacity // 16 - budget.usage.data)
+    leases = len(machine.leases.rows) + int(share * lease_room) // LEASE_OVERHEAD
+    return {
+        "state_bytes": min(max(0, size), LIMITS_MAX.state_bytes),
+        "leases": min(leases, machine.limits.leases),
+    }
+
+
+def _frame(shard: int, command: commands.Command) -> bytes:
+    number = 0 if shard == UNSHARDED else number_for(0, shard)
+    return commands.pack_frame(number, commands.request(b"", 1, command))
+
+
+def _changes_limits(frame: bytes) -> bool:
+    return any(request[2] == commands.CONFIGURE for request in write_requests(frame))

@@ -1,0 +1,60 @@
+"""Estimate of the memory that state machines take."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from engine.kv.state.store_state import StoreState
+from engine.record import Record
+
+KEY_OVERHEAD = 48
+SESSION_OVERHEAD = 160
+LEASE_OVERHEAD = 400
+EVENT_OVERHEAD = 180
+"""Bytes that the tables need for each row, beside its content."""
+
+
+class Usage(Record):
+    """Memory of a replica's data in bytes."""
+
+    size: int
+    """Keys, records and sessions, which the quota limits."""
+    overhead: int
+    """Tables, leases, and the event history of shards that are not served."""
+    history: int
+    """Event history that can be compacted."""
+    history_max: int
+    """Size that this history can reach within its limits."""
+
+    @property
+    def data(self) -> int:
+        return self.size + self.overhead
+
+
+def history_bytes(state: StoreState) -> int:
+    """Return the memory of the event history and of the records that its events have replaced."""
+    history, replaced = state.history, state.replaced
+    return history.bytes + replaced.bytes + EVENT_OVERHEAD * (len(history) + len(replaced))
+
+
+def usage_of(served: Iterable[StoreState], moving: Iterable[StoreState]) -> Usage:
+    """Return the usage of the state machines that serve requests, and of the copies of shards that
+    arrive or have left."""
+    size = overhead = history = history_max = 0
+    for state in served:
+        size += state.size
+        overhead += _overhead(state)
+        history += history_bytes(state)
+        history_max += state.limits.history_bytes + EVENT_OVERHEAD * state.limits.history_events
+    for state in moving:
+        size += state.size
+        overhead += _overhead(state) + history_bytes(state)
+    return Usage(size, overhead, history, 2 * history_max)
+
+
+def _overhead(state: StoreState) -> int:
+    return (
+        KEY_OVERHEAD * len(state.key_table.records)
+        + SESSION_OVERHEAD * len(state.sessions.rows)
+        + LEASE_OVERHEAD * len(state.leases.rows)
+    )
