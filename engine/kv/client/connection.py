@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Generator, Mapping, Sequence
+import signal
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from importlib import import_module
 from typing import TypeVar
 
@@ -50,6 +52,17 @@ def import_transport(settings: ConnectionSettings) -> None:
         import_module("encodings.idna")
 
 
+@contextmanager
+def signals_blocked() -> Iterator[None]:
+    """Block all signals in this thread, and in those that it starts, during the block."""
+    blocked_before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    try:
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked_before)
+
+
 class StoreConnection:
     """Sockets, sessions and protocol state, for one thread at a time.
 
@@ -67,6 +80,11 @@ class StoreConnection:
         self.step = Server(self.core, self.environment).run_once
         self.failure = ""
         """Why the connection has ended, which any thread may set; every task then returns."""
+
+    def close(self) -> None:
+        """Close the sockets."""
+        with signals_blocked():  # pyzmq leaks the threads of a context if a signal interrupts this
+            self.environment.close()
 
     def exchange(
         self, plans: Sequence[PreparedRequest], timeout: Nanos | None

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import select
-import signal
 import sys
 import threading
 from collections import deque
@@ -16,7 +15,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from engine.errors import ConnectionFailed, UsageError
-from engine.kv.client.connection import CLOSED, StoreConnection, Task
+from engine.kv.client.connection import CLOSED, StoreConnection, Task, signals_blocked
 from engine.runtime.environment import WAIT_MS_MAX
 from engine.runtime.forks import fork_safe_threads, process_identity
 from engine.runtime.termination import is_main_thread
@@ -78,12 +77,8 @@ class ConnectionThread:
 
     def start(self) -> None:
         """Start the thread with all signals blocked, so that they interrupt the main thread."""
-        blocked_before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
-        try:
-            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        with signals_blocked():
             self._thread.start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, blocked_before)
 
     @property
     def is_inherited(self) -> bool:
@@ -155,7 +150,7 @@ class ConnectionThread:
             fork_safe_threads.discard(threading.get_ident())
             self._wakeup = None
             self._refuse_queued_calls()
-            connection.environment.close()
+            connection.close()
 
     def _iterate(self) -> None:
         """Begin the new tasks, step the connection, resume all tasks, and wait for input."""

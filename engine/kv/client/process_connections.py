@@ -71,8 +71,8 @@ class ProcessConnections:
         self, plans: Sequence[PreparedRequest], timeout: Nanos | None
     ) -> list[PendingRequest] | EngineError:
         if self._is_interrupted and not self._is_closed:
-            self.direct.environment.close()
-            self.direct = StoreConnection(self._settings, self.configuration)
+            damaged, self.direct = self.direct, StoreConnection(self._settings, self.configuration)
+            damaged.close()  # last, since this may be interrupted too
         if self._is_closed:
             return ConnectionFailed(CLOSED)
         self._is_interrupted = True
@@ -123,7 +123,7 @@ class ProcessConnections:
     def _close_direct(self) -> None:
         if self._process == process_identity() and self._direct_lock.acquire(False):
             try:
-                self.direct.environment.close()
+                self.direct.close()
             finally:
                 self._direct_lock.release()
 
