@@ -5,7 +5,7 @@ on real sockets and disks and in a simulator. The packages, lowest layer first; 
 imports run downwards only:
 
 0. `errors`; `record`: named tuples; `static_typing`; `json_text`;
-   `kernels`: compiled loops, from `ext/`
+   `kernels`: compiled loops, from `ext/`; `old_names` and `deprecation`: names of earlier releases
 1. `sansio`: core, environment and server loop; `sessions`: duplicate-request table;
    `wire.codec` and `wire.envelope`: encoding of messages
 2. `rpc`: client calls with retries; `replication_queue`: operations that a backup has not
@@ -22,4 +22,21 @@ imports run downwards only:
 `testing` has the simulator and the fault injection, and is never imported by production code.
 """
 
+import sys
+
 __version__ = "0.3.0"
+
+
+class _OldModuleFinder:
+    """Last finder of the import system: it finds the modules of earlier releases."""
+
+    @staticmethod
+    def find_spec(name: str, *_: object) -> object:
+        if not name.startswith("engine."):
+            return None
+        from engine.deprecation import find_old_module
+
+        return find_old_module(name)
+
+
+sys.meta_path.append(_OldModuleFinder)  # type: ignore[arg-type]

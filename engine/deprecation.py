@@ -1,29 +1,176 @@
-"""Old names of public classes and functions: they keep working, with a `DeprecationWarning`."""
+"""Keeps the names of earlier releases working, with a `DeprecationWarning`.
+
+`engine.old_names` lists them. A module whose names or classes are listed there ends with
+`keep_old_names(__name__)`. Modules that no longer exist are made when they are imported, for which
+`engine/__init__.py` registers `find_old_module`.
+"""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping
-from typing import Any
+from importlib import import_module
+
+from engine.old_names import MODULES, RENAMED
+from engine.static_typing import TYPE_CHECKING, Any, Callable
+
+if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+
+_prepared: set[str] = set()
+"""Modules whose classes and functions have their old names."""
 
 
-def old_names(module: str, names: Mapping[str, str]) -> Callable[[str], Any]:
-    """Return a module's `__getattr__` that finds each old name under its new one.
+def warn_renamed(old: str, new: str) -> None:
+    """Warn the caller of the calling function."""
+    import warnings
 
-    `names` maps an old name to the new name in the same module, or to `package.module:name`. Use it
-    as `__getattr__ = old_names(__name__, {"Old": "New"})`.
-    """
+    warnings.warn(f"{old} is called {new.replace(':', '.')}", DeprecationWarning, stacklevel=3)
+
+
+def renames(path: str) -> dict[str, str]:
+    """Return the new name of each old one in a module, class or function of `RENAMED`."""
+    return dict(pair.split("=") for pair in RENAMED.get(path, "").split())
+
+
+def keep_old_names(module: str) -> None:
+    """Give a module, its classes and its functions their old names."""
+    _prepared.add(module)
+    _add_module_names(sys.modules[module], module)
+    for path in RENAMED:
+        if path.startswith(f"{module}:"):
+            *parents, name = path.partition(":")[2].split(".")
+            owner = getattr(sys.modules[module], parents[0]) if parents else sys.modules[module]
+            value = getattr(owner, name)
+            if isinstance(value, type):
+                _add_members(value, renames(path))
+            else:
+                setattr(owner, name, _with_old_keywords(value, renames(path)))
+
+
+def _load(path: str) -> Any:
+    module, _, name = path.partition(":")
+    return getattr(import_module(module), name)
+
+
+# --- modules --------------------------------------------------------------------------------------
+
+
+def _add_module_names(module: ModuleType, home: str) -> None:
+    """Make `module` find its old names, by default in the module `home`."""
+    names, fallback = renames(module.__name__), vars(module).get("__getattr__")
 
     def find(name: str) -> Any:
-        if name not in names:
-            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        if name in names:
+            new = names[name] if ":" in names[name] else f"{home}:{names[name]}"
+            warn_renamed(f"{module.__name__}.{name}", new)
+            return _load(new)
+        if name == "__all__":  # for `import *`
+            return [*[one for one in vars(sys.modules[home]) if one[0] != "_"], *names]
+        if fallback is not None:
+            return fallback(name)
+        if home != module.__name__ and name[0] != "_":
+            return getattr(sys.modules[home], name)
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+    vars(module)["__getattr__"] = find
+
+
+def find_old_module(name: str) -> ModuleSpec | None:
+    """Return the import specification of a module of `MODULES`, or None for any other."""
+    from importlib.machinery import ModuleSpec
+
+    if name not in MODULES:
+        return None
+    is_package = any(other.startswith(f"{name}.") for other in MODULES)
+    loader: Any = _OldModuleLoader()
+    return ModuleSpec(name, loader, is_package=is_package)
+
+
+class _OldModuleLoader:
+    """Loader of the modules of `MODULES`."""
+
+    def create_module(self, _: ModuleSpec) -> None:
+        """Let Python create an empty module."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        home = MODULES[module.__name__]
+        warn_renamed(module.__name__, home)
+        if hasattr(module, "__path__"):
+            return
+        # Objects of the fault tools lead to those of many other modules. Programs that do not use
+        # the old paths do not pay for their old names.
+        others = [path.partition(":")[0] for path in RENAMED if ":" in path]
+        for name in [home, *others] if home.startswith("engine.testing") else [home]:
+            import_module(name)
+            if name not in _prepared:
+                keep_old_names(name)
+        _add_module_names(module, home)
+
+
+# --- members and keywords -------------------------------------------------------------------------
+
+
+class OldMember:
+    """Descriptor that stands for another member of the class, or for a function or property that is
+    given as `module:name`."""
+
+    def __init__(self, old: str, new: str) -> None:
+        self.old, self.new = old, new
+
+    def __get__(self, instance: Any, owner: type) -> Any:
+        if instance is None and not hasattr(owner, self.new) and ":" not in self.new:
+            return self  # an attribute of the instances
+        warn_renamed(f"{owner.__name__}.{self.old}", self.new)
+        if ":" in self.new:
+            return _load(self.new).__get__(instance, owner)
+        return getattr(owner if instance is None else instance, self.new)
+
+    def __set__(self, instance: Any, value: Any) -> None:
+        if ":" in self.new:
+            raise AttributeError(f"{self.old} can only be read")
+        warn_renamed(f"{type(instance).__name__}.{self.old}", self.new)
+        setattr(instance, self.new, value)
+
+
+def _add_members(cls: Any, names: dict[str, str]) -> None:
+    for old, new in names.items():
+        setattr(cls, old, OldMember(old, new))
+    if issubclass(cls, tuple):  # a Record, which calls `_complete` only if a field is named
+        record: Any = cls
+        complete = record._complete
+
+        def complete_with_old_names(values: tuple[Any, ...], named: dict[str, Any]) -> Any:
+            return complete(values, _translate(cls.__name__, named, names, 4))
+
+        record._complete = staticmethod(complete_with_old_names)
+        record._replace = _with_old_keywords(record._replace, names)
+
+
+def _translate(callee: str, given: dict[str, Any], names: dict[str, str], level: int) -> Any:
+    """Return keyword arguments under their new names; `level` is the `stacklevel` of the caller."""
+    for old in names.keys() & given.keys():
         import warnings
-        from importlib import import_module
 
-        place, _, new = names[name].rpartition(":")
-        warnings.warn(
-            f"{module}.{name} is called {place or module}.{new}", DeprecationWarning, stacklevel=2
-        )
-        return getattr(import_module(place) if place else sys.modules[module], new)
+        if names[old] in given:
+            raise TypeError(f"{callee} got both {old} and {names[old]}")
+        warnings.warn(f"{old}= of {callee} is called {names[old]}=", DeprecationWarning, level)
+        given[names[old]] = given.pop(old)
+    return given
 
-    return find
+
+def _with_old_keywords(function: Callable[..., Any], names: dict[str, str]) -> Callable[..., Any]:
+    """Return a function that also takes the old names of its parameters."""
+    from functools import wraps
+
+    @wraps(function)
+    def call(*args: Any, **given: Any) -> Any:
+        return function(*args, **_translate(function.__qualname__, given, names, 3))
+
+    vars(call)["old_keywords"] = names
+    if inspect := sys.modules.get("inspect"):  # too slow to import only for `help`
+        signature, kind = inspect.signature(function), inspect.Parameter.KEYWORD_ONLY
+        old = [inspect.Parameter(name, kind, default=...) for name in names]
+        ordered = sorted([*signature.parameters.values(), *old], key=lambda one: one.kind)
+        vars(call)["__signature__"] = signature.replace(parameters=ordered)
+    return call

@@ -11,11 +11,11 @@ import pytest
 from code_rules import Found, Source, called, imports, parsed_sources, python_files
 
 LAYERS = (
-    ("engine.static_typing",),
+    ("engine.static_typing", "engine.old_names"),
+    ("engine.deprecation",),
     (
         "engine",
         "engine.closeable",
-        "engine.deprecation",
         "engine.errors",
         "engine.json_text",
         "engine.kernels",
@@ -31,7 +31,7 @@ LAYERS = (
     ("engine.shards",),
     ("engine.mapreduce", "engine.locks", "engine.views", "engine.redis", "engine.corpora"),
     ("engine.backup", "engine.web"),
-    ("engine.testing", "engine.faults"),
+    ("engine.testing",),
     ("engine_cmd",),
 )
 """Modules and packages from the lowest layer to the highest. A module imports from lower layers and
@@ -44,8 +44,6 @@ UPWARD = {
 }
 ALIASES = {
     # Documented names of earlier releases.
-    "engine.faults.cluster",
-    "engine.faults.control",
     "engine.locks.trial",
     "engine.raft.trial_explorer",
 }
@@ -235,11 +233,12 @@ def impurities(source: Source) -> Found:
 
 
 def reachable(start: str, edges: dict[str, set[str]]) -> list[str]:
-    """The modules that `start` imports, directly or not; kernels are compiled and left out."""
+    """The modules that `start` imports, directly or not. Kernels are compiled and left out, as is
+    `deprecation`, which uses `sys` only to find modules."""
     seen, waiting = set[str](), [start]
     while waiting:
         name = waiting.pop()
-        if name not in seen and not name.startswith("engine.kernels"):
+        if name not in seen and not name.startswith(("engine.kernels", "engine.deprecation")):
             seen.add(name)
             waiting += edges[name]
     return sorted(seen)

@@ -1,268 +1,27 @@
 """The public API: what programs, scripts and dashboards may rely on.
 
-An entry may be added, and is never removed or renamed. `PYTHON` has names with the parameters that
-calls may name, `COMMANDS` the flags and arguments of each verb, `JSON` the keys that `--json`
-prints, and `METRICS` the metrics of a store. To list what a new release has, run this file.
+An entry may be added, and is never removed or renamed. `COMMANDS` has the flags and arguments of
+each verb, `JSON` the keys that `--json` prints, and `METRICS` the metrics of a store. The Python
+names are generated from the releases: see `public_api/generate.py`.
 """
 
 from __future__ import annotations
 
 import argparse
-import inspect
 import json
 import os
+import sys
 from collections.abc import Callable, Iterator
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 import pytest
 from raft_group import RaftGroup
-from support import engine
+from support import CommandResult, engine, run
 
+from engine.corpora import npm
 from engine_cmd import mr
 from engine_cmd.main import VERBS, verb_main
-
-PYTHON = """\
-engine.mapreduce:Job
-engine.mapreduce:Job.combine
-engine.mapreduce:Job.input_name
-engine.mapreduce:Job.input_path
-engine.mapreduce:Job.keys
-engine.mapreduce:Job.line(key, value)
-engine.mapreduce:Job.map(document, record)
-engine.mapreduce:Job.native
-engine.mapreduce:Job.options
-engine.mapreduce:Job.partition
-engine.mapreduce:Job.records
-engine.mapreduce:Job.reduce(key, values)
-engine.mapreduce:Job.split_bytes
-engine.mapreduce:main(job, argv)
-engine.kv.client:Compacted(revision)
-engine.kv.client:Compacted.exit_code
-engine.kv.client:CompareFailed(modified, version)
-engine.kv.client:CompareFailed.exit_code
-engine.kv.client:Event
-engine.kv.client:Event.created
-engine.kv.client:Event.deleted
-engine.kv.client:Event.key
-engine.kv.client:Event.revision
-engine.kv.client:Event.value
-engine.kv.client:Event.version
-engine.kv.client:Found
-engine.kv.client:Found.created
-engine.kv.client:Found.key
-engine.kv.client:Found.lease
-engine.kv.client:Found.modified
-engine.kv.client:Found.value
-engine.kv.client:Found.version
-engine.kv.client:Info
-engine.kv.client:Info.compacted
-engine.kv.client:Info.keys
-engine.kv.client:Info.leases
-engine.kv.client:Info.revision
-engine.kv.client:Info.sessions
-engine.kv.client:Info.size
-engine.kv.client:Info.time
-engine.kv.client:Lease(store, number, ttl, until)
-engine.kv.client:Lease.keep_alive(timeout)
-engine.kv.client:Lease.revoke
-engine.kv.client:Maybe
-engine.kv.client:Maybe.exit_code
-engine.kv.client:Page
-engine.kv.client:Page.found
-engine.kv.client:Page.more
-engine.kv.client:Page.revision
-engine.kv.client:Page.total
-engine.kv.client:Store(cluster, timeout, token, via)
-engine.kv.client:Store.append(key, value)
-engine.kv.client:Store.cas(key, expected, value, lease)
-engine.kv.client:Store.cas_revision(key, expected, value, lease)
-engine.kv.client:Store.close
-engine.kv.client:Store.compact(revision)
-engine.kv.client:Store.count(start, end)
-engine.kv.client:Store.delete(key)
-engine.kv.client:Store.delete_prefix(prefix)
-engine.kv.client:Store.delete_range(start, end)
-engine.kv.client:Store.get(key, local)
-engine.kv.client:Store.info
-engine.kv.client:Store.lease(ttl)
-engine.kv.client:Store.page(start, end, limit, flags, local)
-engine.kv.client:Store.prefix(prefix, limit, local)
-engine.kv.client:Store.put(key, value, lease)
-engine.kv.client:Store.put_version(key, value, version)
-engine.kv.client:Store.range(start, end, limit, local)
-engine.kv.client:Store.run(plan, timeout)
-engine.kv.client:Store.txn(compares, then, otherwise)
-engine.kv.client:Store.watch(start, end, prefix, after)
-engine.kv.client:Txn
-engine.kv.client:Txn.answers
-engine.kv.client:Txn.revision
-engine.kv.client:Txn.succeeded
-engine.kv.aio:AsyncStore(cluster, timeout, token, via)
-engine.kv.aio:AsyncStore.append(key, value)
-engine.kv.aio:AsyncStore.cas(key, expected, value, lease)
-engine.kv.aio:AsyncStore.cas_revision(key, expected, value, lease)
-engine.kv.aio:AsyncStore.close
-engine.kv.aio:AsyncStore.compact(revision)
-engine.kv.aio:AsyncStore.count(start, end)
-engine.kv.aio:AsyncStore.delete(key)
-engine.kv.aio:AsyncStore.delete_prefix(prefix)
-engine.kv.aio:AsyncStore.delete_range(start, end)
-engine.kv.aio:AsyncStore.get(key, local)
-engine.kv.aio:AsyncStore.info
-engine.kv.aio:AsyncStore.lease(ttl)
-engine.kv.aio:AsyncStore.page(start, end, limit, flags, local)
-engine.kv.aio:AsyncStore.prefix(prefix, limit, local)
-engine.kv.aio:AsyncStore.put(key, value, lease)
-engine.kv.aio:AsyncStore.put_version(key, value, version)
-engine.kv.aio:AsyncStore.range(start, end, limit, local)
-engine.kv.aio:AsyncStore.run(plan)
-engine.kv.aio:AsyncStore.txn(compares, then, otherwise)
-engine.kv.aio:AsyncStore.watch(start, end, prefix, after)
-engine.kv.calls:Found
-engine.kv.calls:Found.created
-engine.kv.calls:Found.key
-engine.kv.calls:Found.lease
-engine.kv.calls:Found.modified
-engine.kv.calls:Found.value
-engine.kv.calls:Found.version
-engine.kv.calls:Page
-engine.kv.calls:Page.found
-engine.kv.calls:Page.more
-engine.kv.calls:Page.revision
-engine.kv.calls:Page.total
-engine.kv.calls:Txn
-engine.kv.calls:Txn.answers
-engine.kv.calls:Txn.revision
-engine.kv.calls:Txn.succeeded
-engine.kv.calls:Info
-engine.kv.calls:Info.compacted
-engine.kv.calls:Info.keys
-engine.kv.calls:Info.leases
-engine.kv.calls:Info.revision
-engine.kv.calls:Info.sessions
-engine.kv.calls:Info.size
-engine.kv.calls:Info.time
-engine.kv.calls:CompareFailed(modified, version)
-engine.kv.calls:CompareFailed.exit_code
-engine.kv.calls:Maybe
-engine.kv.calls:Maybe.exit_code
-engine.kv.calls:Plan
-engine.kv.calls:Plan.command
-engine.kv.calls:Plan.how
-engine.kv.calls:Plan.meaning
-engine.kv.calls:Plan.once
-engine.kv.calls:as_bytes(text)
-engine.kv.calls:put(key, value, lease)
-engine.kv.calls:append(key, value)
-engine.kv.calls:delete(key)
-engine.kv.calls:delete_range(start, end)
-engine.kv.calls:cas(key, expected, value, lease)
-engine.kv.calls:cas_revision(key, expected, value, lease)
-engine.kv.calls:put_version(key, value, version)
-engine.kv.calls:txn(compares, then, otherwise)
-engine.kv.calls:get(key, local)
-engine.kv.calls:page(start, end, limit, flags, local)
-engine.kv.calls:info
-engine.kv.calls:limits
-engine.kv.calls:configure(values)
-engine.kv.calls:compact(revision)
-engine.kv.calls:lease_grant(ttl, lease)
-engine.kv.calls:lease_revoke(lease)
-engine.kv.calls:lease_alive(lease)
-engine.kv.calls:lease_left(lease)
-engine.locks.fenced:FencedLock(store, name, ttl, value)
-engine.locks.fenced:FencedLock.abandon
-engine.locks.fenced:FencedLock.acquire(timeout)
-engine.locks.fenced:FencedLock.holder
-engine.locks.fenced:FencedLock.keep_alive
-engine.locks.fenced:FencedLock.release
-engine.locks.fenced:FencedLock.renew(seconds)
-engine.locks.fenced:FencedLock.until
-engine.locks.client:Locks(servers, timeout, token, via)
-engine.locks.client:Locks.acquire(name)
-engine.locks.client:Locks.close
-engine.locks.client:Locks.release(name)
-engine.backup.client:Store(views, timeout, token, via)
-engine.backup.client:Store.append(key, value)
-engine.backup.client:Store.close
-engine.backup.client:Store.get(key)
-engine.backup.client:Store.put(key, value)
-engine.views.client:View
-engine.views.client:View.backup
-engine.views.client:View.number
-engine.views.client:View.primary
-engine.views.client:Views(address, timeout, token, via, role)
-engine.views.client:Views.close
-engine.views.client:Views.get
-engine.views.client:Views.ping(server, number)
-engine.verify.history:Operation
-engine.verify.history:Operation.argument
-engine.verify.history:Operation.called
-engine.verify.history:Operation.client
-engine.verify.history:Operation.key
-engine.verify.history:Operation.kind
-engine.verify.history:Operation.result
-engine.verify.history:Operation.returned
-engine.verify.history:History
-engine.verify.history:History.abandon(client)
-engine.verify.history:History.call(now, client, kind, key, argument)
-engine.verify.history:History.fail(client)
-engine.verify.history:History.finish(now, client, result)
-engine.verify.history:History.lines
-engine.verify.history:History.operations
-engine.verify.linearizable:CONFIGURATIONS_MAX
-engine.verify.linearizable:RIGHT
-engine.verify.linearizable:UNDECIDED
-engine.verify.linearizable:UNLIMITED
-engine.verify.linearizable:WRONG
-engine.verify.linearizable:Judged
-engine.verify.linearizable:Judged.bound
-engine.verify.linearizable:Judged.configurations
-engine.verify.linearizable:Judged.key
-engine.verify.linearizable:Judged.longest
-engine.verify.linearizable:Judged.operations
-engine.verify.linearizable:Judged.orders
-engine.verify.linearizable:Judged.tries
-engine.verify.linearizable:Judged.verdict
-engine.verify.linearizable:Limits
-engine.verify.linearizable:Limits.configurations
-engine.verify.linearizable:Limits.seconds
-engine.verify.linearizable:Limits.tries
-engine.verify.linearizable:Model
-engine.verify.linearizable:Undecided
-engine.verify.linearizable:check(operations, model, limits, explain)
-engine.verify.linearizable:overall(judged)
-engine.verify.linearizable:stuck(operations, order)
-engine.verify.linearizable:unlinearizable(operations, model)
-engine.faults.cluster:Cluster.go_on
-engine.faults.cluster:Cluster.kill
-engine.faults.cluster:Cluster.start
-engine.faults.cluster:Cluster.stop
-engine.faults.control:Proxy.counts
-engine.faults.control:Proxy.cut(source, destination, direction)
-engine.faults.control:Proxy.hold(source, destination, direction, seconds)
-engine.faults.control:Proxy.link(source, destination, target)
-engine.faults.control:Proxy.swallow
-engine.faults.control:Proxy.weather
-engine.errors:EngineError
-engine.errors:EngineError.exit_code
-engine.errors:UsageError
-engine.errors:UsageError.exit_code
-engine.errors:NotFoundError
-engine.errors:NotFoundError.exit_code
-engine.errors:ConnectionFailed
-engine.errors:ConnectionFailed.exit_code
-engine.errors:OutcomeUnknown
-engine.errors:OutcomeUnknown.exit_code
-engine.errors:RefusedError
-engine.errors:RefusedError.exit_code
-engine.errors:JobFailed
-engine.errors:JobFailed.exit_code
-engine.errors:DamagedData(path, offset, why)
-engine.errors:DamagedData.exit_code
-"""
 
 COMMANDS = """\
 mr run: APP INPUT --out --reducers --top --scratch --memory --skip-bad --resume --force --fold-case
@@ -683,41 +442,50 @@ engine_kv_write_requests_total
 # --- Python --------------------------------------------------------------------------------------
 
 
-def parameters(value: Any) -> list[str]:
-    """Names of the parameters of a callable, without `self`; `*` for those that take any."""
-    plain = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
-    return [
-        one.name if one.kind in plain else "*"
-        for one in inspect.signature(value).parameters.values()
-        if one.name != "self"
-    ]
+def python(program: str, *arguments: str) -> CommandResult:
+    """Run a program of `public_api` in its own process, since old modules change classes."""
+    return run([sys.executable, str(Path(__file__).parent / "public_api" / program), *arguments])
 
 
-def missing_name(entry: str) -> str:
-    """Return why a program that uses this entry would fail, or ""."""
-    path, _, rest = entry.partition("(")
-    module, _, names = path.partition(":")
-    value: Any = import_module(module)
-    for name in names.split("."):
-        if not hasattr(value, name):
-            return f"{module} has no {names}"
-        value = getattr(value, name)
-    wanted = [name for name in rest.rstrip(")").split(", ") if name]
-    have = parameters(value) if wanted else []
-    if "*" not in have and have[: len(wanted)] != wanted:
-        return f"{path} takes ({', '.join(have)}), not ({', '.join(wanted)})"
-    return ""
+def test_python_names_of_all_releases_exist() -> None:
+    ran = python("check.py")
+    assert (ran.code, ran.out) == (0, ""), ran.out + ran.err
 
 
-@pytest.mark.parametrize("entry", PYTHON.splitlines())
-def test_python_name_is_importable_with_its_parameters(entry: str) -> None:
-    assert not missing_name(entry)
+@pytest.mark.parametrize(
+    "entry",
+    [
+        "engine.no_module:Job",
+        "engine.mapreduce:NoJob",
+        "engine.mapreduce:Job.no_method()",
+        "engine.mapreduce:main(program, argv=)",
+        "engine.mapreduce:main(argv, job=)",
+        "engine.mapreduce:main(job=, argv=)",
+        "engine.kv.client:Store.get(key, *, no_keyword=)",
+        "engine.kv.client:Lease.no_attribute",
+    ],
+)
+def test_missing_name_or_parameter_is_found(entry: str) -> None:
+    assert python("check.py", entry).out.startswith(f"{entry}: ")
 
 
-def test_missing_name_or_parameter_is_found() -> None:
-    assert missing_name("engine.mapreduce:NoJob")
-    assert missing_name("engine.mapreduce:main(program, argv)")
-    assert missing_name("engine.mapreduce:Job.no_method")
+@pytest.mark.processes
+def test_program_for_the_first_release_runs_with_warnings(tmp_path: Path) -> None:
+    ran = python("first_release_program.py", str(tmp_path))
+    assert ran.code == 0, ran.err
+    assert set(ran.out.splitlines()) >= {
+        "engine.kv.commands.UNEQUAL is called engine.kv.commands.NOT_EQUAL",
+        "engine.faults.replicas is called engine.testing.chaos.replica_group",
+        "Lease.until is called expires_at",
+        "live= of ReplicaGroup.__init__ is called max_seconds=",
+        "hold_chance= of MessageFaults is called hold_probability=",
+    }
+
+
+def test_old_name_of_the_registry_is_the_configured_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(npm, "registry", lambda: ("configured", "a test"))
+    with pytest.deprecated_call():
+        assert npm.PUBLIC_REGISTRY == "configured"
 
 
 # --- command line --------------------------------------------------------------------------------

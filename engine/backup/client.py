@@ -8,6 +8,7 @@ from typing import Any
 
 from engine.backup import messages
 from engine.backup.messages import Answer, Operation
+from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, UsageError
 from engine.rpc import RetryingCall, check_text
 from engine.runtime.blocking_client import CallRunner, Client
@@ -131,3 +132,6 @@ class Store(Client):
     def _run(self, verb: str, key: str, value: str = "") -> Any:
         with self._runner.turn():  # requests must be sent in the order of their IDs
             return self._runner.run(self._state.call(verb, key, value, self._runner.timeout_ns))
+
+
+keep_old_names(__name__)

@@ -14,6 +14,7 @@ from engine.corpora import download, integrity
 from engine.corpora.catalogue import Edition
 from engine.corpora.download import SourceUnavailable
 from engine.corpora.npm_config import registry, run_npm
+from engine.deprecation import warn_renamed
 
 TARBALL_BYTES_MAX = 64 << 20
 METADATA_BYTES_MAX = 8 << 20
@@ -100,3 +101,11 @@ def _verify(data: bytes, package: str, expected: str, source: str) -> None:
     found = integrity.mismatch(data, expected)
     if found:
         raise WrongIntegrity(f"the tarball of {package} has {found}, {source} {expected}")
+
+
+def __getattr__(name: str) -> str:
+    """Return the configured registry for the old name of npm's default one."""
+    if name != "PUBLIC_REGISTRY":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    warn_renamed(f"{__name__}.{name}", f"{__name__}.registry()[0]")
+    return registry()[0]

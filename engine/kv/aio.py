@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Se
 from contextlib import suppress
 from typing import Any, Self, Unpack
 
+from engine.deprecation import keep_old_names
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations, reads
@@ -442,3 +443,6 @@ class AsyncLease:
             await self.revoke()
         except NotFoundError:
             pass  # it has already expired
+
+
+keep_old_names(__name__)

@@ -112,6 +112,7 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.deprecation import keep_old_names
 from engine.record import Record
 
 PUT = 2  # 1 would be equal to True
@@ -367,3 +368,6 @@ def prefix_end(prefix: bytes) -> bytes:
     """Return the `end` of the range of all keys with a prefix; b"" if no key is greater."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else b""
+
+
+keep_old_names(__name__)

@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, UsageError
 from engine.locks import messages
 from engine.locks.messages import Answer, Operation
@@ -158,3 +159,6 @@ class Locks(Client):
         """Free the lock, even one that another client took. Returns False if it was free."""
         with self._runner.turn():
             return bool(self._runner.run(self._state.release(name, self._runner.timeout_ns)))
+
+
+keep_old_names(__name__)

@@ -21,6 +21,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from engine.deprecation import keep_old_names
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, OutcomeUnknown, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
@@ -269,3 +270,6 @@ class Election(FencedLock):
         """Return the leader's value; None without a leader."""
         entry = self.holder()
         return None if entry is None else entry.value
+
+
+keep_old_names(__name__)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, Protocol
 
-from engine.deprecation import old_names
+from engine.deprecation import keep_old_names
 from engine.kernels import linearizability
 from engine.kernels.histories import group_by_key, times
 from engine.kernels.linearizability import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED
@@ -37,18 +37,6 @@ __all__ = [
     "overall_verdict",
 ]
 
-__getattr__ = old_names(
-    __name__,
-    {
-        "Judged": "KeyResult",
-        "RIGHT": "LINEARIZABLE",
-        "Undecided": "SearchLimitReached",
-        "WRONG": "NOT_LINEARIZABLE",
-        "overall": "overall_verdict",
-        "stuck": "blocked_operations",
-        "unlinearizable": "find_nonlinearizable_key",
-    },
-)
 
 CONFIGURATIONS_MAX = 1_000_000
 """Default limit of configurations for one key. Operations of unknown outcome need many, because
@@ -231,3 +219,6 @@ def _step_by_position(
     model: Model, operations: tuple[Operation, ...]
 ) -> Callable[[int, Any], tuple[bool, Hashable]]:
     return lambda position, state: model.step(state, operations[position])
+
+
+keep_old_names(__name__)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from time import monotonic_ns
 from typing import Any
 
+from engine.deprecation import keep_old_names
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner, Client
 from engine.sansio import Link, Nanos
@@ -71,3 +72,6 @@ class Views(Client):
         call = ViewCall(self._address, question, self._runner.timeout_ns, self._connected)
         view: View = self._runner.run(call)
         return view
+
+
+keep_old_names(__name__)

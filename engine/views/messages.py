@@ -1,6 +1,7 @@
 """Messages between servers, clients and the view service (kinds 96-111)."""
 
 # No postponed annotations here: the codec reads the types, and would have to compile text.
+from engine.deprecation import keep_old_names
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
 from engine.wire.codec import register_message
@@ -45,3 +46,6 @@ class GetView(Record):
     """Request for the current view, which does not offer the sender as a server."""
 
     request_id: int
+
+
+keep_old_names(__name__)

@@ -21,7 +21,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from engine.deprecation import old_names
+from engine.deprecation import keep_old_names
 
 if TYPE_CHECKING:
     from engine.kv.client.operations import CompareFailed, Info, KeyValue, LeaseInfo, Page, Txn
@@ -44,17 +44,11 @@ __all__ = [
     "WatchStream",
 ]
 
-_old_name = old_names(
-    __name__,
-    {
-        "Found": "engine.kv.client.operations:KeyValue",
-        "Maybe": "engine.kv.client.operations:VersionUnknown",
-        "Watching": "engine.kv.client.store:WatchStream",
-    },
-)
-
 
 def __getattr__(name: str) -> Any:
     if name not in __all__:
-        return _old_name(name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return globals().setdefault(name, getattr(import_module("engine.kv.client.store"), name))
+
+
+keep_old_names(__name__)

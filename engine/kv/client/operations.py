@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client.response_errors import CompareFailed as CompareFailed
@@ -93,21 +94,6 @@ class PreparedRequest(Record):
     deduplicate: bool
     decode: Decode
     key: bytes | None = None
-
-    @property
-    def how(self) -> int:
-        """Old name of `mode`."""
-        return self.mode
-
-    @property
-    def once(self) -> bool:
-        """Old name of `deduplicate`."""
-        return self.deduplicate
-
-    @property
-    def meaning(self) -> Decode:
-        """Old name of `decode`."""
-        return self.decode
 
 
 def as_bytes(text: Text) -> bytes:
@@ -394,3 +380,6 @@ def leases_after(after: int) -> PreparedRequest:
         return found, rows[-1][0] if more else None
 
     return _read(commands.leases_after(after), decode)
+
+
+keep_old_names(__name__)

@@ -8,6 +8,7 @@ from time import monotonic
 from typing import Any, Self, Unpack
 
 from engine.closeable import Closeable
+from engine.deprecation import keep_old_names
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations, reads
@@ -411,3 +412,6 @@ def resolve_store(cluster: str | Sequence[str], token: str | None) -> tuple[list
 
     file = read_cluster_file(cluster)
     return file.client_endpoints, client_keys(file, token)
+
+
+keep_old_names(__name__)

@@ -64,7 +64,7 @@ class InjectedFaults(Record):
     failed_syncs: int
     failed_writes: int
     short_writes: int
-    failed_lines: int
+    failed_lines: int = 0
     """Number of failed writes to stderr."""
 
 
