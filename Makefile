@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test lint newest compat bench figures soak lab kernels clean help
+.PHONY: wordcount test lint newest lowest compat bench figures soak lab kernels clean help
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
@@ -67,6 +67,19 @@ newest:  ## test and lint the last commit with the newest release of every tool
 	$(MAKE) -C $(NEWEST) CONSTRAINTS= kernels $(VENV)/.extras
 	$(NEWEST)/.venv/bin/python $(NEWEST)/.ci/constraints.py
 	$(MAKE) -C $(NEWEST) CONSTRAINTS= test lint
+
+# In an environment of its own, which shares the kernels of .venv through its editable installation.
+# Tests that need a package of another extra are skipped.
+LOWEST := build/lowest
+LOWEST_EXTRAS ?= test zstd lua parquet remote
+LOWEST_TESTS ?= $(addprefix tests/,test_minimal_python.py wire/test_endpoint.py kernels/test_shuffle_types.py \
+	redis/test_lua_replies.py $(addprefix mapreduce/test_,decoding.py output_formats.py record_types.py remote_files.py))
+lowest: $(VENV)/.ready  ## test with the lowest versions that pyproject.toml allows
+	@test -x $(LOWEST)/bin/python || $(PY) -m venv --without-pip $(LOWEST)
+	$(PY) .ci/lowest.py $(LOWEST_EXTRAS) > $(LOWEST)/requirements.txt
+	$(PY) -m pip --python $(LOWEST)/bin/python install --quiet --no-compile --requirement $(LOWEST)/requirements.txt
+	cp -R $(VENV)/lib/*/site-packages/__editable__*engine* $(LOWEST)/lib/*/site-packages
+	CI= $(LOWEST)/bin/python -m pytest -n 3 --dist loadscope --timeout 300 $(LOWEST_TESTS) $(PYTEST_ARGS)
 
 # In a clone of its own as well, and without optimization, which shortens the build. Not all
 # versions of constraints.txt have wheels for every Python, so pip chooses the newest that do.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import os
 import shutil
+import sys
 from pathlib import Path
 from types import ModuleType
 
@@ -57,6 +58,16 @@ def test_file_is_written_from_the_installed_versions(
     copy.write_text("")
     with pytest.raises(SystemExit, match="async-timeout is not installed here: add a line"):
         constraints.main()
+
+
+def test_lowest_versions_are_the_lower_bounds() -> None:
+    if not (ROOT / ".ci").exists():
+        pytest.skip("an sdist has no .ci folder")
+    ran = run([sys.executable, str(ROOT / ".ci/lowest.py"), "spark"])
+    lowest = dict(line.partition(";")[0].split("==") for line in ran.out.splitlines())
+    project = (ROOT / "pyproject.toml").read_text()
+    assert {"msgpack", "isal", "pyspark"} <= lowest.keys()
+    assert all(f'"{name}>={version}' in project for name, version in lowest.items())
 
 
 def test_make_installs_the_exact_versions(tmp_path: Path) -> None:
