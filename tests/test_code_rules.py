@@ -33,7 +33,7 @@ TOO_LONG: dict[str, int] = {}
 # --- imports -------------------------------------------------------------------------------------
 
 ASYNC_CLIENT = "aio.py"
-"""Client for programs that already use asyncio."""
+"""End of the names of the modules for programs that already use asyncio."""
 UNWANTED = {"asyncio", "pickle", "shelve", "marshal", "cloudpickle", "dill"}
 
 

@@ -7,32 +7,31 @@ more than one. There is no thread: the event loop watches the sockets.
 from __future__ import annotations
 
 import asyncio
-import os
-import random
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Self, Unpack
 
 from engine.deprecation import keep_old_names
-from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
+from engine.errors import EngineError, NotFoundError, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations, reads
+from engine.kv.client.connection import ConnectionSettings, import_transport
+from engine.kv.client.connection_aio import LoopConnections, wake
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
-from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.reads import RangeOptions
-from engine.kv.client.routing_core import RoutingCore
 from engine.kv.client.store import resolve_store
-from engine.kv.client.store_watch import StoreWatch
-from engine.kv.client.watch import Event
-from engine.runtime.blocking_client import connection_error, with_connection_error
-from engine.runtime.environment import SocketEnvironment
-from engine.sansio import SECOND, Nanos, Server
+from engine.kv.client.watch_aio import AsyncWatchStream
+from engine.runtime.forks import process_identity
+from engine.sansio import SECOND
+
+__all__ = ["AsyncLease", "AsyncStore", "AsyncWatchStream"]
 
 
 class AsyncStore:
-    """Asynchronous `Store`, bound to the event loop in which it is created. An asynchronous context
-    manager."""
+    """Asynchronous `Store`. It may be created before any event loop runs; each loop, and each
+    forked child, gets connections of its own. An asynchronous context manager."""
 
     def __init__(
         self,
@@ -43,16 +42,15 @@ class AsyncStore:
         via: Mapping[str, str] | None = None,
     ) -> None:
         endpoints, token = resolve_store(cluster, token)
-        self._core = RoutingCore(endpoints, random.Random(os.urandom(16)))
-        self._environment = SocketEnvironment(role="client", token=token, via=via)
-        self._server = Server(self._core, self._environment)
-        self._timeout_ns: Nanos | None = None if timeout is None else int(timeout * SECOND)
-        self._loop = asyncio.get_running_loop()
-        self._pending_requests: list[tuple[PendingRequest, asyncio.Future[None]]] = []
-        self._pending_watches: list[tuple[StoreWatch, asyncio.Future[None]]] = []
-        self._watched_fds: set[int] = set()
-        self._step_scheduled = self._closed = False
-        self._timer: asyncio.TimerHandle | None = None
+        settings = ConnectionSettings(endpoints, token, dict(via or {}))
+        import_transport(settings)
+        self._connections = LoopConnections(settings)
+        self._timeout_ns = None if timeout is None else int(timeout * SECOND)
+
+    @property
+    def is_sharded(self) -> bool:
+        """Return whether the store is known to be sharded, which the first response shows."""
+        return self._connections.configuration is not None
 
     async def __aenter__(self) -> Self:
         return self
@@ -61,18 +59,9 @@ class AsyncStore:
         self.close()
 
     def close(self) -> None:
-        """Close the connections. Pending requests and watches fail with ConnectionFailed."""
-        if self._closed:
-            return
-        self._closed = True
-        if self._timer is not None:
-            self._timer.cancel()
-        for descriptor in self._watched_fds:
-            self._loop.remove_reader(descriptor)
-        self._environment.close()
-        for _, future in (*self._pending_requests, *self._pending_watches):
-            if not future.done():
-                future.set_exception(ConnectionFailed("The store's connection was closed."))
+        """Close the connections of this process. Pending requests and watches fail with
+        ConnectionFailed, or a write that was sent with OutcomeUnknown."""
+        self._connections.close()
 
     # --- keys -------------------------------------------------------------------------------------
 
@@ -91,7 +80,8 @@ class AsyncStore:
         self, keys: Iterable[Text], *, local: bool = False, revision: int | None = None
     ) -> list[KeyValue | None]:
         """Return the result of `get` for each key, all of one moment: see `Store.get_many`."""
-        steps = reads.get_many(keys, revision, self._core.shard_count, local=local)
+        shard_count = self._connections.current().core.shard_count
+        steps = reads.get_many(keys, revision, shard_count, local=local)
         try:
             requests = next(steps)
             while True:
@@ -262,45 +252,13 @@ class AsyncStore:
         prefix: bool = False,
         after: int | None = None,
     ) -> AsyncWatchStream:
-        """Yield the events of a key, a range or a `prefix` after a revision: see `Store.watch`."""
-        started: list[StoreWatch] = []
-        return AsyncWatchStream(self._events(start, end, prefix, after, started), after, started)
+        """Watch a key, a range or a `prefix` for events after a revision: see `Store.watch`.
 
-    async def _events(
-        self,
-        start: Text,
-        end: Text | None,
-        prefix: bool,
-        after: int | None,
-        started: list[StoreWatch],
-    ) -> AsyncGenerator[Event, None]:
-        """Start a watch, append it to `started`, and yield its events."""
-        begin, last = operations.watched_range(start, end, prefix)
-        if after is None:
-            after = (await self.info()).revision
-        watch_state = StoreWatch(self._core, begin, last, after)
-        started.append(watch_state)
-        try:
-            while True:
-                if not watch_state.poll(self._core):
-                    await self._wait_for_event(watch_state)
-                yield watch_state.next_event()
-        finally:
-            watch_state.cancel(self._core)
-            if not self._closed:
-                self._schedule_step()
-
-    async def _wait_for_event(self, watch: StoreWatch) -> None:
-        """Wait until the watch has an event. Raises ConnectionFailed once the store is closed."""
-        if self._closed:
-            raise ConnectionFailed("The store's connection was closed.")
-        future = self._loop.create_future()
-        self._pending_watches.append((watch, future))
-        self._schedule_step()
-        try:
-            await future
-        finally:
-            self._pending_watches.remove((watch, future))
+        Without `after`, the watch has every write that this store begins from now on in this event
+        loop, and those of all clients once it has `started`.
+        """
+        watched = operations.watched_range(start, end, prefix)
+        return AsyncWatchStream(self._connections, watched, after, self._timeout_ns)
 
     # --- store ------------------------------------------------------------------------------------
 
@@ -314,117 +272,28 @@ class AsyncStore:
         discarded."""
         return int(await self.run(operations.compact(revision)))
 
-    async def run(self, plan: PreparedRequest) -> Any:
-        """Run a request that `engine.kv.client.operations` built. If the task is cancelled
-        meanwhile, the outcome of the request is unknown."""
-        if self._closed:
-            raise ConnectionFailed("The store's connection was closed.")
-        now = self._environment.now()
-        pending = self._core.submit(
-            plan.mode,
-            plan.command,
-            self._timeout_ns,
-            now,
-            deduplicate=plan.deduplicate,
-            key=plan.key,
-        )
-        future = self._loop.create_future()
-        self._pending_requests.append((pending, future))
-        self._schedule_step()
+    async def run(self, plan: PreparedRequest, timeout: float | None = None) -> Any:
+        """Run a request that `engine.kv.client.operations` built, with its own timeout if one is
+        given. If the task is cancelled meanwhile, the outcome of the request is unknown."""
+        connection = self._connections.current()
+        timeout_ns = self._timeout_ns if timeout is None else int(timeout * SECOND)
+        future = connection.loop.create_future()
+        request = connection.submit(plan, timeout_ns, partial(wake, future))
         await future
-        if pending.error is not None:
-            raise pending.error
-        return plan.decode(pending.answer, pending.send_count)
-
-    # --- event loop -------------------------------------------------------------------------------
-
-    def _schedule_step(self) -> None:
-        """Schedule a step after all requests of this event loop iteration were submitted."""
-        if not self._step_scheduled:
-            self._step_scheduled = True
-            self._loop.call_soon(self._step)
-
-    def _step(self) -> None:
-        self._step_scheduled = False
-        if self._closed:
-            return
-        while True:
-            wake_at = self._server.run_once()
-            self._complete_futures()
-            if not self._core.pending and not self._environment.has_events():
-                break
-        descriptors = self._environment.descriptors()
-        for descriptor in descriptors - self._watched_fds:
-            self._loop.add_reader(descriptor, self._schedule_step)
-        for descriptor in self._watched_fds - descriptors:
-            self._loop.remove_reader(descriptor)
-        self._watched_fds = descriptors
-        if self._timer is not None:
-            self._timer.cancel()
-        if wake_at is not None:
-            delay = max(0, wake_at - self._environment.now()) / SECOND
-            self._timer = self._loop.call_later(delay, self._schedule_step)
-
-    def _complete_futures(self) -> None:
-        still_pending = []
-        has_errors = bool(self._environment.connection_errors)
-        for pending, future in self._pending_requests:
-            if has_errors and not pending.done:
-                maybe_executed = pending.send_count > 0
-                pending.error = connection_error(
-                    self._environment, self._core.contacted, maybe_executed=maybe_executed
-                )
-                pending.done = pending.error is not None
-            elif has_errors and pending.error is not None:
-                contacted = self._core.contacted
-                pending.error = with_connection_error(self._environment, contacted, pending.error)
-            if not pending.done:
-                still_pending.append((pending, future))
-            elif not future.done():
-                future.set_result(None)
-        self._pending_requests = still_pending
-        changed = bool(self._pending_watches) and self._core.take_watches_changed()
-        for watch_state, future in self._pending_watches:
-            if not changed and not watch_state.has_messages(self._core):
-                continue
-            try:
-                if not future.done() and watch_state.poll(self._core):
-                    future.set_result(None)
-            except EngineError as error:
-                future.set_exception(error)
-
-
-class AsyncWatchStream(AsyncGenerator[Event, None]):
-    """Asynchronous generator of the events of a watch, which `aclose` cancels."""
-
-    def __init__(
-        self, events: AsyncGenerator[Event, None], after: int | None, started: list[StoreWatch]
-    ) -> None:
-        self._events, self._after, self._started = events, after, started
-
-    @property
-    def after(self) -> int | None:
-        """Return the `after` with which a later watch of the same keys continues."""
-        return self._started[0].delivered_revision if self._started else self._after
-
-    async def asend(self, value: None) -> Event:
-        return await self._events.asend(value)
-
-    async def athrow(self, *error: Any) -> Event:
-        return await self._events.athrow(*error)
-
-    async def aclose(self) -> None:
-        await self._events.aclose()
+        if request.error is not None:
+            raise request.error
+        return plan.decode(request.answer, request.send_count)
 
 
 class AsyncLease:
-    """Asynchronous `Lease`: an asynchronous context manager that revokes the lease."""
+    """Asynchronous `Lease`: an asynchronous context manager that revokes the lease, except in a
+    forked child."""
 
     def __init__(
         self, store: AsyncStore, lease_id: int, ttl: float, key: Text | None = None
     ) -> None:
         self.store, self.id, self.ttl = store, lease_id, ttl
-        self._key = key
+        self._key, self._process = key, process_identity()
 
     async def keep_alive(self) -> float:
         """Renew the lease for `ttl` seconds. Raises NotFoundError if it has ended."""
@@ -439,10 +308,9 @@ class AsyncLease:
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        try:
-            await self.revoke()
-        except NotFoundError:
-            pass  # it has already expired
+        if self._process == process_identity():
+            with suppress(NotFoundError):  # it has already expired
+                await self.revoke()
 
 
 keep_old_names(__name__)

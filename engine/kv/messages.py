@@ -87,10 +87,14 @@ class WatchEvents(Record):
     events: tuple[tuple[int, bytes, bool, bytes, int, int], ...]
 
 
+WANTS_PROGRESS = 1 << 61
+"""Flag in the number of a `GetWatchStatus`; releases before 0.3 ignore it."""
+
+
 @register_message(173)
 class GetWatchStatus(Record):
-    """Request for the `WatchStatus` of this connection, sent when no events have arrived for a
-    while."""
+    """Request for the `WatchStatus` of this connection. With `WANTS_PROGRESS` it also starts a new
+    series of `WatchProgress` reports, which have its number."""
 
     number: int
 
@@ -104,6 +108,22 @@ class WatchStatus(Record):
     number: int
     watch_count: int
     checksum: int
+
+
+@register_message(183)
+class WatchProgress(Record):
+    """Report that the *covered* watches of this connection have no further events up to `revision`.
+
+    `changed` has (number, since) for each watch that has changed since the previous report of the
+    series: it is covered, after the revision `since` of its last message or request, unless that is
+    -1. `sequence` counts from 0; a client that has missed a report requests a new series.
+    """
+
+    sender: int
+    number: int
+    sequence: int
+    revision: int
+    changed: tuple[tuple[int, int], ...]
 
 
 def watch_checksum(number: int, after: int, credit: int) -> int:

@@ -21,7 +21,6 @@ from engine.kv.messages import (
     GetWatchStatus,
     Time,
     Watch,
-    WatchStatus,
     WrongShard,
 )
 from engine.kv.server.request_handler import Frames, KvRequestHandler, frame_number
@@ -162,9 +161,6 @@ class ShardRequestHandler(KvRequestHandler):
             self._refuse(link, [request.number])
         elif kind is GetTime:
             self.send(link, Time(node_id, request.number, state.time_of(shard) or 0))
-        elif kind is GetWatchStatus:
-            status = self._shard_watchers.get_shard_status(link, shard)
-            self.send(link, WatchStatus(node_id, request.number, *status))
         else:
             return super().handle_request(link, request)
         return []
@@ -345,6 +341,7 @@ class ShardRequestHandler(KvRequestHandler):
     def _on_command_applied(self, state: GroupState, command: LogCommand) -> None:
         shard = getattr(command, "shard", UNSHARDED)
         if self._shard_watchers is not None and shard not in state.serving:
+            self._send_notifications(self._shard_watchers.last_reports(shard))
             for link, numbers in self._shard_watchers.cancel_shard(shard):
                 self._refuse(link, numbers)
         if self._mover is not None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from engine.kv.messages import Watch, WatchEvents
-from engine.kv.server.watchers import Watchers
+from engine.kv.messages import Watch
+from engine.kv.server.watchers import Watchers, WatchMessage
 from engine.kv.sharding import shard_in
 from engine.sansio import Link
 from engine.shards.group_state import GroupState
@@ -37,15 +37,14 @@ class ShardWatchers:
         self._by_shard[shard].handle_request(link, request)
         self._active.add(shard)
 
-    def get_status(self, link: Link) -> tuple[int, int]:
-        """Return the number of watches of a client, and the sum of their checksums."""
-        rows = [watchers.get_status(link) for watchers in self._by_shard.values()]
-        return sum([count for count, _ in rows]), sum([checksum for _, checksum in rows])
-
-    def get_shard_status(self, link: Link, shard: int) -> tuple[int, int]:
-        """Return the same figures for the client's watches in one shard."""
-        watchers = self._by_shard.get(shard)
-        return (0, 0) if watchers is None else watchers.get_status(link)
+    def get_status(self, link: Link, number: int) -> tuple[int, int]:
+        """Return the status of a client's watches in the shard that `number` names: see
+        `Watchers.get_status`."""
+        shard = shard_in(number)
+        if shard not in self._by_shard:
+            return 0, 0
+        self._active.add(shard)
+        return self._by_shard[shard].get_status(link, number)
 
     def on_disconnect(self, link: Link) -> None:
         for shard, watchers in self._by_shard.items():
@@ -57,6 +56,10 @@ class ShardWatchers:
         """Cancel all watches and return their numbers by client."""
         return [row for shard in list(self._by_shard) for row in self.cancel_shard(shard)]
 
+    def last_reports(self, shard: int) -> Iterable[tuple[Link, WatchMessage]]:
+        """Return the progress reports that precede `cancel_shard`."""
+        return self._by_shard[shard].last_reports() if shard in self._by_shard else ()
+
     def cancel_shard(self, shard: int) -> list[tuple[Link, list[int]]]:
         """Cancel the watches of a shard and return their numbers by client."""
         self._active.discard(shard)
@@ -67,7 +70,7 @@ class ShardWatchers:
         """Send the new events of these shards with the next notifications."""
         self._active.update([shard for shard in shards if shard in self._by_shard])
 
-    def notifications(self) -> Iterator[tuple[Link, WatchEvents]]:
+    def notifications(self) -> Iterator[tuple[Link, WatchMessage]]:
         """Yield messages for clients: see `Watchers.notifications`."""
         for shard in sorted(self._active):
             watchers = self._by_shard[shard]

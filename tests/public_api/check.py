@@ -22,6 +22,7 @@ from engine.deprecation import OldMember
 
 NOT_KEPT = {
     # Only the store can call these constructors: their arguments are private parts of its client.
+    "engine.kv.aio:AsyncWatchStream",
     "engine.kv.client:Watching",
     "engine.kv.client:WatchStream",
 }

@@ -71,11 +71,11 @@ def test_events_are_sent_to_the_watches_of_their_shard(group: WatchedGroup) -> N
 def test_status_covers_one_shard(group: WatchedGroup) -> None:
     group.put(0)
     group.events()
-    assert group.watchers.get_shard_status(ONE, 0) == (1, watch_checksum(NUMBERS[0], 1, 15))
-    assert group.watchers.get_shard_status(ONE, 1) == (1, watch_checksum(NUMBERS[1], 0, 16))
-    assert group.watchers.get_shard_status(OTHER, 1) == (0, 0)
-    assert group.watchers.get_shard_status(ONE, SHARDS) == (0, 0)
-    assert (group.watchers.watch_count, group.watchers.get_status(ONE)[0]) == (4, 3)
+    status = group.watchers.get_status
+    assert status(ONE, number_for(9, 0)) == (1, watch_checksum(NUMBERS[0], 1, 15))
+    assert status(ONE, number_for(9, 1)) == (1, watch_checksum(NUMBERS[1], 0, 16))
+    assert status(OTHER, number_for(9, 1)) == status(ONE, number_for(9, SHARDS)) == (0, 0)
+    assert group.watchers.watch_count == 4
 
 
 def test_watches_of_a_moved_shard_are_cancelled(group: WatchedGroup) -> None:

@@ -2,13 +2,14 @@
 
 `store.py` and `watch_stream.py` have the public classes. `process_connections.py` lets threads
 share a `Store`, with the sockets of `connection.py` and the thread of `connection_thread.py`.
+`connection_aio.py` and `watch_aio.py` are their counterparts for `engine.kv.aio`.
 
 `operations.py` builds each request and its decoder,
 `response_errors.py` converts result codes to errors; `reads.py` and `deletes.py` take several
 requests. `core.py` is the I/O-free core: batching, retries, leader redirects and sessions against
 duplicate requests; `pending_requests.py` has its records. `watch.py` is the client side of a watch,
-and `watch_registry.py` finds lost watch messages. `txn_json.py` reads the transactions of the
-command line.
+`watch_registry.py` keeps watches on servers, and `store_watch.py` joins those of several shards.
+`txn_json.py` reads the transactions of the command line.
 
 `key_export.py` and `key_import.py` transfer keys in the format of `key_records.py`, with the client
 of `pipelined_store.py`. `json_bytes.py` converts keys and values for JSON.

@@ -18,7 +18,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.errors import EngineError, RefusedError
 from engine.kv import commands
 from engine.kv.client.pending_requests import InFlightFrame, PendingRequest
-from engine.kv.client.watch_registry import WatchRegistry
+from engine.kv.client.watch_registry import WATCH_MESSAGES, WatchRegistry
 from engine.kv.messages import (
     FRAME_BYTES_MAX,
     SHARDED_STORE,
@@ -27,9 +27,6 @@ from engine.kv.messages import (
     ClientResponse,
     GetTime,
     Time,
-    Watch,
-    WatchEvents,
-    WatchStatus,
 )
 from engine.raft.role import NOT_LEADER
 from engine.replica.client import LeaderCache
@@ -74,31 +71,23 @@ class ClientCore:
     def __init__(self, servers: Sequence[str], rng: random.Random) -> None:
         self.leader_cache = LeaderCache(servers)
         self.now: Nanos = 0
-        self.watch_events: dict[int, list[WatchEvents]] = {}
-        """Received watch messages by watch number; `WatchState` removes what it has read."""
-        self.cancelled_watches: set[int] = set()
-        """Numbers of the watches that a server has cancelled."""
         self.contacted: set[str] = set()
         self._rng = rng
         self._replicated_time: Nanos | None = None
         """Last known replicated time; new session ids begin with it."""
         self._idle_sessions: list[list[Any]] = []
-        self.watch_registry = WatchRegistry()
-        self.watches_changed = False
-        """Set when a watch may need attention for another reason than new events; the owner of the
-        watches resets it."""
+        self.watch_registry = WatchRegistry(self.new_number)
         self._avoided_until: dict[str, Nanos] = {}
         self._unsent: list[PendingRequest] = []
         self._in_flight: dict[int, InFlightFrame] = {}
+        self._info_reads: list[PendingRequest] = []
+        """Requests for the revision of the store. Later writes wait for their answers, so a watch
+        that starts at such a revision has the events of these writes."""
         self._sends: list[Send] = []
         self._backoff_until: Nanos = 0
         """Time before which nothing is sent, because no leader is known."""
         self._time_requested_at: Nanos | None = None
         self._reconnect_at: Nanos = 0
-        self._watch_unserved = False
-        """Set while a watch waits for a connection to any server."""
-        self._watch_check_at: Nanos = NEVER
-        """Time at which the watches have to be checked."""
         self._next_wakeup: Nanos = NEVER
         """Time of the next step if nothing arrives."""
         self.store_is_sharded = False
@@ -113,7 +102,7 @@ class ClientCore:
     def pending(self) -> bool:
         """Return whether the next step has something to send, or an earlier deadline than the last
         one had."""
-        return bool(self._sends) or self._watch_check_at < self._next_wakeup
+        return bool(self._sends) or self.watch_registry.due_at < self._next_wakeup
 
     def new_number(self) -> int:
         """Return a number for a frame or a watch."""
@@ -137,6 +126,8 @@ class ClientCore:
 
     def add_request(self, request: PendingRequest) -> None:
         """Send a request with the next frame."""
+        if request.command[0] == commands.INFO:
+            self._info_reads.append(request)
         self._unsent.append(request)
 
     def take_requests(self) -> list[PendingRequest]:
@@ -144,35 +135,10 @@ class ClientCore:
         waiting, self._unsent, self._in_flight = self._waiting_requests(), [], {}
         return waiting
 
-    def send_watch(self, request: Watch) -> str:
-        """Send a watch request to the current server and return its address, or "" if none is
-        connected."""
-        server = self._choose_server()
-        self._watch_unserved = not server
-        if server:
-            self.watch_registry.on_watch_sent(server, request, self.now)
-            self._send(server, request)
-        return server
-
-    def schedule_watch_check(self, at: Nanos) -> None:
-        """Request a check of the watches at a certain time."""
-        self._watch_check_at = min(at, self._watch_check_at)
-
-    def cancel_watch(self, server: str, request: Watch) -> None:
-        """Cancel a watch on `server`, which is "" if no server holds it."""
-        self.watch_events.pop(request.number, None)
-        self.watch_registry.on_watch_cancelled(server, request.number)
-        if server in self.leader_cache.connected:
-            self._send(server, request._replace(credit=0))
-
     # --- input ------------------------------------------------------------------------------------
 
     def step(self, now: Nanos, events: Sequence[Event]) -> None:
         self.now = now
-        if now >= self._watch_check_at:
-            self._watch_check_at = NEVER
-            self.watches_changed = True
-        self.watches_changed = self.watches_changed or self._watch_unserved
         for event in events:
             if type(event) is Received:
                 self._handle(event.link, event.message)
@@ -189,17 +155,13 @@ class ClientCore:
         elif kind is Rejected:
             self.leader_cache.addresses[message.sender] = link.principal
             self._on_rejected(link.principal, message)
-            self._on_watches_rejected(link.principal, message.numbers)
+            if self.watch_registry.on_refused(link.principal, message.numbers, self.now):
+                self._avoid(link.principal)  # it has no leader
         elif kind is Time:
             self._replicated_time = max(self._replicated_time or 0, message.time)
-        elif kind is WatchEvents:
-            self.watch_events.setdefault(message.number, []).append(message)
-            self.watch_registry.on_events(link.principal, message)
+        elif kind in WATCH_MESSAGES:
+            self.watch_registry.on_message(link.principal, message)
             self.serves_watches = True
-        elif kind is WatchStatus:
-            self.watch_registry.on_status(link.principal, message)
-            self.serves_watches = True
-            self.watches_changed = self.watches_changed or bool(self.watch_registry.stale)
 
     def _on_response(self, body: bytes) -> None:
         try:
@@ -256,14 +218,6 @@ class ClientCore:
                     request.rejection = message.reason
             self._retry(frame, maybe_executed=message.unknown)
 
-    def _on_watches_rejected(self, server: str, numbers: Sequence[int]) -> None:
-        """Handle the rejection of watches: avoid a server that has no leader for a while."""
-        numbers = [number for number in numbers if self.watch_registry.server_of(number) == server]
-        if numbers:
-            self.cancelled_watches.update(numbers)
-            self.watches_changed = True
-            self._avoid(server)
-
     def _follow_redirect(self, server: str, message: Rejected) -> None:
         """Follow a leader redirect: switch to the leader that the server names; if it names none,
         try the next server. Several rejected frames of one server advance only once, otherwise
@@ -304,14 +258,13 @@ class ClientCore:
 
     def _on_link_change(self, link: Link, connected: bool) -> None:
         address = link.principal
-        self.watches_changed = True
+        self.watch_registry.on_link_change(address, connected)
         if connected:
             self.leader_cache.connected.add(address)
             if address == self.leader_cache.server:
                 self._backoff_until = 0
             return
         self.leader_cache.connected.discard(address)
-        self.watch_registry.on_disconnect(address)
         for number in [n for n, frame in self._in_flight.items() if frame.address == address]:
             self._retry(self._in_flight.pop(number), maybe_executed=True)
 
@@ -353,30 +306,28 @@ class ClientCore:
     def ready(self) -> Ready:
         if self._unsent and self.now >= self._backoff_until:
             self._flush()
-        if self.now >= self.watch_registry.check_at:
-            self._check_watches()
+        if self.now >= self.watch_registry.due_at:
+            self._serve_watches()
         sends, self._sends = self._sends, []
         self._next_wakeup = self._next_deadline()
         wake_at = None if self._next_wakeup == NEVER else self._next_wakeup
         return Ready(sends=tuple(sends), wake_at=wake_at)
 
-    def _check_watches(self) -> None:
-        """Ask each server that holds our watches to confirm them."""
-        cache = self.leader_cache
-        to_check, unresponsive = self.watch_registry.check(self.now, cache.server, cache.connected)
-        for server in unresponsive:
+    def _serve_watches(self) -> None:
+        """Send the status checks and the watches that are due."""
+        registry, cache = self.watch_registry, self.leader_cache
+        for server in registry.check(self.now, cache.server, cache.connected):
             self._avoid(server)
-        for server in to_check:
-            self._send(server, self.watch_registry.get_status(server, self.new_number()))
-        if self.watch_registry.stale:
-            self.schedule_watch_check(self.now + 1)
+        registry.send_watches(self.now, self._choose_server)
+        for server, message in registry.take_sends(self.now):
+            self._send(server, message)
 
     def _choose_server(self) -> str:
         """Return the server for the next request, or "" if none is connected; then all are
         dialed."""
         cache = self.leader_cache
         if cache.server not in cache.connected and self.now >= self._reconnect_at:
-            self._reconnect_at = self.now + NO_LEADER_BACKOFF  # watches call this in every step
+            self._reconnect_at = self.now + NO_LEADER_BACKOFF
             for server in cache.disconnected():
                 self._send(server, self._time_request)  # only dials: this message is dropped
         return cache.choose_server()
@@ -396,8 +347,17 @@ class ClientCore:
                 self._send(server, self._time_request)
             return
         self._unsent.clear()
+        if self._info_reads:
+            requests = self._hold_back_writes(requests)
         for mode in dict.fromkeys([request.mode for request in requests]):
             self._send_frames(server, [request for request in requests if request.mode == mode])
+
+    def _hold_back_writes(self, requests: list[PendingRequest]) -> list[PendingRequest]:
+        """Return the requests to send, and keep the writes that wait for `_info_reads`."""
+        reads = self._info_reads = [read for read in self._info_reads if not read.done]
+        since = min([read.submitted_at for read in reads], default=NEVER)
+        self._unsent += [one for one in requests if one.mode == WRITE and one.submitted_at >= since]
+        return [one for one in requests if one.mode != WRITE or one.submitted_at < since]
 
     def _send_frames(self, server: str, requests: list[PendingRequest]) -> None:
         packed: list[bytes] = []
@@ -454,13 +414,11 @@ class ClientCore:
         return RETRY_AFTER << min(request.timeouts // len(self.leader_cache.servers), DOUBLINGS_MAX)
 
     def _next_deadline(self) -> Nanos:
-        times = [self._watch_check_at, self.watch_registry.check_at]
+        times = [self.watch_registry.due_at]
         times += [frame.retry_at for frame in self._in_flight.values() if not frame.stale]
         times += [request.deadline for request in self._waiting_requests()]
         if any(not request.done for request in self._unsent):
             times.append(max(self._backoff_until, self.now + NO_LEADER_BACKOFF))
-        if self._watch_unserved:
-            times.append(max(self._reconnect_at, self.now + 1))
         return min(times)
 
     def check(self) -> None:

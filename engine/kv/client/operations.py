@@ -302,6 +302,11 @@ def info() -> PreparedRequest:
     return _read(commands.get_info(), lambda answer, attempts: Info(*unwrap(answer, attempts)))
 
 
+def watch_start(start: bytes, end: bytes | None) -> PreparedRequest:
+    """Read the `Info` at whose revision a watch starts; for one key, that of its shard only."""
+    return in_shard_of(start if end is None else None, info())
+
+
 def limits() -> PreparedRequest:
     return _read(commands.get_limits(), lambda answer, attempts: unwrap(answer, attempts)[1])
 

@@ -12,7 +12,7 @@ is read again whenever a group follows a newer one, and while requests get no re
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
@@ -29,6 +29,7 @@ from engine.kv.client.shard_operations import (
     merge,
     spans_shards,
 )
+from engine.kv.client.watch_registry import WATCH_MESSAGES
 from engine.kv.messages import (
     READ,
     WRITE,
@@ -39,8 +40,6 @@ from engine.kv.messages import (
     GetConfiguration,
     GetTime,
     Time,
-    WatchEvents,
-    WatchStatus,
     WrongShard,
 )
 from engine.kv.sharding import ShardConfiguration, number_for, shard_in, shard_of
@@ -108,7 +107,7 @@ class ShardCore(ClientCore):
     def is_stuck(self) -> bool:
         """Return whether requests have been waiting for a long time, or no replica serves a
         watch."""
-        if self._watch_unserved:
+        if self.watch_registry.is_unserved:
             return True
         return self.now - self.responded_at > STUCK_AFTER and any(
             self.now - request.submitted_at > STUCK_AFTER for request in self._waiting_requests()
@@ -123,17 +122,13 @@ class ShardCore(ClientCore):
         """Send all further requests to this group."""
         if group is not self.leader_cache:
             self.leader_cache, self._backoff_until = group, 0
-            self.watches_changed = True
 
     def on_refused(self, server: str, numbers: Sequence[int], holder: LeaderCache | None) -> None:
         """Send refused requests again, to `holder` if it is another group."""
         frames = [self._in_flight.pop(number) for number in numbers if number in self._in_flight]
         for frame in frames:
             self._retry(frame, maybe_executed=False)
-        watches = [number for number in numbers if self.watch_registry.server_of(number) == server]
-        if watches:
-            self.cancelled_watches.update(watches)
-            self.watches_changed = True
+        self.watch_registry.on_refused(server, numbers, self.now)
         if server not in self.leader_cache.servers:
             return  # the response of a group that is no longer asked
         if self._refused_at < self.responded_at:
@@ -177,6 +172,8 @@ class RoutingCore:
         """Request that shows whether the store is sharded."""
         self._undecided: list[PendingRequest] = []
         """Requests that wait for its response."""
+        self.unrouted_watches: set[Callable[[RoutingCore], None]] = set()
+        """Callbacks of watches for that response, and for the first configuration."""
         self._sends: list[Send] = []
         self._refresh_at: Nanos = 0
         self._refresh_server = 0
@@ -257,6 +254,9 @@ class RoutingCore:
                 request.error, request.done = UsageError(NOT_SHARDED), True
             else:
                 self.plain.add_request(request)
+        if probe.done:
+            self._probe = None
+            self._route_watches()
 
     def _route(self, request: PendingRequest) -> None:
         """Pass a request to the core of its shard, or divide it among all."""
@@ -369,14 +369,9 @@ class RoutingCore:
         """Let the next step handle what was added to a shard's core."""
         self._touched.add(shard)
 
-    def take_watches_changed(self) -> bool:
-        """Return whether watches may need attention for another reason than new events, since the
-        last call."""
-        changed = False
-        for core in (self.plain, *self._cores.values()):
-            changed = changed or core.watches_changed
-            core.watches_changed = False
-        return changed
+    def _route_watches(self) -> None:
+        for route in self.unrouted_watches:
+            route(self)
 
     def _group(self, number: int) -> LeaderCache | None:
         """Return the replicas of a group, or None if they are unknown."""
@@ -398,10 +393,14 @@ class RoutingCore:
             for number, endpoints in configuration.groups.items():
                 self._set_endpoints(number, endpoints.clients)
         if was_plain:
+            if self._probe is not None:
+                self._probe.done = True  # it has served its purpose
             undecided, self._undecided = self._undecided, []
             for request in (*self.plain.take_requests(), *undecided):
                 request.rejection = ""
                 self._route(request)
+            self._route_watches()
+            self.unrouted_watches.clear()
         for shard, core in self._cores.items():
             owner = self._group(self.configuration.owners[shard])
             if owner is not None and (core.is_idle or core.is_stuck):
@@ -414,7 +413,7 @@ class RoutingCore:
         self.now = now
         if self.configuration is None:
             self.plain.step(now, events)
-            if self._undecided and self._probe is not None:
+            if self._probe is not None:
                 self._check_undecided(self._probe)
             if self.plain.store_is_sharded:
                 self._learn_configuration(events)
@@ -477,7 +476,7 @@ class RoutingCore:
                 else:
                     event = Received(link, message._replace(numbers=tuple(refused)))
                     routed.setdefault(shard, []).append(event)
-        elif kind in (Time, WatchEvents, WatchStatus):
+        elif kind is Time or kind in WATCH_MESSAGES:
             routed.setdefault(shard_in(message.number), []).append(Received(link, message))
         elif kind is Configuration and message.configuration is not None:
             self.adopt(message.configuration)

@@ -310,7 +310,7 @@ class Store(Closeable):
         """
         begin, last = operations.watched_range(start, end, prefix)
         if after is None:
-            after = self.info().revision
+            after = self.run(operations.watch_start(begin, last)).revision
         return WatchStream(self._connections(), begin, last, after)
 
     # --- store ------------------------------------------------------------------------------------

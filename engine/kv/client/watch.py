@@ -1,14 +1,13 @@
-"""Client side of a watch: received events, and backpressure towards the server."""
+"""Client side of a watch: its position, and the events that were received but not yet read."""
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
-from engine.kv.client.core import NO_LEADER_BACKOFF, ClientCore
 from engine.kv.messages import Watch, WatchEvents
 from engine.kv.state.event_history import Compacted
 from engine.record import Record
-from engine.sansio import Nanos
 
 CREDIT = 16
 """Number of messages that the server may send before the client renews the credit."""
@@ -25,21 +24,46 @@ class Event(Record):
     version: int
 
 
-class WatchState:
-    """State of one watch. Call `poll` after each step until it returns True, then `next_event`.
+class Progress:
+    """Series of `WatchProgress` reports of one server. All watches that it covers share its
+    `revision`, so a report advances any number of them at once."""
 
-    The watch resumes on another replica after the last complete revision, so each revision is
-    delivered once.
+    __slots__ = ("number", "revision", "sequence")
+
+    def __init__(self, number: int) -> None:
+        self.number, self.revision = number, 0
+        self.sequence = 0
+        """Sequence number of the next report."""
+
+
+class WatchState:
+    """State of one watch, which `WatchRegistry` starts and keeps on a server.
+
+    The watch resumes on another replica after its `position`, so each revision is delivered once.
+    `on_ready` is called when it gets events or an error.
     """
 
-    def __init__(self, core: ClientCore, start: bytes, end: bytes | None, after: int) -> None:
-        self.request = Watch(core.new_number(), start, end, after, CREDIT)
-        self.delivered_revision = after
+    def __init__(self, request: Watch, on_ready: Callable[[], None] | None) -> None:
+        self.request, self._on_ready = request, on_ready
+        self.server = ""
+        """Server that holds the watch, or ""."""
+        self.credit = request.credit
+        self.error: Compacted | None = None
+        """Error that follows the received events."""
+        self.progress: Progress | None = None
         self._events: deque[Event] = deque()
-        self._server = ""
-        self._credit = 0
-        self._retry_at: Nanos = 0
-        """Time before which no server is asked, because the last one had no leader."""
+        self._read_revision = request.after
+
+    @property
+    def position(self) -> int:
+        """Return the revision up to which all events were received."""
+        after = self.request.after
+        return after if self.progress is None else max(after, self.progress.revision)
+
+    @property
+    def delivered_revision(self) -> int:
+        """Return the revision up to which `next_event` has returned all events."""
+        return self._read_revision if self._events else self.position
 
     @property
     def has_events(self) -> bool:
@@ -50,49 +74,29 @@ class WatchState:
         """Return the next received event."""
         event = self._events.popleft()
         if not self._events or self._events[0].revision != event.revision:
-            self.delivered_revision = event.revision
+            self._read_revision = event.revision
         return event
 
-    def poll(self, core: ClientCore) -> bool:
-        """Process received messages and renew the watch if necessary; return whether there is an
-        event. Raises Compacted."""
-        for message in core.watch_events.pop(self.request.number, ()):
-            self._handle(message)
-        if self._events:
-            return True
-        if self.request.number in core.cancelled_watches:
-            core.cancelled_watches.remove(self.request.number)
-            self._server, self._credit = "", 0
-            self._retry_at = core.now + NO_LEADER_BACKOFF
-        if core.now < self._retry_at:
-            core.schedule_watch_check(self._retry_at)
-            return False
-        stale = self.request.number in core.watch_registry.stale
-        if stale or self._server not in core.leader_cache.connected or self._credit <= 0:
-            self._subscribe(core)
-        return False
+    def follow(self, progress: Progress | None) -> None:
+        """Keep the current position, and advance with these reports from now on."""
+        if self.position > self.request.after:
+            self.request = self.request._replace(after=self.position)
+        self.progress = progress
 
-    def _subscribe(self, core: ClientCore) -> None:
-        """Start the watch on the current server and cancel it on the previous one."""
-        previous, self._server = self._server, core.send_watch(self.request)
-        self._credit = CREDIT if self._server else 0
-        if previous != self._server:
-            core.cancel_watch(previous, self.request)
-
-    def cancel(self, core: ClientCore) -> None:
-        """Cancel the watch on its server."""
-        core.cancel_watch(self._server, self.request)
-        self._server, self._credit = "", 0
-
-    def _handle(self, message: WatchEvents) -> None:
-        if message.since > self.request.after:
-            self._credit = 0  # an earlier message was lost: restart the watch from our position
-            return
+    def handle(self, message: WatchEvents) -> bool:
+        """Take the events of a message; return False if the watch has to be started again."""
+        position = self.position
+        if message.since > position or 0 < message.compacted <= position:
+            return False  # an earlier message was lost, or this one is outdated
+        self.credit -= 1
         if message.compacted:
-            raise Compacted(message.compacted)
-        self._credit -= 1
-        if message.after > self.request.after:
+            self.error = Compacted(message.compacted)
+        elif message.after > position:
+            if not self._events:
+                self._read_revision = position
             # A lagging replica may resend events that another replica already sent.
-            new_events = [event for event in message.events if event[0] > self.request.after]
-            self._events.extend(Event(*event) for event in new_events)
+            self._events.extend([Event(*event) for event in message.events if event[0] > position])
             self.request = self.request._replace(after=message.after)
+        if self._on_ready is not None and (self._events or self.error):
+            self._on_ready()
+        return True

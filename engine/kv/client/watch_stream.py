@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
@@ -20,8 +21,7 @@ class WatchStream(Iterator[Event], Closeable):
     """Iterator over the events of a watch, see `Store.watch`. Any thread of the process that made
     it may use it; each event goes to one of the threads that wait.
 
-    A context manager that cancels the watch: until then the replica keeps it for as long as the
-    client is connected.
+    A context manager that cancels the watch, as the removal of the last reference to it does.
     """
 
     def __init__(
@@ -60,6 +60,10 @@ class WatchStream(Iterator[Event], Closeable):
         self._is_closed = True
         if not self._thread.is_inherited:
             self._thread.start_task(self._cancel())
+
+    def __del__(self) -> None:
+        if hasattr(self, "_state") and not self._is_closed and not sys.is_finalizing():
+            self.close()
 
     def __next__(self) -> Event:
         event = self._next_event(NEVER)

@@ -37,6 +37,7 @@ from engine.kv.messages import (
     StateDigest,
     Time,
     Watch,
+    WatchEvents,
     WatchStatus,
     WrongShard,
 )
@@ -49,7 +50,7 @@ from engine.kv.server.read_only import allowed_frame, newer_operation_refusal, r
 from engine.kv.server.replicated_store import ReplicatedStore, WatchServer
 from engine.kv.server.revocations import Revocations
 from engine.kv.server.slowlog import SlowLog
-from engine.kv.server.watchers import Watchers
+from engine.kv.server.watchers import Watchers, WatchMessage
 from engine.kv.sharding import NO_GROUP, UNSHARDED
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.messages import ChangeMembers, Propose, RequestReadIndex, RequestRefused
@@ -207,7 +208,7 @@ class KvRequestHandler(RequestHandler):
             else:
                 self.watchers.handle_request(link, request)
         elif kind is GetWatchStatus:
-            status = self.watchers.get_status(link)
+            status = self.watchers.get_status(link, request.number)
             self.send(link, WatchStatus(node_id, request.number, *status))
         elif link.role == "admin":
             self.maintenance.handle_request(link, request)
@@ -336,6 +337,12 @@ class KvRequestHandler(RequestHandler):
         if self._leaderless and not was_leaderless:
             for link, numbers in self.watchers.cancel_all():
                 self._reject_watches(link, numbers)
+
+    def _send_notifications(self, messages: Iterable[tuple[Link, WatchMessage]]) -> None:
+        for link, message in messages:
+            if type(message) is WatchEvents:
+                self.outcomes["watched_events"] += len(message.events)
+            self.send(link, message._replace(sender=self.replica.raft.node_id))
 
     def _reject_watches(self, link: Link, numbers: Sequence[int]) -> None:
         node_id = self.replica.raft.node_id
@@ -570,9 +577,7 @@ class KvRequestHandler(RequestHandler):
             self._answer("write_requests", frames, answers)
             self.reply_rejected(moved, SHARD_MOVED, self.replica.raft.leader, unknown=True)
         if self.watchers.busy:
-            for link, message in self.watchers.notifications():
-                self.outcomes["watched_events"] += len(message.events)
-                self.send(link, message._replace(sender=self.replica.raft.node_id))
+            self._send_notifications(self.watchers.notifications())
         return super().take_sends()
 
 

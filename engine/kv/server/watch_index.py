@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from engine.kv.commands import prefix_end
-from engine.kv.messages import Watch
+from engine.kv.messages import Watch, WatchProgress
 from engine.kv.state.event_history import HistoryEvent, matches
 from engine.sansio import Link
 
@@ -21,7 +21,7 @@ from engine.sansio import Link
 class ClientWatches:
     """Client connection and its watches by number."""
 
-    __slots__ = ("checksum", "connected", "link", "watches")
+    __slots__ = ("changed", "checksum", "connected", "link", "report", "watches")
 
     def __init__(self, link: Link) -> None:
         self.link = link
@@ -30,6 +30,33 @@ class ClientWatches:
         self.watches: dict[int, Watcher] = {}
         self.checksum = 0
         """Sum of `watch_checksum` over all watches."""
+        self.report: WatchProgress | None = None
+        """Last progress report, without its watches; None if the client has requested none."""
+        self.changed: set[int] = set()
+        """Numbers of the watches that the next report has to name."""
+
+    def start_reports(self, number: int) -> None:
+        """Begin a new series of progress reports."""
+        self.report, self.changed = WatchProgress(0, number, -1, -1, ()), set(self.watches)
+
+    def on_changed(self, number: int) -> None:
+        """Record that a watch has got a message, or has entered or left the index."""
+        if self.report is not None:
+            self.changed.add(number)
+
+    def next_report(self, revision: int) -> WatchProgress | None:
+        """Return the report that the watches in the index are complete up to a revision, or None if
+        the client needs none."""
+        last = self.report
+        if last is None or not self.connected or (revision <= last.revision and not self.changed):
+            return None
+        rows = []
+        for number in self.changed:
+            watch = self.watches.get(number)
+            rows.append((number, watch.notified if watch and watch.watched_range else -1))
+        self.changed = set()
+        self.report = last._replace(sequence=last.sequence + 1, revision=revision)
+        return self.report._replace(changed=tuple(rows))
 
 
 class Watcher:
@@ -74,6 +101,9 @@ class WatchIndex:
         self._prefix_length_counts: Counter[int] = Counter()
         self.prefix_lengths: tuple[int, ...] = ()
         """Distinct lengths of those prefixes, sorted."""
+        self.abandoned_at = 0
+        """Revision up to which the watches had all events when the index fell behind the
+        history."""
 
     def __bool__(self) -> bool:
         return bool(self.keys or self._ranges)
@@ -94,6 +124,7 @@ class WatchIndex:
             if watched_range is None:
                 watched_range = ranges[start, end] = WatchedRange(self, prefix, start, end)
         watcher.watched_range = watched_range
+        watcher.client.on_changed(watcher.number)
         if watched_range.first is None:
             watched_range.first = watcher
         elif watched_range.others is None:
@@ -105,6 +136,7 @@ class WatchIndex:
         """Remove a watch that is in the index."""
         watched_range, watcher.watched_range = watcher.watched_range, None
         assert watched_range is not None
+        watcher.client.on_changed(watcher.number)
         if watched_range.first is watcher:
             watched_range.first = None
         else:

@@ -3,8 +3,11 @@
 All watches that are up to date share one position in the event history, and there is no queue for
 each of them. New events are read from the history and assigned to the matching watches with the
 `WatchIndex`, so other watches cost nothing. A new or resumed watch first catches up from the
-history; if events that it needs are compacted, it is cancelled. A client grants credit for a number
-of messages, and a watch without credit is inactive until it is renewed.
+history; if events that it may need are compacted, it is cancelled. A client grants credit for a
+number of messages, and a watch without credit is inactive until it is renewed.
+
+The shared position is reported to each client in one message for all its watches: when it checks
+their status, and whenever a part of the history has been written anew.
 
 The work of one loop iteration is limited. It is counted in steps of about 0.1 µs; the remaining
 work is done in the next iterations (`busy`).
@@ -14,9 +17,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from itertools import islice
 from typing import TypeAlias
 
-from engine.kv.messages import FRAME_BYTES_MAX, Watch, WatchEvents, watch_checksum
+from engine.kv.commands import INTEGER_MAX
+from engine.kv.messages import (
+    FRAME_BYTES_MAX,
+    WANTS_PROGRESS,
+    Watch,
+    WatchEvents,
+    WatchProgress,
+    watch_checksum,
+)
+from engine.kv.server.watch_gaps import KEYS_MAX, unchanged_until
 from engine.kv.server.watch_index import (
     RECENT_KEYS_MIN,
     ClientWatches,
@@ -47,7 +60,14 @@ EVENT_STEPS, START_STEPS, NOTIFY_STEPS, REMOVE_STEPS = 2, 20, 100, 5
 watch that is removed."""
 MANY_WAITING = 64
 """Number of waiting watches from which on it pays to build the table of recent changes."""
+KEY_STEPS = 8
+"""Cost of a key that is examined instead of the history."""
+REPORTS_PER_HISTORY = 4
+"""Number of progress reports while the history is written once."""
+REPORT_REVISIONS_MIN = 64
+"""Minimum number of revisions between these reports, for each client but the first."""
 
+WatchMessage: TypeAlias = WatchEvents | WatchProgress
 WireEvent: TypeAlias = tuple[int, bytes, bool, bytes, int, int]
 
 
@@ -86,6 +106,9 @@ class Watchers:
         self._disconnected: list[ClientWatches] = []
         self._missed_events: list[ClientWatches] = []
         """Clients whose watches, unless they are in `_index`, have missed events."""
+        self._reports_due: dict[ClientWatches, None] = {}
+        self._reported_revision = 0
+        """Revision at which reports for all clients were last due."""
         self._steps_left = 0
         """Remaining steps of this iteration."""
 
@@ -94,7 +117,8 @@ class Watchers:
         """Return whether there is work that does not wait for anything."""
         behind = bool(self._index) and self._dispatched_revision < self._state_machine.revision
         to_send = self._catching_up or self._ranges_with_events or self._notification
-        return behind or bool(to_send or self._disconnected or self._missed_events)
+        cleanup = self._disconnected or self._missed_events
+        return behind or bool(to_send or cleanup or self._reports_due)
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -120,10 +144,17 @@ class Watchers:
             if watch.watched_range is not None:
                 watch.watched_range.index.remove(watch)
 
-    def get_status(self, link: Link) -> tuple[int, int]:
-        """Return the number of watches of a client, and the sum of their checksums."""
+    def get_status(self, link: Link, number: int) -> tuple[int, int]:
+        """Return the number of watches of a client and the sum of their checksums, for the
+        `GetWatchStatus` with this number. A progress report follows if the client wants one."""
         client = self._clients.get(link)
-        return (len(client.watches), client.checksum) if client is not None else (0, 0)
+        if client is None:
+            return 0, 0
+        if number & WANTS_PROGRESS:
+            client.start_reports(number)
+        if client.report is not None:
+            self._reports_due[client] = None
+        return len(client.watches), client.checksum
 
     def on_disconnect(self, link: Link) -> None:
         client = self._clients.pop(link, None)
@@ -143,7 +174,7 @@ class Watchers:
 
     # --- one loop iteration -----------------------------------------------------------------------
 
-    def notifications(self) -> Iterator[tuple[Link, WatchEvents]]:
+    def notifications(self) -> Iterator[tuple[Link, WatchMessage]]:
         """Yield messages for clients, within the limits of one iteration. Each kind of work has its
         own share of the steps and leaves unused ones to the next kind."""
         self._steps_left = STEPS_MAX // 8
@@ -151,9 +182,9 @@ class Watchers:
             self._forget_disconnected(self._disconnected)
         self._steps_left += STEPS_MAX // 4
         self._dispatch_events()
-        self._steps_left += STEPS_MAX // 8
+        self._steps_left = max(self._steps_left, 0) + STEPS_MAX // 8
         while self._missed_events and self._steps_left > 0:
-            yield from self._notify_compacted()
+            self._recover_missed(self._missed_events.pop())
         self._steps_left += STEPS_MAX // 4
         for _ in range(len(self._catching_up)):  # each one once, since some are appended again
             if self._steps_left <= 0:
@@ -162,6 +193,20 @@ class Watchers:
         self._steps_left += STEPS_MAX // 4
         while (self._ranges_with_events or self._notification) and self._steps_left > 0:
             yield from self._notify()
+        if self._are_reports_due():
+            self._schedule_reports()
+        if self._reports_due:
+            self._steps_left = STEPS_MAX // 4
+            yield from self._report_progress()
+
+    def last_reports(self) -> Iterator[tuple[Link, WatchMessage]]:
+        """Yield a progress report for every client, before all watches are cancelled."""
+        self._steps_left = INTEGER_MAX
+        self._dispatch_events()
+        while self._missed_events:
+            self._recover_missed(self._missed_events.pop())
+        self._schedule_reports()
+        yield from self._report_progress()
 
     def _forget_disconnected(self, disconnected: list[ClientWatches]) -> None:
         client = disconnected[-1]
@@ -188,7 +233,11 @@ class Watchers:
             return
         events, newer = history.events, self._recent_changes.newer
         position, end = history.position_after(self._dispatched_revision), len(events)
-        while position < end and self._steps_left > 0 and self._pending_events < PENDING_MAX:
+        # The older half of a full history is about to be compacted, so it cannot wait.
+        urgent = history.head + len(history) // 2 if history.compacted else 0
+        while position < end and self._pending_events < PENDING_MAX:
+            if self._steps_left <= 0 and position >= urgent:
+                break
             revision = events[position][0]
             while position < end and events[position][0] == revision:
                 event = events[position]
@@ -234,22 +283,48 @@ class Watchers:
 
     def _mark_missed(self) -> None:
         """Drop undispatched events that were compacted, and start a new index."""
+        self._index.abandoned_at = self._complete_revision()
         self._index, self._notification = WatchIndex(), None
         self._ranges_with_events, self._pending_events = deque(), 0
         self._missed_events = list(self._clients.values())
 
-    def _notify_compacted(self) -> Iterator[tuple[Link, WatchEvents]]:
-        client, compacted = self._missed_events.pop(), self._state_machine.history.compacted
-        for watch in list(client.watches.values()) if client.connected else ():
+    def _recover_missed(self, client: ClientWatches) -> None:
+        """Let the watches of a client that are in an abandoned index catch up."""
+        for watch in client.watches.values() if client.connected else ():
             watched_range = watch.watched_range
-            if watched_range is None or watched_range.index is self._index:
-                continue
-            self._steps_left -= NOTIFY_STEPS
-            if watch.after < compacted:
-                yield client.link, self._cancel_compacted(watch, compacted)
-            else:  # another server has sent it later revisions than we had
+            if watched_range is not None and watched_range.index is not self._index:
+                self._steps_left -= REMOVE_STEPS
+                watch.after = max(watch.after, watched_range.index.abandoned_at)
                 watched_range.index.remove(watch)
                 self._catching_up.append(watch)
+
+    # --- progress ---------------------------------------------------------------------------------
+
+    def _complete_revision(self) -> int:
+        """Return the revision up to which the watches in the index were sent all events."""
+        unsent = [one.pending_events[0][0] for one in self._ranges_with_events]
+        if self._notification is not None:
+            unsent.append(self._notification.first_revision)
+        return min(unsent, default=self._dispatched_revision + 1) - 1
+
+    def _are_reports_due(self) -> bool:
+        state, written = self._state_machine, self._dispatched_revision - self._reported_revision
+        is_affordable = written > REPORT_REVISIONS_MIN * (len(self._clients) - 1)
+        kept = state.revision - state.history.compacted
+        return is_affordable and written * REPORTS_PER_HISTORY > kept
+
+    def _schedule_reports(self) -> None:
+        self._reported_revision = self._dispatched_revision
+        self._reports_due |= {one: None for one in self._clients.values() if one.report}
+
+    def _report_progress(self) -> Iterator[tuple[Link, WatchMessage]]:
+        if self._missed_events:
+            return  # their watches are not complete, but still look as if they were in the index
+        revision = self._complete_revision()
+        for client in [*islice(self._reports_due, self._steps_left // NOTIFY_STEPS)]:
+            del self._reports_due[client]
+            if (report := client.next_report(revision)) is not None:
+                yield client.link, report
 
     # --- catching up ------------------------------------------------------------------------------
 
@@ -271,9 +346,22 @@ class Watchers:
             self._catching_up.append(watch)
 
     def _is_unchanged(self, watch: Watcher) -> bool:
-        """Return whether the key of a watch is known to be unchanged since its position."""
-        if watch.end is not None:
-            return False
+        """Advance a watch as far as its keys are known to be unchanged, without reading the
+        history. Return whether it has caught up."""
+        if watch.end is None and self._is_key_unchanged(watch):
+            return True
+        state = self._state_machine
+        first, last = state.key_table.positions(watch.start, watch.end)
+        steps = KEY_STEPS * (last - first)
+        steps += EVENT_STEPS * state.history.deletions.count_after(watch.after)
+        is_cheaper = steps < EVENT_STEPS * (state.revision - watch.after)
+        if last - first <= KEYS_MAX and (is_cheaper or watch.after < state.history.compacted):
+            self._steps_left -= steps
+            watch.after = unchanged_until(state, watch.after, watch.start, watch.end)
+        return watch.after >= self._dispatched_revision
+
+    def _is_key_unchanged(self, watch: Watcher) -> bool:
+        """Return whether the table of recent changes lets the watch of a key catch up."""
         is_unknown = watch.after < self._recent_changes.known_after
         if is_unknown and len(self._catching_up) >= MANY_WAITING:
             self._load_recent_changes()
@@ -353,6 +441,7 @@ class Watchers:
         client.checksum -= watch_checksum(number, previous_revision, watch.credit)
         watch.notified = after
         watch.credit -= 1
+        client.on_changed(number)
         client.checksum += watch_checksum(number, after, watch.credit)
         return WatchEvents(0, number, previous_revision, after, 0, events)
 

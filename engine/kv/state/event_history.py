@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from engine.errors import EngineError
 from engine.kernels.kv_put import discard_events
+from engine.kv.state.deletions import Deletions
 
 PUT, DELETE = 1, 2
 SCAN_MAX = 20_000
@@ -52,7 +53,19 @@ class EventHistory:
         self.head = 0
         self.bytes = 0
         """Size of the keys and records."""
-        self.compacted = 0
+        self.deletions = Deletions()
+        """Deletions among the events, also among those that were trimmed."""
+        self._compacted = 0
+
+    @property
+    def compacted(self) -> int:
+        """Return the revision up to which events are missing. Setting it declares that nothing is
+        known of them."""
+        return self._compacted
+
+    @compacted.setter
+    def compacted(self, revision: int) -> None:
+        self._compacted = self.deletions.known_after = revision
 
     def __len__(self) -> int:
         return len(self.events) - self.head
@@ -65,6 +78,8 @@ class EventHistory:
         """Append an event. The caller trims the history once the entry is applied."""
         self.events.append((revision, kind, key, record))
         self.bytes += len(key) + len(record)
+        if not record:
+            self.deletions.add(revision, key, self._compacted)
 
     def trim(self, events_max: int, bytes_max: int) -> None:
         """Drop the oldest revisions until the history is within both limits. Trimming more often
@@ -92,7 +107,7 @@ class EventHistory:
         if cut >= _SHIFT_MIN and 2 * cut > len(events):
             del events[:cut]
             cut = 0
-        self.head, self.compacted = cut, revision
+        self.head, self._compacted = cut, revision
 
     def events_after(
         self, revision: int, start: bytes, end: bytes | None, limit: int, bytes_max: int, last: int
@@ -129,7 +144,7 @@ class EventHistory:
 
     def restore(self, events: Iterable[HistoryEvent]) -> None:
         """Replace the events. The caller sets `compacted`."""
-        self.events, self.head, self.bytes = [], 0, 0
+        self.events, self.head, self.bytes, self.deletions = [], 0, 0, Deletions()
         self.extend(events)
 
     def extend(self, events: Iterable[HistoryEvent]) -> None:
@@ -137,3 +152,6 @@ class EventHistory:
         added = list(events)
         self.events += added
         self.bytes += sum([len(key) + len(record) for _, _, key, record in added])
+        for revision, _, key, record in added:
+            if not record:
+                self.deletions.add(revision, key, self._compacted)

@@ -523,21 +523,15 @@ def test_finished_requests_are_forgotten() -> None:
 def test_watch_without_connection_does_not_busy_loop() -> None:
     """The core retries after a delay, and schedules a wakeup for that."""
     client = ClientHarness(linked=False)
-    watch_request = Watch(1, b"k", None, 0, 16)
-    assert client.core.send_watch(watch_request) == ""
-    assert len(client.step()) == len(SERVERS)
-    assert client.core.send_watch(watch_request) == ""
-    assert not client.core.pending
-    wake_at = client.core.ready().wake_at
-    assert wake_at is not None
-    assert client.now < wake_at <= client.now + NO_LEADER_BACKOFF
-    client.step(later=wake_at - client.now)
-    assert client.core.send_watch(watch_request) == ""
+    client.core.watch_registry.start(b"k", None, 0)
     assert client.core.pending
-    client.step(LinkChanged(peer(SERVERS[2]), True))
-    assert client.core.send_watch(watch_request) == SERVERS[2]
-    assert client.step() == [(SERVERS[2], watch_request)]
-    assert client.core.ready().wake_at == client.now + CHECK_INTERVAL, (
+    assert len(client.step()) == len(SERVERS)
+    assert not client.core.pending
+    assert client.core.ready().wake_at == client.now + NO_LEADER_BACKOFF
+    assert len(client.step(later=NO_LEADER_BACKOFF)) == len(SERVERS)
+    sent = client.step(LinkChanged(peer(SERVERS[2]), True))
+    assert sent[0] == (SERVERS[2], Watch(1, b"k", None, 0, 16))
+    assert client.core.ready().wake_at == client.now - NO_LEADER_BACKOFF + CHECK_INTERVAL, (
         "wake up for the status check"
     )
 

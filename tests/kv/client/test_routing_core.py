@@ -295,7 +295,7 @@ def test_write_that_is_abandoned_behind_the_probe_is_not_sent() -> None:
     client = RoutingHarness()
     client.submit(c.lease_grant(5)).done = True
     learn_slowly(client)
-    assert {requests for *_, requests in client.frames()} == {PROBE}
+    assert not client.frames()
 
 
 def test_write_to_all_shards_is_not_repeated_if_the_store_was_sharded_meanwhile() -> None:

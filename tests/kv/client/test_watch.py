@@ -7,9 +7,17 @@ import random
 import pytest
 
 from engine.kv.client.core import NO_LEADER_BACKOFF, ClientCore
-from engine.kv.client.watch import CREDIT, WatchState
-from engine.kv.client.watch_registry import CHECK_INTERVAL
-from engine.kv.messages import GetWatchStatus, Watch, WatchEvents, WatchStatus, watch_checksum
+from engine.kv.client.watch import CREDIT
+from engine.kv.client.watch_registry import CHECK_INTERVAL, RETRY_DELAY, STARTS_MAX
+from engine.kv.messages import (
+    WANTS_PROGRESS,
+    GetWatchStatus,
+    Watch,
+    WatchEvents,
+    WatchProgress,
+    WatchStatus,
+    watch_checksum,
+)
 from engine.kv.state.event_history import Compacted
 from engine.replica.client_messages import Rejected
 from engine.sansio import SECOND, LinkChanged, Received, peer
@@ -23,8 +31,10 @@ class WatchHarness:
     def __init__(self, after: int = 0) -> None:
         self.core = ClientCore(SERVERS, random.Random(1))
         self.now = SECOND
-        self.watch = WatchState(self.core, b"k", None, after)
+        self.watch = self.core.watch_registry.start(b"k", None, after)
         self.subscriptions: list[tuple[str, Watch]] = []
+        self.series: list[int] = []
+        """Numbers of the requests for progress reports."""
         self.set_connected(*SERVERS)
 
     def set_connected(self, *addresses: str, connected: bool = True) -> None:
@@ -33,14 +43,14 @@ class WatchHarness:
         self.poll()
 
     def poll(self) -> bool:
-        has_event = self.watch.poll(self.core)
+        has_event = self.core.watch_registry.poll(self.watch)
         sent = [(send.link.principal, send.message) for send in self.core.ready().sends]
         self.subscriptions = [
             (address, message) for address, message in sent if type(message) is Watch
         ]
-        self.status_requests = [
-            (address, message) for address, message in sent if type(message) is GetWatchStatus
-        ]
+        requests = [row for row in sent if type(row[1]) is GetWatchStatus]
+        self.status_requests = [row for row in requests if not row[1].number & WANTS_PROGRESS]
+        self.series += [row[1].number for row in requests if row[1].number & WANTS_PROGRESS]
         return has_event
 
     def advance(self, time: int) -> None:
@@ -55,8 +65,12 @@ class WatchHarness:
         number = self.watch.request.number
         since = self.watch.request.after if since is None else since
         message = WatchEvents(0, number, since, after, compacted, events)
-        server = self.core.watch_registry.server_of(number) or SERVERS[0]
+        server = self.watch.server or SERVERS[0]
         return self.receive(server, message)
+
+    def report(self, sequence: int, revision: int, *changed: tuple[int, int]) -> None:
+        report = WatchProgress(0, self.series[-1], sequence, revision, changed)
+        self.receive(self.watch.server, report)
 
     def receive(self, server: str, message: object) -> bool:
         self.core.step(self.now, [Received(peer(server), message)])
@@ -139,12 +153,11 @@ def test_watch_starts_when_a_server_connects() -> None:
 def test_cancelled_watch_is_cancelled_on_server() -> None:
     harness = WatchHarness()
     harness.send_events(1, 1)
-    harness.watch.cancel(harness.core)
+    harness.core.watch_registry.cancel(harness.watch)
     sent = [send.message for send in harness.core.ready().sends]
     assert sent == [Watch(1, b"k", None, 1, 0)]
-    harness.core.watch_events[1] = []
-    harness.watch.cancel(harness.core)
-    assert (harness.core.watch_events, harness.core.ready().sends) == ({}, ())
+    harness.core.watch_registry.cancel(harness.watch)
+    assert harness.core.ready()[:] == ClientCore(SERVERS, random.Random(1)).ready()[:]
 
 
 def test_gap_in_events_restarts_the_watch() -> None:
@@ -197,22 +210,20 @@ def test_watch_started_after_status_request_skips_comparison() -> None:
     harness = WatchHarness(4)
     harness.advance(CHECK_INTERVAL)
     ((server, status_request),) = harness.status_requests
-    other = WatchState(harness.core, b"l", None, 0)
-    other.poll(harness.core)
+    other = harness.core.watch_registry.start(b"l", None, 0)
     harness.poll()
     harness.receive(server, WatchStatus(1, status_request.number, 0, 0))
     assert harness.subscriptions == []
     harness.advance(CHECK_INTERVAL)
     ((server, status_request),) = harness.status_requests
     harness.receive(server, WatchStatus(1, status_request.number, 0, 0))
-    assert [message.number for _, message in harness.subscriptions] == [1]
+    assert [message.number for _, message in harness.subscriptions] == [1, other.request.number]
 
 
 def test_status_check_covers_all_watches_of_a_server() -> None:
     harness = WatchHarness(4)
-    watches = [WatchState(harness.core, b"%d" % n, None, 0) for n in range(100)]
-    for watch in watches:
-        watch.poll(harness.core)
+    for number in range(100):
+        harness.core.watch_registry.start(b"%d" % number, None, 0)
     harness.poll()
     assert len(harness.subscriptions) == 100
     harness.advance(CHECK_INTERVAL)
@@ -224,7 +235,6 @@ def test_unanswered_status_check_moves_the_watch() -> None:
     harness.advance(CHECK_INTERVAL)
     assert [server for server, _ in harness.status_requests] == [SERVERS[0]]
     harness.advance(CHECK_INTERVAL)
-    harness.poll()
     assert (SERVERS[1], Watch(1, b"k", None, 4, CREDIT)) in harness.subscriptions
 
 
@@ -239,23 +249,17 @@ def test_watch_follows_the_preferred_server() -> None:
     harness = WatchHarness(4)
     harness.core.leader_cache.switch_to(0)
     harness.advance(CHECK_INTERVAL)
-    harness.poll()
     assert harness.subscriptions == [
-        (SERVERS[1], Watch(1, b"k", None, 4, CREDIT)),
         (SERVERS[0], Watch(1, b"k", None, 4, 0)),
+        (SERVERS[1], Watch(1, b"k", None, 4, CREDIT)),
     ]
 
 
 def test_watches_of_one_client_are_independent() -> None:
     harness = WatchHarness()
-    other = WatchState(harness.core, b"l", None, 0)
-    assert other.request.number != harness.watch.request.number
-    number = harness.watch.request.number
-    harness.core.watch_events[number] = [
-        WatchEvents(0, number, 0, 1, 0, ((1, b"k", False, b"v", 1, 1),))
-    ]
-    assert not other.poll(harness.core)
-    assert harness.poll()
+    other = harness.core.watch_registry.start(b"l", None, 0)
+    assert harness.send_events(1, 1)
+    assert not harness.core.watch_registry.poll(other)
 
 
 def test_server_without_leader_is_left_after_backoff() -> None:
@@ -280,3 +284,83 @@ def test_rejection_by_another_server_is_ignored() -> None:
     harness.advance(CHECK_INTERVAL)
     assert harness.subscriptions == []
     assert [server for server, _ in harness.status_requests] == [SERVERS[0]]
+
+
+def test_unread_watch_moves_with_its_remaining_credit() -> None:
+    """So a watch that is not read stays alive, and its buffer stays bounded."""
+    harness = WatchHarness()
+    harness.send_events(1, 1)
+    harness.set_connected(SERVERS[0], connected=False)
+    assert harness.subscriptions == [(SERVERS[1], Watch(1, b"k", None, 1, CREDIT - 1))]
+    for revision in range(2, CREDIT + 1):
+        harness.send_events(revision, revision)
+    harness.set_connected(SERVERS[0])
+    harness.set_connected(SERVERS[1], connected=False)
+    assert harness.subscriptions == []
+    assert harness.take_revisions() == list(range(1, CREDIT + 1))
+    assert harness.subscriptions == [(SERVERS[0], Watch(1, b"k", None, CREDIT, CREDIT))]
+
+
+def test_events_before_compaction_are_delivered_before_the_error() -> None:
+    harness = WatchHarness()
+    harness.send_events(1, 1)
+    assert harness.send_events(8, compacted=8)
+    assert harness.watch.next_event().revision == 1
+    for _ in range(2):
+        with pytest.raises(Compacted):
+            harness.poll()
+
+
+def test_many_watches_are_sent_in_parts() -> None:
+    harness = WatchHarness()
+    for number in range(STARTS_MAX + 5):
+        harness.core.watch_registry.start(b"%d" % number, None, 0)
+    harness.poll()
+    assert len(harness.subscriptions) == STARTS_MAX
+    harness.advance(RETRY_DELAY)
+    assert len(harness.subscriptions) == 5
+
+
+# --- progress -------------------------------------------------------------------------------------
+
+
+def test_watch_resumes_at_the_reported_revision() -> None:
+    harness = WatchHarness(4)
+    harness.report(0, 10, (1, 4))
+    harness.report(1, 20)
+    assert harness.watch.delivered_revision == 20
+    harness.set_connected(SERVERS[0], connected=False)
+    assert harness.subscriptions == [(SERVERS[1], Watch(1, b"k", None, 20, CREDIT))]
+
+
+def test_report_does_not_skip_unread_events() -> None:
+    harness = WatchHarness(4)
+    harness.send_events(6, 6)
+    harness.report(0, 20, (1, 6))
+    assert harness.watch.delivered_revision == 4
+    assert (harness.take_revisions(), harness.watch.delivered_revision) == ([6], 20)
+
+
+@pytest.mark.parametrize("since", [15, -1], ids=["event was lost", "watch is behind"])
+def test_report_does_not_advance_a_watch_that_it_does_not_cover(since: int) -> None:
+    harness = WatchHarness(4)
+    harness.report(0, 10, (1, 4))
+    harness.report(1, 20, (1, since))
+    harness.report(2, 30)
+    assert harness.watch.position == 10
+
+
+def test_lost_report_starts_a_new_series() -> None:
+    harness = WatchHarness(4)
+    harness.report(0, 10, (1, 4))
+    harness.report(2, 30)
+    harness.receive(SERVERS[0], WatchProgress(0, harness.series[0], 1, 20, ()))
+    assert (harness.watch.position, len(harness.series)) == (10, 2)
+    harness.report(0, 40, (1, 4))
+    assert harness.watch.position == 40
+
+
+def test_report_of_a_forgotten_watch_cancels_it_again() -> None:
+    harness = WatchHarness(4)
+    harness.report(0, 10, (1, 4), (7, 4), (8, -1))
+    assert [(watch.number, watch.credit) for _, watch in harness.subscriptions] == [(7, 0)]

@@ -243,7 +243,7 @@ class RandomWatches:
                 if at[0] == link
             ]
             expected_status = len(watches), sum([watch_checksum(*watch) for watch in watches])
-            assert self.watchers.get_status(link) == expected_status
+            assert self.watchers.get_status(link, 0) == expected_status
         assert self.watchers.watch_count == len(self.watches)
 
     def _apply(self, *requests: c.Command) -> None:

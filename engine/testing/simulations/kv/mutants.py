@@ -170,11 +170,12 @@ def watch_starts_at_current_revision(
     original(self, link, watch._replace(after=after))
 
 
-@MUTANTS.patch(WatchState, "_handle")
-def watch_repeats_events(_: Any, self: WatchState, message: WatchEvents) -> None:
+@MUTANTS.patch(WatchState, "handle")
+def watch_repeats_events(_: Any, self: WatchState, message: WatchEvents) -> bool:
     """Repeat events when a watch moves to another replica."""
-    self._credit -= 1
+    self.credit -= 1
     self._events.extend(Event(*event) for event in message.events)
+    return True
 
 
 @MUTANTS.patch(EventHistory, "events_after")

@@ -10,6 +10,7 @@ from engine.kv.messages import (
     GetWatchStatus,
     Watch,
     WatchEvents,
+    WatchProgress,
     WatchStatus,
 )
 from engine.sansio import Link
@@ -27,7 +28,7 @@ class StoreNetwork(PlannedCluster):
         faults = self.network.faults
         if type(message) in (ClientRequest, ClientRequests):
             self.network.faults = faults._replace(duplicate=0.0)
-        elif type(message) in (Watch, WatchEvents, GetWatchStatus, WatchStatus):
+        elif type(message) in (Watch, WatchEvents, GetWatchStatus, WatchStatus, WatchProgress):
             self.network.faults = PipeFaults(delay=faults.delay, loss=faults.loss)
         super().send(source, link, message)
         self.network.faults = faults

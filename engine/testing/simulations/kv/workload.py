@@ -366,7 +366,7 @@ class SimulatedWatcher:
             self._start_watch()
         if self.watch is not None:
             try:
-                while self.watch.poll(self.core):
+                while self.core.watch_registry.poll(self.watch):
                     self._check_event(self.watch.next_event())
             except Compacted as error:
                 self._on_compacted(self.watch, error)
@@ -383,7 +383,7 @@ class SimulatedWatcher:
         elif self._pending.done:
             revision = self._pending.answer[1]
             self._pending = None
-            self.watch = WatchState(self.core, *self.range, revision)
+            self.watch = self.core.watch_registry.start(*self.range, revision)
             self.position = self.cluster.store_checker.event_index_after(revision)
 
     def _check_event(self, event: Any) -> None:
@@ -391,7 +391,7 @@ class SimulatedWatcher:
         checker, counters = self.cluster.store_checker, self.cluster.counters
         counters["watched"] += 1
         assert self.watch is not None
-        server = self.watch._server
+        server = self.watch.server
         if server and server not in self._servers_seen:
             counters["watch moved"] += bool(self._servers_seen)
             self._servers_seen.add(server)

@@ -1,0 +1,187 @@
+"""Connections of an `AsyncStore`: one for each event loop that uses it, in each process.
+
+A connection has no thread; its loop watches the sockets. When that loop is closed, the next one
+takes the connection over with its sessions and watches. A forked child never touches the
+connections of its parent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+from engine.errors import ConnectionFailed
+from engine.kv.client.connection import CLOSED, ConnectionSettings, StoreConnection
+from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.client.store_watch import StoreWatch
+from engine.kv.sharding import ShardConfiguration
+from engine.runtime.blocking_client import with_connection_error
+from engine.runtime.forks import process_identity
+from engine.sansio import SECOND, Nanos
+
+Loop = asyncio.AbstractEventLoop
+
+
+def wake(*futures: asyncio.Future[None]) -> None:
+    """Resume the tasks that still wait for these futures."""
+    for future in futures:
+        if not future.done() and not future.get_loop().is_closed():
+            future.set_result(None)
+
+
+class LoopConnection(StoreConnection):
+    """Connection that an event loop steps, once `attach` has named it."""
+
+    loop: Loop
+
+    def __init__(
+        self, settings: ConnectionSettings, configuration: ShardConfiguration | None
+    ) -> None:
+        super().__init__(settings, configuration)
+        self.process = process_identity()
+        self.watch_waiters: set[asyncio.Future[None]] = set()
+        """Futures of the tasks that wait for a watch; only `close` visits them."""
+        self.dropped_watches: deque[StoreWatch] = deque()
+        """Watches to cancel with the next step. Finalizers append to it, in any thread."""
+        self._requests: list[tuple[PendingRequest, Callable[[], None]]] = []
+
+    def attach(self, loop: Loop) -> None:
+        """Run in this loop from now on; the previous one must be closed."""
+        self.loop = loop
+        self._descriptors: set[int] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_step_scheduled = False
+        self.schedule_step()
+
+    def submit(
+        self, plan: PreparedRequest, timeout: Nanos | None, on_done: Callable[[], None]
+    ) -> PendingRequest:
+        """Send a request with the next step; a step calls `on_done` once it has its answer or its
+        error. Raises ConnectionFailed after `close`."""
+        if self.failure:
+            raise ConnectionFailed(self.failure)
+        now, once = self.environment.now(), plan.deduplicate
+        request = self.core.submit(
+            plan.mode, plan.command, timeout, now, deduplicate=once, key=plan.key
+        )
+        self._requests.append((request, on_done))
+        self.schedule_step()
+        return request
+
+    def schedule_step(self) -> None:
+        """Schedule a step after all requests of this event loop iteration were submitted."""
+        if not self._is_step_scheduled:
+            self._is_step_scheduled = True
+            self.loop.call_soon(self._run_steps)
+
+    def close(self) -> None:
+        """Close the sockets, and let all requests and watches fail."""
+        if self.failure:
+            return
+        self.failure = CLOSED
+        if self._timer is not None:
+            self._timer.cancel()
+        self._read_from(set())
+        self.environment.close()
+        self._finish_requests()
+        wake(*self.watch_waiters)
+
+    def _run_steps(self) -> None:
+        self._is_step_scheduled = False
+        if self.failure or self.process != process_identity():
+            return
+        while self.dropped_watches:
+            self.dropped_watches.popleft().cancel(self.core)
+        while True:
+            wake_at = self.step()
+            self._finish_requests()
+            if not self.core.pending and not self.environment.has_events():
+                break
+        self._read_from(self.environment.descriptors())
+        if self._timer is not None:
+            self._timer.cancel()
+        if wake_at is not None:
+            delay = max(0, wake_at - self.environment.now()) / SECOND
+            self._timer = self.loop.call_later(delay, self.schedule_step)
+
+    def _read_from(self, descriptors: set[int]) -> None:
+        """Let the loop schedule a step when one of these descriptors is readable."""
+        for descriptor in descriptors - self._descriptors:
+            self.loop.add_reader(descriptor, self.schedule_step)
+        for descriptor in self._descriptors - descriptors:
+            self.loop.remove_reader(descriptor)
+        self._descriptors = descriptors
+
+    def _finish_requests(self) -> None:
+        may_fail = self.failure or self.environment.connection_errors
+        requests, self._requests = self._requests, []
+        for row in requests:
+            request, on_done = row
+            if may_fail and not request.done:
+                request.error = self._error_of([request])
+                request.done = request.error is not None
+            elif may_fail and request.error is not None:
+                contacted = self.core.contacted
+                request.error = with_connection_error(self.environment, contacted, request.error)
+            if request.done:
+                on_done()
+            else:
+                self._requests.append(row)
+
+
+class LoopConnections:
+    """Connections to a store by process and event loop, for any number of threads."""
+
+    def __init__(self, settings: ConnectionSettings) -> None:
+        self._settings = settings
+        self._by_loop: dict[tuple[int, Loop], LoopConnection] = {}
+        self._is_closed = False
+
+    @property
+    def configuration(self) -> ShardConfiguration | None:
+        """Return the newest shard configuration that a connection knows."""
+        known = [found for one in [*self._by_loop.values()] if (found := one.core.configuration)]
+        return max(known, key=lambda found: found.number, default=None)
+
+    def current(self) -> LoopConnection:
+        """Return the connection of the running loop."""
+        key = process_identity(), asyncio.get_running_loop()
+        connection = self._by_loop.get(key)
+        if connection is None:
+            connection = self._take_orphan() or LoopConnection(self._settings, self.configuration)
+            connection.attach(key[1])
+            self._by_loop[key] = connection
+            if self._is_closed:
+                connection.close()
+        return connection
+
+    def paused(self) -> LoopConnection | None:
+        """Return a connection whose loop is between two runs, if there is one."""
+        own = [one for one in self._own() if not one.loop.is_closed()]
+        return next((one for one in own if not one.loop.is_running()), None)
+
+    def close(self) -> None:
+        """Close the connections of this process; that of a loop in another thread, in that loop."""
+        self._is_closed, running = True, None
+        with suppress(RuntimeError):  # no loop runs in this thread
+            running = asyncio.get_running_loop()
+        for connection in self._own():
+            if connection.loop is not running and connection.loop.is_running():
+                with suppress(RuntimeError):  # it was closed meanwhile
+                    connection.loop.call_soon_threadsafe(connection.close)
+                    continue
+            connection.close()
+
+    def _own(self) -> list[LoopConnection]:
+        return [one for one in [*self._by_loop.values()] if one.process == process_identity()]
+
+    def _take_orphan(self) -> LoopConnection | None:
+        """Remove and return a connection whose loop is closed; no other thread gets it."""
+        for key in [*self._by_loop]:
+            is_orphan = key[0] == process_identity() and key[1].is_closed()
+            if is_orphan and (connection := self._by_loop.pop(key, None)) is not None:
+                return connection
+        return None

@@ -1,0 +1,174 @@
+"""Watch of the asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any, Self
+
+from engine.errors import ConnectionFailed, EngineError, UsageError
+from engine.kv.client import operations
+from engine.kv.client.connection_aio import LoopConnection, LoopConnections, wake
+from engine.kv.client.store_watch import StoreWatch
+from engine.kv.client.watch import Event
+from engine.runtime.forks import process_identity
+from engine.sansio import Nanos
+
+
+class AsyncWatchStream(AsyncGenerator[Event, None]):
+    """Asynchronous iterator over the events of a watch, see `AsyncStore.watch`. Each event goes to
+    one of the tasks that wait, and a task that is cancelled loses none.
+
+    An asynchronous context manager, which waits until the watch has `started`, and cancels it.
+    """
+
+    _state: StoreWatch | None = None
+
+    def __init__(
+        self,
+        connections: LoopConnections,
+        watched: tuple[bytes, bytes | None],
+        after: int | None,
+        timeout: Nanos | None,
+    ) -> None:
+        self._connections, self._range = connections, watched
+        self._connection = _connection_for_watch(connections)
+        self._waiters: list[asyncio.Future[None]] = []
+        self._error: EngineError | None = None
+        """Why the watch could not start."""
+        self._is_closed = False
+        if after is not None:
+            self._start(after)
+        elif not self._connection.failure:
+            # The core holds later writes back until this read is answered.
+            self._read = operations.watch_start(*watched)
+            self._request = self._connection.submit(self._read, timeout, self._on_revision)
+
+    @property
+    def after(self) -> int | None:
+        """Return the `after` with which a later watch of the same keys continues; None until the
+        watch has `started`."""
+        return None if self._state is None else self._state.delivered_revision
+
+    async def started(self) -> None:
+        """Wait until the watch has its first revision. It then has the later writes of all clients,
+        not only those of its own store."""
+        while self._check_open() and self._state is None:
+            await self._wait(None)
+
+    async def wait(self, seconds: float) -> Event | None:
+        """Return the next event, or None if none arrives within `seconds`. Raises ConnectionFailed
+        once the watch or its store is closed."""
+        event = await self._next_event(asyncio.get_running_loop().time() + seconds)
+        if event is None and self._is_closed:
+            raise ConnectionFailed("The watch was closed.")
+        return event
+
+    async def asend(self, value: None) -> Event:
+        event = await self._next_event(None)
+        if event is None:
+            raise StopAsyncIteration
+        return event
+
+    async def athrow(self, *error: Any) -> Event:
+        await self.aclose()
+        raise next((one for one in error if isinstance(one, BaseException)), error[0])
+
+    async def aclose(self) -> None:
+        """Cancel the watch, which ends the iteration in every task. In a forked child, the parent's
+        watch goes on."""
+        connection = self._connection
+        if connection.process != process_identity():
+            return
+        self._check_loop()
+        self._is_closed = True
+        wake(*self._waiters)
+        if self._state is not None:
+            self._state.cancel(connection.core)
+            connection.schedule_step()
+
+    async def __aenter__(self) -> Self:
+        await self.started()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.aclose()
+
+    def __del__(self) -> None:
+        if self._state is not None and not self._is_closed:
+            self._connection.dropped_watches.append(self._state)
+
+    def _start(self, after: int) -> None:
+        waiters = self._waiters  # a callback that refers to the stream would keep it alive
+        core = self._connection.core
+        self._state = StoreWatch(core, *self._range, after, lambda: wake(*waiters))
+        self._connection.schedule_step()
+
+    def _on_revision(self) -> None:
+        request = self._request
+        try:
+            if request.error is not None:
+                raise request.error
+            if not self._is_closed:
+                self._start(self._read.decode(request.answer, request.send_count).revision)
+        except EngineError as error:
+            self._error = error
+        wake(*self._waiters)
+
+    async def _next_event(self, deadline: float | None) -> Event | None:
+        connection, is_late = self._connection, False
+        while self._check_open():
+            if self._state is not None and self._state.poll(connection.core):
+                return self._state.next_event()
+            if connection.core.pending:
+                connection.schedule_step()
+            if is_late:
+                break
+            await self._wait(deadline)
+            is_late = deadline is not None and connection.loop.time() >= deadline
+        return None
+
+    async def _wait(self, deadline: float | None) -> None:
+        connection = self._connection
+        future = connection.loop.create_future()
+        timer = None if deadline is None else connection.loop.call_at(deadline, wake, future)
+        self._waiters.append(future)
+        connection.watch_waiters.add(future)
+        try:
+            await future
+        finally:
+            self._waiters.remove(future)
+            connection.watch_waiters.remove(future)
+            if timer is not None:
+                timer.cancel()
+
+    def _check_open(self) -> bool:
+        """Return whether the watch was not closed. Raises the error that has ended it."""
+        self._check_loop()
+        if self._is_closed:
+            return False
+        if self._connection.failure:
+            raise ConnectionFailed(self._connection.failure)
+        if self._error is not None:
+            raise self._error
+        return True
+
+    def _check_loop(self) -> None:
+        if self._connections.current() is not self._connection:
+            is_inherited = self._connection.process != process_identity()
+            owner = "the parent process" if is_inherited else "another event loop"
+            raise UsageError(
+                f"This watch belongs to {owner}: call store.watch(..., after=watch.after) here."
+            )
+
+
+def _connection_for_watch(connections: LoopConnections) -> LoopConnection:
+    try:
+        return connections.current()
+    except RuntimeError:
+        if (connection := connections.paused()) is None:
+            raise UsageError(
+                "A watch starts when it is created, which needs an event loop: call store.watch in "
+                "a coroutine."
+            ) from None
+        return connection
