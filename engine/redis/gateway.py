@@ -359,7 +359,7 @@ class Gateway:
 
     def finish_command(self, client: Client, value: Any) -> None:
         """Send the reply of the command that was being executed, and go on with the next."""
-        if client.discard_input:  # the command has already failed with an internal error
+        if client.discard_input and not client.busy:  # an internal error was its last reply
             return
         try:
             self.reply(client, value)
