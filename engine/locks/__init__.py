@@ -12,9 +12,10 @@ The parts: `messages`; `lock_server`, both servers without I/O; `process`, the s
 `client`. `engine.testing.simulations.locks` tests them in the simulator.
 
 `fenced` is a different and stronger lock: `FencedLock` and `Election` use the replicated store
-(`engine.kv`), leases and fencing tokens. `locked_command` runs a command under such a lock, with
-`child_command`, `lease_renewal`, `signals` and `terminal`. `event_command` runs the command of a
-watch, with the same handling of signals.
+(`engine.kv`), leases and fencing tokens. `fenced_aio` has them for asyncio, and `fenced_protocol`
+the logic of both. `locked_command` runs a command under such a lock, with `child_command`,
+`lease_renewal`, `signals` and `terminal`. `event_command` runs the command of a watch, with the
+same handling of signals.
 
 What the lock service does not survive
 

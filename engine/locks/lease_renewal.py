@@ -14,6 +14,7 @@ from engine.kv.client import operations
 from engine.kv.client.store import Store
 from engine.locks.fenced import RENEW_BELOW_SHARE, FencedLock, LockLost
 from engine.locks.signals import SignalQueue
+from engine.runtime.forks import process_identity
 
 REQUEST_SECONDS = 1.0
 """Timeout of one renewal request; it limits how long `LeaseRenewer` takes to stop."""
@@ -58,14 +59,11 @@ def renewals(store: Store, lease: int, signals: SignalQueue) -> Iterator[float |
 
 
 class LeaseRenewer:
-    """Renews a lease while the context manager is open.
-
-    No other thread uses the lock and its store meanwhile, so that the main thread never waits for
-    the store.
-    """
+    """Renews the lease of a lock while the context manager is open, so that the main thread never
+    waits for the store. A forked child leaves the renewals to its parent."""
 
     def __init__(self, lock: FencedLock) -> None:
-        self._lock = lock
+        self._lock, self._process = lock, process_identity()
         self.failure: Exception | None = None
         """Why the lock was lost; there are no further renewals."""
         self.last_error = "its lease was not renewed in time."
@@ -89,6 +87,8 @@ class LeaseRenewer:
         return self
 
     def __exit__(self, *error: object) -> None:
+        if self._process != process_identity():
+            return
         with self._changed:
             self._closed = True
             self._changed.notify()

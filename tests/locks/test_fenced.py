@@ -146,7 +146,8 @@ def test_lease_ended_before_joining_queue_is_reported(
 ) -> None:
     lease = store.lease(10.0)
     lease.revoke()
-    monkeypatch.setattr(store, "lease", lambda ttl, key=b"": lease)
+    grant = operations.info()._replace(decode=lambda *_: (lease.id, 3.0))
+    monkeypatch.setattr(operations, "lease_grant", lambda ttl: grant)
     with pytest.raises(LockLost, match=r"before the store responded: use a ttl of more than 3 s"):
         FencedLock(store, "tiny", ttl=3.0).acquire()
 

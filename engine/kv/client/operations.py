@@ -311,6 +311,17 @@ def limits() -> PreparedRequest:
     return _read(commands.get_limits(), lambda answer, attempts: unwrap(answer, attempts)[1])
 
 
+def old_lock_keys() -> PreparedRequest:
+    """Ask a shard for the keys of all locks that were taken before the store was sharded and may
+    still exist. The result is None if its replica does not know them."""
+
+    def decode(answer: tuple[Any, ...], attempts: int) -> tuple[bytes, ...] | None:
+        _, _, *keys = unwrap(answer, attempts)
+        return keys[0] if keys else None
+
+    return _read(commands.get_limits(), decode)
+
+
 def configure(values: Mapping[str, int] | Sequence[int | None]) -> PreparedRequest:
     """Change limits of the store: by their names in `engine.kv.state.limits.Limits`, or by position
     with None for those that stay. Raises UsageError."""
