@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test lint newest lowest compat bench figures soak lab kernels clean help
+.PHONY: wordcount test releases lint newest lowest compat bench figures soak lab kernels clean help
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
@@ -40,17 +40,20 @@ wordcount: $(VENV)/.ready  ## fetch the books and count their words on every cor
 # Tests that only need a core run on all of them. Tests that start processes often wait, so three of
 # them run at a time. Both parts always run, so that one report shows all failures. 5 means that
 # PYTEST_ARGS chose no test. The second argument is how many seconds a test may take before it counts
-# as hung, and fails with the stacks of its threads.
+# as hung, and fails with the stacks of its threads. The third has further options.
 define all_tests
 	@failed=0; export ENGINE_DOSE=$(1) PYTEST_TIMEOUT=$(2); set -x; \
 	$(PY) -m pytest -m pure -n $(WORKERS) --dist loadscope --no-loadscope-reorder $(PYTEST_ARGS) \
 		|| test $$? -eq 5 || failed=1; \
-	$(PY) -m pytest -m 'not pure' -n 3 --dist loadscope $(PYTEST_ARGS) || test $$? -eq 5 || failed=1; \
+	$(PY) -m pytest -m 'not pure' -n 3 --dist loadscope $(3) $(PYTEST_ARGS) || test $$? -eq 5 || failed=1; \
 	exit $$failed
 endef
 
 test: $(VENV)/.ready $(VENV)/.extras  ## all tests that fit in 15 minutes on two cores
-	$(call all_tests,$${ENGINE_DOSE:-ci},600)
+	$(call all_tests,$${ENGINE_DOSE:-ci},600,--ignore tests/releases)
+
+releases: $(VENV)/.ready  ## upgrades from the earlier releases, which are built from the history
+	$(PY) -m pytest -n $(WORKERS) --timeout 900 tests/releases $(PYTEST_ARGS)
 
 lint: $(VENV)/.ready  ## style, types, kernels
 	$(VENV)/bin/ruff check .

@@ -1,0 +1,99 @@
+"""Format levels: their effect on the state, and the leader's steps to raise them.
+`tests/releases` has real replicas of an earlier release."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from engine.errors import RefusedError
+from engine.kv import commands, validation
+from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL, WRITE_LEVELS, encode_level
+from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
+from engine.kv.sharding import number_for
+from engine.kv.state.state_machine import KvStateMachine
+from engine.raft.membership import JOINING, VOTER, Configuration, Member, Membership
+from engine.sansio import Send, peer
+from engine.shards.group_snapshot import encode_group, read_snapshot
+from engine.shards.group_state import GroupState, split_store
+from engine.shards.log_commands import EnableSharding
+from engine.storage.member_dir import VERSION_MAX
+
+
+def test_every_write_has_a_level_and_released_levels_have_no_new_one():
+    assert WRITE_LEVELS.keys() == validation.WRITES.keys()
+    assert [op for op, level in WRITE_LEVELS.items() if level == FIRST_LEVEL] == [*range(2, 16)]
+    assert max(WRITE_LEVELS.values()) <= CURRENT_LEVEL == VERSION_MAX
+
+
+@pytest.mark.parametrize("is_sharded", [False, True])
+def test_operation_has_no_effect_below_its_level(monkeypatch, is_sharded):
+    monkeypatch.setitem(WRITE_LEVELS, commands.APPEND, CURRENT_LEVEL)
+    store, number = KvStateMachine(), 7
+    if is_sharded:
+        store, number = split_store(store, EnableSharding(0, 1, 1, (), True)), number_for(7, 0)
+    writes = commands.put(b"a", b"1"), commands.append(b"b", b"2")
+    frame = commands.pack_frame(number, *[commands.request(b"", 1, one) for one in writes])
+    entry = commands.pack_entry(1, 5, [(0, frame)])
+    assert (store.apply(entry), store.revision) == ([b""], 0)
+
+    store.apply(encode_level(CURRENT_LEVEL))
+    store.apply(encode_level(FIRST_LEVEL))
+    chunks = encode_group(store) if is_sharded else store.snapshot_chunks()
+    for state in (read_snapshot(1, filter(None, chunks)), store):
+        state.apply(entry)
+        assert (state.format_level, state.revision) == (CURRENT_LEVEL, 2)
+
+
+@pytest.mark.parametrize("state", [KvStateMachine(), GroupState(1, 1, 4)])
+def test_unknown_level_stops_the_replica(state):
+    with pytest.raises(RefusedError, match=r"format level 99.*install a newer release"):
+        state.apply(encode_level(99))
+
+
+class Leader:
+    """Request handler of member 1, whose group has the voter 2 and the learner 3."""
+
+    def __init__(self):
+        members = [Member(1, "1", VOTER), Member(2, "2", VOTER), Member(3, "3", JOINING)]
+        membership = Membership(1, Configuration(tuple(members)))
+        self.raft = SimpleNamespace(node_id=1, term=1, membership=membership)
+        self.replica, self.store, self.reserved_level = self, KvStateMachine(), FIRST_LEVEL
+        self.levels, self.sent = LevelNegotiation(self), []
+
+    def reserve_level(self, level):
+        self.reserved_level = max(level, self.reserved_level)
+
+    def send(self, link, message):
+        self.sent.append((link.principal, message))
+
+    def make_proposal(self, body, callback, argument):
+        return body
+
+    def step_after(self, *reports):
+        """Return the proposals and the messages after these answers."""
+        for report in reports:
+            self.levels.on_message(peer(""), LevelSupport(*report))
+        self.sent = []
+        return self.levels.step(0), self.sent
+
+    def recipients(self):
+        sends = [Send(peer(name), "entries") for name in "23"]
+        return [send.link.principal for send in self.levels.hold_back(sends)]
+
+
+def test_level_is_reserved_everywhere_before_its_entry_exists():
+    leader = Leader()
+    assert leader.step_after((2, 2, 1)) == ([], [("2", ReserveLevel(1)), ("3", ReserveLevel(1))])
+    assert (leader.reserved_level, leader.recipients()) == (1, ["2", "3"])
+    assert leader.step_after((3, 9, 1)) == ([], [("2", ReserveLevel(2)), ("3", ReserveLevel(2))])
+    assert (leader.reserved_level, leader.recipients()) == (2, ["2"])
+    assert leader.step_after((2, 2, 2)) == ([], [("3", ReserveLevel(2))])
+    assert leader.step_after((3, 9, 2)) == ([encode_level(2)], [])
+    assert (leader.step_after(), leader.recipients()) == (([], []), ["2", "3"])
+
+
+def test_member_refuses_to_join_a_group_of_an_unknown_level():
+    with pytest.raises(RefusedError, match="format level 99"):
+        Leader().levels.on_message(peer(""), ReserveLevel(99))

@@ -1,0 +1,86 @@
+"""Earlier releases, built from the history of the repository, and an installation in which one
+release replaces another while its processes run."""
+
+from __future__ import annotations
+
+import fcntl
+import io
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+from support import IN_CI, CommandResult, engine, run
+
+ROOT = Path(__file__).parents[2]
+RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b"}
+CURRENT = "current"
+NEW_OPERATION = 16
+WITH_NEW_OPERATION = f"""
+from engine.kv import commands, format_level, validation
+from engine.kv.state import writes
+
+validation.WRITES[{NEW_OPERATION}] = validation.WRITES[commands.PUT]
+writes.WRITE_HANDLERS[{NEW_OPERATION}] = writes.WRITE_HANDLERS[commands.PUT]
+format_level.WRITE_LEVELS[{NEW_OPERATION}] = format_level.CURRENT_LEVEL
+"""
+"""Gives the current release a put under an op code that no earlier one knows."""
+
+
+def built_release(version: str) -> Path:
+    """Return the source tree of a release with its kernels, which is built at first use."""
+    folder = ROOT / "build" / "releases" / version
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    with open(folder.parent / "lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "built").exists():
+            _build(RELEASES[version], folder)
+    return folder
+
+
+def _build(commit: str, folder: Path) -> None:
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        (pytest.fail if IN_CI else pytest.skip)(f"the history lacks {commit}: use a full clone")
+    shutil.rmtree(folder, ignore_errors=True)
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(folder, filter="data")
+    setup = folder / "setup.py"
+    setup.write_text(setup.read_text().replace('"-O3"', '"-O0"'))
+    built = run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], 900, cwd=folder)
+    assert built.code == 0, built.err
+    (folder / "built").touch()
+
+
+class Installation:
+    """Folder for PYTHONPATH with one release at a time."""
+
+    def __init__(self, folder: Path, version: str) -> None:
+        self._folder = folder
+        self.path = folder / "installed"
+        self.install(version)
+
+    def install(self, version: str) -> None:
+        """Replace the release at once."""
+        link = self._folder / "installing"
+        link.symlink_to(self._packages(version))
+        link.replace(self.path)
+
+    def run(self, version: str, *arguments: object) -> CommandResult:
+        """Run a command of a release, whichever is installed."""
+        environment = os.environ | {"PYTHONPATH": str(self._packages(version))}
+        return engine(*map(str, arguments), seconds=180, env=environment, cwd=self._folder)
+
+    def _packages(self, version: str) -> Path:
+        packages = self._folder / f"release-{version}"
+        if not packages.exists():
+            source = ROOT if version == CURRENT else built_release(version)
+            packages.mkdir()
+            (packages / "engine").symlink_to(source / "engine")
+            (packages / "engine_cmd").symlink_to(source / "cmd")
+            if version == CURRENT:
+                (packages / "sitecustomize.py").write_text(WITH_NEW_OPERATION)
+        return packages
