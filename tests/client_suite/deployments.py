@@ -10,11 +10,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psutil
+import pytest
 from harness import programs
 from kv.running_cluster import cluster
 from processes.test_cluster_file_replicas import Cluster, free_address
 from shards.running_store import sharded_store
-from support import engine, eventually, scaled_timeout
+from support import ci_or_full, engine, eventually, scaled_timeout
 
 from engine.kv.client import Store
 
@@ -89,3 +90,8 @@ def sharded_file(root: Path) -> Iterator[Deployment]:
 DEPLOYMENTS: dict[str, Callable[[Path], AbstractContextManager[Deployment]]] = {
     start.__name__: start for start in (plain_folder, sharded_folder, plain_file, sharded_file)
 }
+
+
+def only(*names: str) -> pytest.MarkDecorator:
+    """Return a mark for a slow test that runs on these deployments; in a soak, on all."""
+    return pytest.mark.parametrize("deployment", ci_or_full(names, (*DEPLOYMENTS,)), indirect=True)

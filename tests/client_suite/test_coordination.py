@@ -1,0 +1,101 @@
+"""Everyday use of leases, watches and locks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import islice
+from typing import Any
+
+import pytest
+
+from client_suite.adapter import Blocking
+from engine.errors import ConnectionFailed, NotFoundError
+from engine.kv import commands as c
+from engine.kv.client import Compacted, Store
+from engine.locks.fenced import FencedLock, NotAcquired
+from engine.locks.fenced_aio import AsyncFencedLock
+
+
+def new_lock(store: Any, name: str, **options: Any) -> FencedLock:
+    if isinstance(store, Blocking):
+        return store.loop.call(AsyncFencedLock, store, name, **options)
+    return FencedLock(store, name, **options)
+
+
+def test_end_of_a_lease_deletes_its_keys(store: Store, prefix: str) -> None:
+    with store.lease(600) as lease:
+        for number in range(8):
+            store.put(f"{prefix}{number}", "", lease=lease.id)
+        assert 300 < lease.keep_alive() <= 600
+        assert [one.keys for one in store.leases() if one.id == lease.id] == [8]
+    assert not list(store.prefix(prefix))
+    with pytest.raises(NotFoundError):
+        lease.keep_alive()
+    with pytest.raises(NotFoundError):
+        store.put(prefix, "", lease=lease.id)
+
+
+def test_key_with_a_ttl_expires(store: Store, prefix: str) -> None:
+    with store.watch(prefix) as watch:
+        while True:
+            with suppress(NotFoundError):  # the lease has ended before the put
+                store.put(prefix, "", ttl=0.2)
+                break
+        assert [event.deleted for event in islice(watch, 2)] == [False, True]
+    assert store.get(prefix) is None
+
+
+def test_watch_of_a_prefix_continues_at_its_position(store: Store, prefix: str) -> None:
+    keys = [f"{prefix}{number}".encode() for number in range(10)]
+    with store.watch(prefix, prefix=True) as watch:
+        for key in keys:
+            store.put(key, key)
+        store.put(prefix[:-1], "outside")
+        events = list(islice(watch, 4))
+    with store.watch(prefix, prefix=True, after=watch.after) as again:
+        events += islice(again, 6)
+        assert again.wait(0) is None
+    assert sorted((event.key, event.value) for event in events) == [(key, key) for key in keys]
+
+
+def test_position_within_a_transaction_repeats_all_its_events(store: Store, tag: str) -> None:
+    with store.watch(tag, prefix=True) as watch:
+        store.txn([], [c.put(f"{tag}{number}".encode(), b"") for number in range(3)])
+        first = next(watch)
+    with store.watch(tag, prefix=True, after=watch.after) as again:
+        assert next(again) == first
+
+
+def test_watch_of_compacted_revisions_raises(store: Store, prefix: str) -> None:
+    revision = store.put(prefix, "1")
+    store.put(prefix, "2")
+    store.put(prefix, "3")
+    store.compact(store.info().revision)
+    with pytest.raises(Compacted), store.watch(prefix, after=revision) as watch:
+        next(watch)
+
+
+def test_lock_excludes_both_kinds_of_clients(
+    store: Store, blocking_store: Store, prefix: str
+) -> None:
+    lock, other = new_lock(store, prefix, ttl=600, value="me"), FencedLock(blocking_store, prefix)
+    with lock as token:
+        lock.keep_alive()
+        with pytest.raises(NotAcquired, match="held by 'me'"):
+            other.acquire(timeout=0)
+    with other as later, pytest.raises(NotAcquired):
+        lock.acquire(timeout=0.05)
+    assert later > token
+    assert lock.holder() is None
+
+
+def test_closed_client_refuses_calls(connect: Callable[..., Store], prefix: str) -> None:
+    store = connect()
+    lease, watch = store.lease(600), store.watch(prefix)
+    store.close()
+    store.close()
+    for call in (store.info, lease.keep_alive, lambda: next(watch)):
+        with pytest.raises(ConnectionFailed, match="was closed"):
+            call()
+    watch.close()
