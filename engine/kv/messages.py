@@ -136,6 +136,8 @@ def watch_checksum(number: int, after: int, credit: int) -> int:
 
 SHARDED_STORE = "the store is sharded, and requests must name their shard: use a newer client"
 """Reason for which a sharded store rejects requests that do not name a shard."""
+FOREIGN_STORE = "a group of another store, or of a restored one, answers at this address"
+"""Reason for which a group rejects the requests of a client that expects another store."""
 
 
 @register_message(176)
@@ -177,6 +179,25 @@ class ClientRequests(Record):
 
     mode: int
     frames: tuple[bytes, ...]
+
+
+@register_message(201)
+class GetGroups(Record):
+    """Request for the groups of a sharded store, answered with `Groups`. It is also the first
+    message of each connection: a group of another store than `store` rejects all requests that
+    follow. `store` is "" if the client does not know the identity."""
+
+    store: str
+
+
+@register_message(202)
+class Groups(Record):
+    """Response with the identity of the store, "" if it has none yet, and the client endpoints of
+    all groups that it ever had: one that has left serves its shards until it has handed them
+    over."""
+
+    store: str
+    endpoints: dict[int, tuple[str, ...]]
 
 
 # --- operators ------------------------------------------------------------------------------------

@@ -37,6 +37,11 @@ class GroupEndpoints(Record):
     peers: tuple[str, ...]
 
 
+class ShardedEndpoints(list[str]):
+    """Client endpoints of a store that is known to be sharded. A client does not take a replica
+    among them that has lost its data for an empty store of one group."""
+
+
 @register_message(_KIND)
 class ShardConfiguration(Record):
     """Assignment of shards to groups.

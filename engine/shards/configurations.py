@@ -46,9 +46,30 @@ def assign_shard(now: ShardConfiguration, shard: int, group: int) -> ShardConfig
     """Assign a shard to a group. Raises NotFoundError, or UsageError for a shard that does not
     exist."""
     _check_group(now, group)
-    if not 0 <= shard < len(now.owners):
-        raise UsageError(f"The shards are 0 to {len(now.owners) - 1}, not {shard}.")
+    check_shard(now, shard)
     return _follow(now, (*now.owners[:shard], group, *now.owners[shard + 1 :]), now.groups)
+
+
+def return_shards(
+    now: ShardConfiguration, holders: Mapping[int, int], endpoints: Mapping[int, GroupEndpoints]
+) -> ShardConfiguration:
+    """Assign shards to the groups that hold them, which join again with their `endpoints` if they
+    have left. No other shard moves."""
+    owners = tuple([holders.get(shard, owner) for shard, owner in enumerate(now.owners)])
+    return _follow(now, owners, {**{one: endpoints[one] for one in holders.values()}, **now.groups})
+
+
+def renew_group(
+    now: ShardConfiguration, group: int, endpoints: GroupEndpoints
+) -> ShardConfiguration:
+    """Give a group new endpoints, and assign its shards to it anew, so that no earlier move to it
+    goes on. A group that has left joins without shards."""
+    number = now.number + 1
+    since = [
+        number if one == group else old for one, old in zip(now.owners, now.since, strict=True)
+    ]
+    groups = dict(sorted({**now.groups, group: endpoints}.items()))
+    return now._replace(number=number, since=tuple(since), groups=groups)
 
 
 def rebalance_shards(now: ShardConfiguration) -> ShardConfiguration:
@@ -70,6 +91,12 @@ def _follow(
     )
     changed = now._replace(owners=owners, since=since, groups=dict(sorted(groups.items())))
     return now if changed == now else changed._replace(number=number)
+
+
+def check_shard(now: ShardConfiguration, shard: int) -> None:
+    """Raise UsageError for a shard that does not exist."""
+    if not 0 <= shard < len(now.owners):
+        raise UsageError(f"The shards are 0 to {len(now.owners) - 1}, not {shard}.")
 
 
 def _check_group(now: ShardConfiguration, group: int) -> None:

@@ -2,11 +2,12 @@
 
 Grammar, with the kinds of `engine.kv.state.snapshot_codec` for the chunks of a store::
 
-    snapshot = group (shard store)* end
+    snapshot = group identities? (shard store)* end
     group    = 16 body                       of a `GroupHead` message, compressed with zlib
     shard    = 17 body                       of a `ShardHead` message
     store    = head leases* … end            a complete snapshot of the shard
     end      = 18
+    identities = 19 body                     of a `RecordIdentities` command, from format level 2 on
 
 Shards are in the order of their state (serving, frozen, arriving) and their number. The snapshot of
 an arriving shard contains the part that was copied.
@@ -26,13 +27,14 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.record import Record
 from engine.sansio import Nanos
 from engine.shards.group_state import ArrivingShard, FrozenShard, GroupState
+from engine.shards.log_commands import RecordIdentities
 from engine.wire.codec import DecodeError, decode, encode, register_message
 
 VERSION = FIRST_LEVEL
 """Lowest version; that of a snapshot is the format level of its group."""
-GROUP, SHARD, END = 16, 17, 18
+GROUP, SHARD, END, IDENTITIES = 16, 17, 18, 19
 _SERVING, _FROZEN, _ARRIVING = range(3)
-_GROUP_KIND, _SHARD_KIND = 196, 197
+_GROUP_KIND, _SHARD_KIND, _IDENTITIES_KIND = 196, 197, 203
 
 
 @register_message(_GROUP_KIND)
@@ -93,11 +95,17 @@ def encode_group(state: GroupState) -> Iterator[bytes]:
         copied = arriving.copy, arriving.position, arriving.loader.last_kind
         fields = ShardHead(shard, _ARRIVING, 0, arriving.since, 0, *copied)
         parts.append((fields, arriving.machine.snapshot_chunks()))
-    return _join_chunks(bytes((GROUP,)) + zlib.compress(encode(head)[1], 1), parts)
+    heads = [bytes((GROUP,)) + zlib.compress(encode(head)[1], 1)]
+    if state.identity:
+        identities = RecordIdentities(0, state.identity, state.registry)
+        heads.append(bytes((IDENTITIES,)) + encode(identities)[1])
+    return _join_chunks(heads, parts)
 
 
-def _join_chunks(head: bytes, parts: list[tuple[ShardHead, Iterator[bytes]]]) -> Iterator[bytes]:
-    yield head
+def _join_chunks(
+    heads: list[bytes], parts: list[tuple[ShardHead, Iterator[bytes]]]
+) -> Iterator[bytes]:
+    yield from heads
     parts.reverse()
     while parts:  # drop each part when it is complete, with its copies
         fields, chunks = parts.pop()
@@ -156,9 +164,12 @@ def _read_group(raft_group: int, first: bytes, chunks: Iterator[bytes]) -> Group
     for chunk in chunks:
         if chunk[:1] == bytes((END,)):
             return state
-        if chunk[:1] != bytes((SHARD,)):
+        if chunk[:1] == bytes((IDENTITIES,)):
+            _, state.identity, state.registry = decode(_IDENTITIES_KIND, chunk[1:])
+        elif chunk[:1] == bytes((SHARD,)):
+            _read_shard(state, decode(_SHARD_KIND, chunk[1:]), chunks)
+        else:
             break
-        _read_shard(state, decode(_SHARD_KIND, chunk[1:]), chunks)
     raise DamagedData("snapshot", 0, "its end is missing")
 
 

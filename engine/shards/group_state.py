@@ -53,11 +53,13 @@ from engine.shards.log_commands import (
     FreezeShard,
     LoadShard,
     LogCommand,
+    RecordIdentities,
     ResumeShard,
     ShardItem,
     decode_command,
 )
 from engine.shards.messages import ABANDONED, PENDING, TAKEN_OVER
+from engine.shards.registry import Registry, merge_registries
 
 REFUSED = b"\xc1"
 """Answer to frames of shards that this group does not serve; no answer frame begins with this
@@ -152,6 +154,9 @@ class GroupState:
         """See `StoreState.idle_time`."""
         self.digest = 0
         self.format_level = FIRST_LEVEL
+        self.identity = ""
+        self.registry: Registry | None = None
+        """Copy of the controller's registry, from the time when it has admitted this group."""
         start = initial_sharding(shard_count, controllers)
         self.configuration: ShardConfiguration = start._replace(number=-1)
         """The last configuration that was adopted; -1 is before the first."""
@@ -174,6 +179,20 @@ class GroupState:
     @property
     def shard_count(self) -> int:
         return len(self.configuration.owners)
+
+    @property
+    def is_empty(self) -> bool:
+        """Return whether the group has neither a configuration nor shards."""
+        return self.configuration.number < 0 and not self.serving
+
+    @property
+    def is_retired(self) -> bool:
+        """Return whether this group was taken for lost, and another one has its number."""
+        return self.registry is not None and self.identity in self.registry.retired
+
+    def identity_of(self, group: int) -> str:
+        """Return the identity of a group, or "" if it is unknown here."""
+        return "" if self.registry is None else self.registry.identity_of(group)
 
     def new_machine(self, shard: int) -> KvStateMachine:
         """Return an empty state machine for a shard."""
@@ -244,8 +263,14 @@ class GroupState:
     def apply_command(self, command: LogCommand) -> None:
         """Apply a command of `engine.shards.log_commands`. One that arrives too late, or twice, has
         no effect."""
+        if isinstance(command, RecordIdentities) and self.format_level == FIRST_LEVEL:
+            return
         self.time = max(self.time, command.time)
-        if isinstance(command, AdoptConfiguration):
+        if self.is_retired:
+            return
+        if isinstance(command, RecordIdentities):
+            self._record_identities(command)
+        elif isinstance(command, AdoptConfiguration):
             self._adopt(command.configuration)
         elif isinstance(command, LoadShard):
             self._load(command)
@@ -258,17 +283,38 @@ class GroupState:
                 if isinstance(command, ResumeShard):
                     self._resume(command.shard, frozen.machine)
 
+    def _record_identities(self, command: RecordIdentities) -> None:
+        """Record identities. A group that is retired by them freezes its shards for good."""
+        self.identity = self.identity or command.identity
+        if command.registry is not None:
+            self.registry = merge_registries(self.registry or command.registry, command.registry)
+        if self.is_retired:
+            self.arriving.clear()
+            for shard in sorted(self.serving):
+                self._stop_serving(shard, NO_GROUP, self.configuration.number)
+
+    def can_adopt(self, following: ShardConfiguration) -> bool:
+        """Return whether a configuration is the next one. None is left out, since each may move a
+        shard on, except before the first of a rebuilt controller, which assigns all shards anew."""
+        if {len(following.owners), len(following.since)} != {self.shard_count}:
+            return False
+        distance = following.number - self.configuration.number
+        if distance > 1 and self.format_level > FIRST_LEVEL:
+            return set(following.since) == {following.number}
+        return distance == 1
+
     def _adopt(self, following: ShardConfiguration) -> None:
-        """Adopt the next configuration; no configuration is left out, since each may move a shard
-        on."""
         current = self.configuration
-        sizes = {len(following.owners), len(following.since)}
-        if following.number != current.number + 1 or sizes != {self.shard_count}:
+        if not self.can_adopt(following):
             return
         self.configuration = following
         self.endpoints.update(following.groups)
         for shard, (before, owner) in enumerate(zip(current.owners, following.owners, strict=True)):
-            if owner == before:
+            if following.number > current.number + 1:  # any group may have got the shard meanwhile
+                history = (*self.owner_history[shard], *following.groups)
+                self.owner_history[shard] = tuple(dict.fromkeys(history))
+            is_reassigned = following.since[shard] != current.since[shard]
+            if owner == before and not (is_reassigned and self.format_level > FIRST_LEVEL):
                 continue
             if owner == self.group:
                 self._gain(shard, following.since[shard])
@@ -330,12 +376,15 @@ class GroupState:
             command.since,
         ):
             return
+        self._stop_serving(shard, command.group, command.since)
+
+    def _stop_serving(self, shard: int, group: int, since: int) -> None:
         served = self.serving[shard]
         served.apply(self.time, [])  # the new owner continues from this time
         del self.serving[shard]
         self._deadlines.pop(shard, None)
         self.changed_shards.add(shard)
-        self.frozen[shard] = FrozenShard(served.machine, command.group, command.since)
+        self.frozen[shard] = FrozenShard(served.machine, group, since)
 
     def _resume(self, shard: int, machine: KvStateMachine) -> None:
         """Serve a shard again, as its owner or until the current owner takes it over."""

@@ -15,6 +15,7 @@ from typing import TypeAlias
 
 from engine.kv.sharding import ShardConfiguration
 from engine.record import Record
+from engine.shards.registry import Registry
 from engine.wire.codec import DecodeError, decode, encode, register_message
 
 COMMAND_VERSION = 2
@@ -89,9 +90,26 @@ class DeleteShard(Record):
     since: int
 
 
+@register_message(203)
+class RecordIdentities(Record):
+    """Give the group its identity unless it has one, and add to its copy of the registry. It needs
+    format level 2."""
+
+    time: int
+    identity: str
+    registry: Registry | None
+
+
 LogCommand: TypeAlias = (
-    EnableSharding | AdoptConfiguration | LoadShard | FreezeShard | ResumeShard | DeleteShard
+    EnableSharding
+    | AdoptConfiguration
+    | LoadShard
+    | FreezeShard
+    | ResumeShard
+    | DeleteShard
+    | RecordIdentities
 )
+_KINDS = frozenset({*range(190, 196), 203})
 
 
 def encode_command(command: LogCommand) -> bytes:
@@ -102,7 +120,7 @@ def encode_command(command: LogCommand) -> bytes:
 
 def decode_command(entry: bytes) -> LogCommand | None:
     """Decode the body of an entry. Returns None for any other or an invalid one."""
-    if len(entry) < 2 or entry[0] != COMMAND_VERSION or not 190 <= entry[1] <= 195:
+    if len(entry) < 2 or entry[0] != COMMAND_VERSION or entry[1] not in _KINDS:
         return None
     try:
         command: LogCommand = decode(entry[1], entry[2:])

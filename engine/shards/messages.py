@@ -5,9 +5,11 @@ Replicas of different groups talk to each other at their endpoints for replicas.
 
 # No `from __future__ import annotations` here: the codec needs the types.
 from engine.kernels.checksum import crc32c
+from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.record import Record
 from engine.shards.log_commands import ShardItem
-from engine.wire.codec import register_message
+from engine.shards.registry import Registry
+from engine.wire.codec import AnyMessage, register_message
 
 PART, WAIT, NOT_LEADER, ELSEWHERE, SUPERSEDED = range(5)
 """Status of a `ShardPart`: it has data; the group has not adopted the configuration yet; another
@@ -16,6 +18,47 @@ shard."""
 TAKEN_OVER, PENDING, ABANDONED = range(3)
 """States of a move in `TakeoverStates`: the new owner has stored the shard; it may still do so; it
 never will."""
+EMPTY, CONVERTING, MEMBER = range(3)
+"""Stage of a group in `GetAdmission`: it has neither a configuration nor shards; it is an unsharded
+store that is to become the group with all shards; it has a configuration or shards."""
+WITHOUT_ADMISSION = 1
+"""Number of a `GetConfiguration` that a controller answers only if it admits no groups."""
+
+
+@register_message(220)
+class GetAdmission(Record):
+    """Request of a group to the controller for the configuration after `adopted`, of which it has
+    the `configuration_checksum`. `identity` and `store` are "" until the group has them."""
+
+    group: int
+    identity: str
+    store: str
+    stage: int
+    shard_count: int
+    adopted: int
+    checksum: int
+
+
+@register_message(221)
+class Admission(Record):
+    """Response to the group with this identity: the reason why it is refused, or the registry and
+    the next configuration if there is one. A retired group gets the registry with its refusal."""
+
+    identity: str
+    refusal: str = ""
+    registry: Registry | None = None
+    configuration: ShardConfiguration | None = None
+
+
+@register_message(222)
+class Addressed(Record):
+    """`FetchShard` or `GetTakeovers` of group `sender`, which only the group with the identity
+    `receiver` answers. Requests to a group whose identity is unknown are sent without it."""
+
+    receiver: str
+    sender: int
+    sender_identity: str
+    request: AnyMessage
 
 
 @register_message(184)
@@ -118,6 +161,27 @@ class GroupShards(Record):
     group: int
     configuration: int
     shards: tuple[ShardFigures, ...]
+
+
+@register_message(223)
+class GetGroupDetails(Record):
+    """Request for what a replica knows about its group's place in the store, answered with
+    `GroupDetails` if the store is sharded."""
+
+    number: int
+
+
+@register_message(230)
+class GroupDetails(Record):
+    """Response with fields of `GroupState`. `refusal` is the reason why the group does not follow
+    the controller, or ""; in most cases only the leader knows it."""
+
+    number: int
+    identity: str
+    registry: Registry | None
+    endpoints: dict[int, GroupEndpoints]
+    owner_history: tuple[tuple[int, ...], ...]
+    refusal: str
 
 
 @register_message(199)

@@ -3,7 +3,7 @@
 It is active on the leader of a group only. Everything that must survive a change of leadership is
 in `GroupState`, so a new leader continues from there. Its work, which never waits for other work:
 
-* ask the controllers for the next configuration, and adopt it
+* ask the controllers for the next configuration, and adopt it (`engine.shards.follower`)
 * copy arriving shards, a few at a time, from the groups that hold them
 * hand over shards to their new owners: a snapshot first, then the entries since; when the new owner
   has almost all of them, freeze the shard and send the rest
@@ -12,22 +12,21 @@ in `GroupState`, so a new leader continues from there. Its work, which never wai
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
 from typing import Any
 
-from engine.kv.messages import Configuration, GetConfiguration
+from engine.kv.messages import Configuration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND, Link, Nanos, earliest, peer
-from engine.shards.group_state import GroupState, Tap
+from engine.shards.follower import POLL_INTERVAL, ControllerFollower, Send
+from engine.shards.group_state import GroupState
 from engine.shards.log_commands import (
-    SNAPSHOT_CHUNK,
     AdoptConfiguration,
     DeleteShard,
     FreezeShard,
     LoadShard,
     LogCommand,
+    RecordIdentities,
     ResumeShard,
-    ShardItem,
 )
 from engine.shards.messages import (
     ABANDONED,
@@ -37,16 +36,16 @@ from engine.shards.messages import (
     PENDING,
     SUPERSEDED,
     WAIT,
+    Addressed,
+    Admission,
     FetchShard,
     GetTakeovers,
     ShardPart,
     TakeoverStates,
     items_checksum,
 )
+from engine.shards.shard_copy import ShardCopy
 
-POLL_INTERVAL: Nanos = SECOND // 10
-"""Interval at which the controllers are asked for the next configuration, and new owners whether
-they have stored a shard."""
 RETRY_INTERVAL: Nanos = SECOND // 50
 """Delay before a group is asked again that could not answer a request."""
 RESPONSE_TIMEOUT: Nanos = SECOND // 5
@@ -56,17 +55,13 @@ FETCHES_MAX = 4
 """Number of shards that are copied at the same time."""
 PART_BYTES = 1 << 17
 """Size from which on a part of a copy is sent. Each part becomes a log entry of the new owner."""
-CATCH_UP_BYTES_MAX = 2 << 20
-"""Limit of what is added to a part so that the copy catches up with the writes to its shard."""
 OVERRUNS_MAX = 8
-"""Number of times that more than this may be written between two parts. Then the shard is frozen,
+"""Number of times that the writes to a shard may outrun its copy. Then the shard is frozen,
 since its copy would never be complete."""
 COPY_TIMEOUT: Nanos = 10 * SECOND
 """Time after which a copy that its receiver does not continue is dropped."""
 MOVES_MAX = 1024
 """Maximum number of moves in one `GetTakeovers`."""
-
-Send = Callable[[Link, Any], None]
 
 
 class ShardFetch:
@@ -76,6 +71,8 @@ class ShardFetch:
     __slots__ = (
         "address",
         "candidate",
+        "failures",
+        "group",
         "leader",
         "loading",
         "next_at",
@@ -87,75 +84,33 @@ class ShardFetch:
 
     def __init__(self, since: int) -> None:
         self.since = since
-        self.candidate = self.server = self.timeouts = self.number = 0
+        self.candidate = self.server = self.timeouts = self.number = self.group = 0
+        self.failures = 0
+        """Number of requests in a row that `group` could not answer."""
         self.address = self.leader = ""
         self.next_at: Nanos = 0
         self.loading = False
         """Set while a part that has arrived is being appended to the log."""
 
+    def try_next_server(self) -> None:
+        self.server, self.failures, self.leader = self.server + 1, self.failures + 1, ""
 
-class ShardCopy:
-    """Copy of a shard for its new owner: the chunks of a snapshot, and the entries since."""
-
-    def __init__(self, number: int, request: FetchShard, machine: KvStateMachine) -> None:
-        self.number, self.receiver = number, (request.group, request.since)
-        self.machine = machine
-        self.tap: Tap = []
-        self.position = 0
-        """Position after the last item that was sent."""
-        self.last_part: ShardPart | None = None
-        """Last part, which is sent again if the request for it is repeated."""
-        self.last_request: tuple[int, int] | None = None
-        self.next_request = request.copy, request.position
-        """Copy and position in that request, and in the next one."""
-        self.waiting: tuple[Link, FetchShard] | None = None
-        """Request that is answered when the shard is frozen."""
-        self.used_at: Nanos = 0
-        self.overruns = 0
-        """Number of times that the writes were faster than the copy of their entries."""
-        self._backlog = 0
-        """Length of `tap` after the last part."""
-        self._unsent: list[ShardItem] = []
-        self._chunks: Iterator[bytes] | None = machine.export_chunks()
-
-    def read(self, size: int) -> bool:
-        """Collect more items, up to this size; return whether there are no others. After the
-        snapshot, twice the size of the latest writes is added."""
-        if self._chunks is None:
-            written = sum([sum(map(len, frames)) for _, frames in self.tap[self._backlog :]])
-            self.overruns += written > CATCH_UP_BYTES_MAX
-            size += min(2 * written, CATCH_UP_BYTES_MAX)
-        while size > 0 and self._chunks is not None:
-            chunk = next(self._chunks, None)
-            if chunk is None:
-                self._chunks = None
-            elif chunk:
-                self._unsent.append((SNAPSHOT_CHUNK, (chunk,)))
-                size -= len(chunk)
-        taken = 0
-        while size > 0 and taken < len(self.tap):
-            size -= sum(map(len, self.tap[taken][1])) + 1
-            taken += 1
-        self._unsent += self.tap[:taken]
-        del self.tap[:taken]
-        self._backlog = len(self.tap)
-        return self._chunks is None and not self.tap
-
-    def take_items(self) -> tuple[ShardItem, ...]:
-        items, self._unsent = tuple(self._unsent), []
-        return items
-
-    def close(self) -> None:
-        """End the snapshot, so that no records are preserved for it."""
-        self._chunks = None
+    def try_next_group(self) -> None:
+        self.candidate, self.failures, self.leader = self.candidate + 1, 0, ""
 
 
 class ShardMover:
     """Moves shards for the leader of a group. Call `step` in each iteration of the event loop,
-    `on_message` for messages of other groups, and `on_applied` for each applied command."""
+    `on_message` for messages of other groups, and `on_applied` for each applied command.
+    `identity` is the one that the group gets if it has none yet."""
 
     def __init__(
-        self, state: GroupState, term: int, send: Send, part_bytes: int = PART_BYTES
+        self,
+        state: GroupState,
+        term: int,
+        send: Send,
+        part_bytes: int = PART_BYTES,
+        identity: str = "",
     ) -> None:
         self._state, self._term, self._send = state, term, send
         self._part_bytes = part_bytes
@@ -163,8 +118,7 @@ class ShardMover:
         self._commands: list[LogCommand] = []
         self._in_flight: set[tuple[type, int]] = set()
         """Class and shard of the commands that were proposed and are not applied yet."""
-        self._poll_at: Nanos = 0
-        self._controller = 0
+        self.follower = ControllerFollower(state, identity, send, self._propose)
         self._fetches: dict[int, ShardFetch] = {}
         self._active: set[int] = set()
         self._number = 0
@@ -180,7 +134,7 @@ class ShardMover:
         time."""
         self._now = now
         if self.next_wakeup is not None and now >= self.next_wakeup:
-            self._poll_controllers()
+            self.follower.poll(now)
             self._fetch_shards()
             self._check_takeovers()
             self._drop_unused_copies()
@@ -195,7 +149,7 @@ class ShardMover:
 
     def _schedule(self) -> None:
         active = [self._fetches[shard] for shard in self._active]
-        times = [self._poll_at, *[fetch.next_at for fetch in active if not fetch.loading]]
+        times = [self.follower.poll_at, *[fetch.next_at for fetch in active if not fetch.loading]]
         if self._state.frozen:
             times.append(self._check_at)
         self.next_wakeup = earliest(*times)
@@ -223,8 +177,8 @@ class ShardMover:
     def on_applied(self, command: LogCommand) -> None:
         """Continue with the work that waited for a command."""
         self._in_flight.discard(_command_key(command))
-        if isinstance(command, AdoptConfiguration):
-            self._poll_at = 0
+        if isinstance(command, AdoptConfiguration | RecordIdentities):
+            self.follower.poll_at = 0
         elif isinstance(command, LoadShard):
             fetch, arriving = self._fetches.get(command.shard), self._state.arriving
             if fetch is not None:
@@ -250,10 +204,8 @@ class ShardMover:
             self._on_part(message)
         elif isinstance(message, TakeoverStates):
             self._on_takeover_states(message)
-        elif isinstance(message, Configuration):
-            following = message.configuration
-            if following is not None and following.number == self._state.configuration.number + 1:
-                self._propose(AdoptConfiguration(0, following))
+        elif isinstance(message, Admission | Configuration):
+            self.follower.on_message(message)
 
     def on_connect(self, now: Nanos, address: str) -> None:
         """Repeat the requests to a replica, which were lost before the connection was open."""
@@ -261,22 +213,19 @@ class ShardMover:
         for fetch in self._fetches.values():
             if fetch.number and fetch.address == address:
                 fetch.number, fetch.next_at = 0, now
-        if address in self._state.configuration.controllers:
-            self._poll_at = now
+        if address in self.follower.controllers:
+            self.follower.poll_at = now
         self._check_at = now
         self._wake_now()
 
-    # --- configurations ---------------------------------------------------------------------------
+    # --- other groups -----------------------------------------------------------------------------
 
-    def _poll_controllers(self) -> None:
-        if self._now < self._poll_at:
-            return
-        self._poll_at = self._now + POLL_INTERVAL
-        controllers = self._state.configuration.controllers
-        if controllers:
-            self._controller = (self._controller + 1) % len(controllers)
-            wanted = self._state.configuration.number + 1
-            self._send(peer(controllers[self._controller]), GetConfiguration(0, wanted))
+    def _ask(self, group: int, server: str, request: FetchShard | GetTakeovers) -> None:
+        """Send a request to a replica of a group, so that no other group answers it."""
+        state = self._state
+        receiver = state.identity_of(group)
+        addressed = Addressed(receiver, state.group, state.identity, request)
+        self._send(peer(server), addressed if receiver else request)
 
     # --- arriving shards --------------------------------------------------------------------------
 
@@ -304,14 +253,17 @@ class ShardMover:
         state = self._state
         arriving = state.arriving[shard]
         if fetch.number:  # the last request had no response
-            fetch.server += 1
-            fetch.timeouts, fetch.leader = fetch.timeouts + 1, ""
+            fetch.try_next_server()
+            fetch.timeouts += 1
             self._yield_turn(shard)
         candidates = [group for group in state.owner_history[shard] if group != state.group]
         fetch.next_at = self._now + (RESPONSE_TIMEOUT << min(fetch.timeouts, DOUBLINGS_MAX))
         if not candidates:
             return  # the only copy is frozen here, until it is clear that it is the latest
-        endpoints = state.endpoints[candidates[fetch.candidate % len(candidates)]].peers
+        if fetch.failures and fetch.failures >= len(state.endpoints[fetch.group].peers):
+            fetch.try_next_group()  # one that is down may never have held the shard
+        fetch.group = candidates[fetch.candidate % len(candidates)]
+        endpoints = state.endpoints[fetch.group].peers
         server = fetch.leader or (endpoints[fetch.server % len(endpoints)] if endpoints else "")
         self._number += 1
         fetch.number = self._number
@@ -320,7 +272,11 @@ class ShardMover:
         request = FetchShard(fetch.number, state.group, shard, fetch.since, *position, digest)
         fetch.address = server
         if server:
-            self._send(peer(server), request)
+            self._ask(fetch.group, server, request)
+
+    def source_of(self, shard: int) -> int:
+        """Return the group from which a shard was last requested, or 0."""
+        return self._fetches[shard].group if shard in self._fetches else 0
 
     def _yield_turn(self, shard: int) -> None:
         """Let other shards have the turn of one whose copy makes no progress."""
@@ -335,19 +291,16 @@ class ShardMover:
             return  # it is requested again, like a lost one
         fetch.number, fetch.next_at = 0, self._now + RETRY_INTERVAL
         if part.status == PART:
-            fetch.loading, fetch.timeouts = True, 0
+            fetch.loading, fetch.timeouts, fetch.failures = True, 0, 0
             content = part.copy, part.position, part.items, part.digest
             self._propose(LoadShard(0, part.shard, fetch.since, *content))
             return
-        if part.status == NOT_LEADER:
-            fetch.leader = part.leader
-            if part.leader not in ("", fetch.address):
-                fetch.next_at = self._now
-            else:
-                fetch.server += 1
+        if part.status == NOT_LEADER and part.leader not in ("", fetch.address):
+            fetch.leader, fetch.next_at = part.leader, self._now
+        elif part.status in (NOT_LEADER, WAIT):
+            fetch.try_next_server()
         elif part.status == ELSEWHERE:
-            fetch.candidate += 1
-            fetch.leader = ""
+            fetch.try_next_group()
             if fetch.candidate % len(self._state.owner_history[part.shard]):
                 fetch.next_at = self._now  # all others are asked before the first one again
         if part.status != NOT_LEADER:
@@ -452,7 +405,7 @@ class ShardMover:
             servers = self._state.endpoints[group].peers
             if servers:
                 server = servers[self._check_server % len(servers)]
-                self._send(peer(server), GetTakeovers(tuple(rows[:MOVES_MAX])))
+                self._ask(group, server, GetTakeovers(tuple(rows[:MOVES_MAX])))
 
     def _on_takeover_states(self, message: TakeoverStates) -> None:
         for shard, since, takeover in message.moves:

@@ -7,42 +7,42 @@ of the shard controller, which is an unsharded store, serve the configurations.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.kernels.request_frames import shard_of_frame
+from engine.kv import commands
 from engine.kv.messages import (
+    FOREIGN_STORE,
     SHARDED_STORE,
     ClientRequests,
     Configuration,
     GetConfiguration,
+    GetGroups,
     GetTime,
     GetWatchStatus,
     Time,
     Watch,
     WrongShard,
 )
-from engine.kv.server.request_handler import Frames, KvRequestHandler, frame_number
-from engine.kv.sharding import (
-    NEWEST_CONFIGURATION,
-    UNSHARDED,
-    ShardConfiguration,
-    configuration_key,
-    decode_sharding,
-    shard_in,
-)
+from engine.kv.server.request_handler import NO_LEADER, Frames, KvRequestHandler, frame_number
+from engine.kv.sharding import NO_GROUP, UNSHARDED, shard_in
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.messages import Appended, RequestRefused
 from engine.raft.node import NO_NODE
 from engine.raft.role import NOT_LEADER as NOT_LEADER_REASON
-from engine.record import Record
 from engine.replica.client_messages import AdminReply, Rejected
-from engine.sansio import PEER, Link, Nanos, earliest, peer
+from engine.runtime.stderr_log import log_error, log_info
+from engine.sansio import PEER, Link, Nanos, earliest
+from engine.shards import group_answers
+from engine.shards.admission import ControllerStore
+from engine.shards.conversion import Conversion, GroupIdentity, sharding_refusal
 from engine.shards.group_snapshot import encode_group, read_snapshot
 from engine.shards.group_state import REFUSED, GroupState, split_store
 from engine.shards.log_commands import (
-    COMMAND_VERSION,
     SNAPSHOT_CHUNK,
     EnableSharding,
     LogCommand,
@@ -51,38 +51,43 @@ from engine.shards.log_commands import (
 )
 from engine.shards.messages import (
     NOT_LEADER,
+    WITHOUT_ADMISSION,
+    Addressed,
+    Admission,
     FetchShard,
+    GetAdmission,
+    GetGroupDetails,
     GetRedisAddress,
     GetShards,
     GetTakeovers,
     GroupShards,
     RedisAddress,
     RequestSharding,
-    ShardFigures,
     ShardPart,
     TakeoverStates,
 )
-from engine.shards.mover import PART_BYTES, POLL_INTERVAL, ShardMover
+from engine.shards.move_log import MoveLog
+from engine.shards.mover import PART_BYTES, ShardMover
+from engine.shards.registry import new_identity
 from engine.shards.shard_watchers import ShardWatchers
 from engine.storage.entries import COMMAND, Entry
-from engine.wire.codec import DecodeError
+
+__all__ = ["NO_CONTROLLER", "GroupIdentity", "ShardRequestHandler"]
 
 NO_CONTROLLER = "this group has not found a shard controller yet"
-
-
-class GroupIdentity(Record):
-    """Number of a group, and the endpoints of the controllers for replicas."""
-
-    group: int
-    controllers: tuple[str, ...]
+LOGGED_REFUSALS_MAX = 64
+_FRAMES_ENTRY = bytes((commands.ENTRY_VERSION,))
 
 
 class ShardRequestHandler(KvRequestHandler):
     """Client requests of a store that may be sharded, and the messages between its groups."""
 
     peer_message_classes = KvRequestHandler.peer_message_classes | {
+        Addressed,
+        Admission,
         Configuration,
         FetchShard,
+        GetAdmission,
         GetConfiguration,
         GetTakeovers,
         ShardPart,
@@ -90,11 +95,14 @@ class ShardRequestHandler(KvRequestHandler):
     }
     reader_message_classes = KvRequestHandler.reader_message_classes | {
         GetConfiguration,
+        GetGroupDetails,
+        GetGroups,
         GetShards,
     }
 
     part_bytes = PART_BYTES
     """Size of the parts in which shards are copied."""
+    log_info, log_error = staticmethod(log_info), staticmethod(log_error)
 
     def __init__(
         self,
@@ -106,57 +114,100 @@ class ShardRequestHandler(KvRequestHandler):
         beginning, and serves no client before it has found the controllers."""
         super().__init__(state_machine, quarantine)
         self._identity = identity
-        self._controller = 0
-        self._controller_asked_at: Nanos = 0
+        self._conversion = Conversion(identity, self.send)
+        self._controller_store = ControllerStore(state_machine, self._random_bytes)
         self.group_state: GroupState | None = None
         """State of the group once the store is sharded."""
         self._shard_watchers: ShardWatchers | None = None
         self._mover: ShardMover | None = None
         self._mover_term = 0
-        self._sharding_requests: list[tuple[Link, int]] = []
-        """Operators who wait until the store is sharded."""
-        self._unproposed_commands: list[LogCommand] = []
+        self._move_log: MoveLog | None = None
+        self._logged_refusals: deque[str] = deque(maxlen=LOGGED_REFUSALS_MAX)
+        self._own_proposals: list[Any] = []
+        """Changes of the registry that the next iteration proposes."""
+        self._expected_stores: dict[Link, str] = {}
+        """Store that each client expects, until it is certain to be this one."""
         self.redis_address = ""
         """Address for Redis clients, if the replica has one; its gateway sets it."""
 
     # --- requests ---------------------------------------------------------------------------------
 
     def add_requests(self, batch: Iterable[tuple[Link, bytes]]) -> None:
-        if self._identity is None or self.group_state is not None:
+        if not self._expected_stores and (self._identity is None or self.group_state is not None):
             super().add_requests(batch)
             return
         for link, body in batch:
+            if not (reason := self._rejection(link)):
+                super().add_requests([(link, body)])
+                continue
             try:
                 _, frame = msgpack.unpackb(body, use_list=False, max_ext_len=0)
             except (ValueError, TypeError):
                 self.malformed += 1
                 continue
-            self.reply_rejected([(link, frame)], NO_CONTROLLER, NO_NODE, unknown=False)
+            super().reply_rejected([(link, frame)], reason, NO_NODE, unknown=False)
+
+    def _rejection(self, link: Link) -> str:
+        """Return why no request of a client may be carried out, or ""."""
+        state, expected = self.group_state, self._expected_stores.get(link)
+        if state is None and self._identity is not None:
+            return NO_CONTROLLER
+        if expected is None:
+            return ""
+        if state is None or state.registry is None:  # entries that follow may show the store
+            return "" if self._is_up_to_date else NO_LEADER
+        if state.registry.store != expected:
+            return FOREIGN_STORE
+        del self._expected_stores[link]
+        return ""
+
+    @property
+    def _is_up_to_date(self) -> bool:
+        """Return whether this replica has applied all entries of earlier terms."""
+        raft = self.replica.raft
+        return raft.leader != NO_NODE and raft.log.term(self.replica.applied_index) == raft.term
+
+    def _random_bytes(self, count: int) -> bytes:
+        return self.replica.raft.rng.randbytes(count)
 
     def handle_request(self, link: Link, request: Any) -> list[Any]:
         state, kind, node_id = self.group_state, type(request), self.replica.raft.node_id
         if kind is ClientRequests:
             pack = msgpack.Packer().pack
             self.add_requests([(link, pack((request.mode, frame))) for frame in request.frames])
-            return []
-        if kind is GetConfiguration:
-            self._send_configuration(link, request)
-            return []
-        if kind is RequestSharding and link.role == "admin":
-            return self._request_sharding(link, request)
-        if kind is GetShards:
+        elif kind in (GetTime, Watch, GetWatchStatus):
+            return self._handle_shard_request(link, request)
+        elif kind is GetGroups:
+            if request.store:
+                self._expected_stores[link] = request.store
+            if state is not None and not self._rejection(link):
+                self.send(link, group_answers.known_groups(state))
+        elif kind is GetConfiguration:
+            if link not in self._expected_stores or not self._rejection(link):
+                self._send_configuration(link, request)
+        elif kind is RequestSharding and link.role == "admin":
+            self._request_sharding(link, request)
+        elif kind is GetShards:
             self.send(link, self._group_shards(request.number))
-            return []
-        if kind is GetRedisAddress:
+        elif kind is GetGroupDetails and state is not None:
+            refusal = self._mover.follower.refusal if self._mover is not None else ""
+            self.send(link, group_answers.group_details(state, request.number, refusal))
+        elif kind is GetRedisAddress:
             self.send(link, RedisAddress(node_id, self._is_leader, self.redis_address))
-            return []
-        if state is None or self._shard_watchers is None:
+        else:
             return super().handle_request(link, request)
-        if kind not in (GetTime, Watch, GetWatchStatus):
-            return super().handle_request(link, request)
+        return []
+
+    def _handle_shard_request(self, link: Link, request: Any) -> list[Any]:
+        """Handle a request for the time or for watches, whose number may name a shard."""
+        state, kind, node_id = self.group_state, type(request), self.replica.raft.node_id
         shard = shard_in(request.number)
-        if kind is GetTime and shard == UNSHARDED:
-            self.send(link, Time(node_id, request.number, state.time))
+        if link in self._expected_stores and (reason := self._rejection(link)):
+            self.send(link, Rejected(node_id, (request.number,), reason, NO_NODE, False))
+        elif shard == UNSHARDED and (state is None or kind is GetTime):
+            return super().handle_request(link, request)
+        elif state is None or self._shard_watchers is None:
+            self.send(link, WrongShard(node_id, (request.number,), NO_GROUP, -1))
         elif shard not in state.serving:
             self._refuse(link, [request.number])
         elif kind is GetTime:
@@ -169,10 +220,20 @@ class ShardRequestHandler(KvRequestHandler):
         super().on_connect(link)
         if self._mover is not None and link.role == PEER:
             self._mover.on_connect(self.replica.environment.now(), link.principal)
+        elif link.role == PEER:
+            self._conversion.on_connect()
 
     def on_disconnect(self, link: Link) -> None:
         super().on_disconnect(link)
-        self._sharding_requests = [row for row in self._sharding_requests if row[0] != link]
+        self._conversion.on_disconnect(link)
+        self._expected_stores.pop(link, None)
+
+    def reply_rejected(self, requests: Frames, reason: str, leader: int, *, unknown: bool) -> None:
+        if self.is_sharded and not unknown:  # without a leader, too, clients learn of other groups
+            unsharded = [row for row in requests if shard_of_frame(row[1]) == UNSHARDED]
+            super().reply_rejected(unsharded, SHARDED_STORE, NO_NODE, unknown=False)
+            requests = [row for row in requests if shard_of_frame(row[1]) != UNSHARDED]
+        super().reply_rejected(requests, reason, leader, unknown=unknown)
 
     def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> None:
         if self.is_sharded and REFUSED in answers:
@@ -214,100 +275,68 @@ class ShardRequestHandler(KvRequestHandler):
     def _group_shards(self, number: int) -> GroupShards:
         """Return the shards that this replica has stored."""
         state, raft = self.group_state, self.replica.raft
-        leads = raft.leader == raft.node_id
+        head = number, raft.node_id, self._is_leader, raft.term
         if state is None:
-            return GroupShards(number, raft.node_id, leads, raft.term, 0, -1, ())
-        rows = [(shard, "serving", 0, one.machine) for shard, one in state.serving.items()]
-        rows += [(shard, "frozen", one.group, one.machine) for shard, one in state.frozen.items()]
-        rows += [
-            (shard, "arriving", state.likely_holder(shard), one.machine)
-            for shard, one in state.arriving.items()
-        ]
-        figures = [
-            ShardFigures(
-                shard, name, group, len(machine.key_table.records), machine.size, machine.revision
-            )
-            for shard, name, group, machine in sorted(rows, key=lambda row: row[:2])
-        ]
-        adopted = state.configuration.number
-        return GroupShards(
-            number, raft.node_id, leads, raft.term, state.group, adopted, tuple(figures)
-        )
+            return GroupShards(*head, 0, -1, ())
+        figures = group_answers.shard_figures(state)
+        return GroupShards(*head, state.group, state.configuration.number, figures)
 
     # --- configurations ---------------------------------------------------------------------------
 
     def _send_configuration(self, link: Link, request: GetConfiguration) -> None:
-        configuration = self._find_configuration(request.wanted)
-        node_id = self.replica.raft.node_id
-        self.send(link, Configuration(node_id, request.number, configuration))
-
-    def _find_configuration(self, wanted: int) -> ShardConfiguration | None:
-        """Return a configuration that this replica knows: a group knows the current one, a
-        controller all. With -1 it is the newest."""
-        if self.group_state is not None:
+        """Send a configuration that this replica knows: a group knows the current one, a controller
+        all."""
+        if self.group_state is None:
+            found = self._controller_store.configuration(request.wanted)
+        else:
             current = self.group_state.configuration
-            return current if wanted in (-1, current.number) and current.number >= 0 else None
-        if wanted < 0:
-            return self._stored_configuration(NEWEST_CONFIGURATION)
-        found = self._stored_configuration(configuration_key(wanted))
-        newest = found and self._stored_configuration(NEWEST_CONFIGURATION)
-        # A group that catches up must not turn to replicas of the controller that were replaced.
-        return found._replace(controllers=newest.controllers) if found and newest else None
+            is_wanted = request.wanted in (-1, current.number) and current.number >= 0
+            found = current if is_wanted else None
+        self.send(link, Configuration(self.replica.raft.node_id, request.number, found))
 
-    def _stored_configuration(self, key: bytes) -> ShardConfiguration | None:
-        body = self.state_machine.key_table.value(key)
-        try:
-            return None if body is None else decode_sharding(body)
-        except DecodeError:  # not the store of a controller
-            return None
+    def _admit(self, link: Link, request: GetAdmission) -> None:
+        """Answer a group as a replica of the controller."""
+        leads = self._is_leader and self._is_up_to_date and not self.replica.has_backlog
+        answer = self._controller_store.admit(request, leads=leads)
+        if isinstance(answer, Admission):
+            self.send(link, answer)
+            self._log_refusal(answer.refusal, f"group {request.group} is not admitted")
+        elif answer is not None:
+            frame = commands.pack_frame(0, commands.request(b"", 1, answer))
+            time = self.replicated_time(self.replica.environment.now())
+            body = commands.pack_entry(self.replica.group, time, [(0, frame)])
+            self._own_proposals.append(self.make_proposal(body, self._on_command_result, None))
+
+    def _log_refusal(self, reason: str, event: str) -> None:
+        """Log a refusal once, though it is repeated at every poll."""
+        if reason and (line := f"{event}: {reason}") not in self._logged_refusals:
+            self._logged_refusals.append(line)
+            self.log_error(line)
 
     # --- growth -----------------------------------------------------------------------------------
 
-    def _request_sharding(self, link: Link, request: RequestSharding) -> list[Any]:
+    def _request_sharding(self, link: Link, request: RequestSharding) -> None:
         if self.group_state is not None:
-            self._answer_sharding_request(link, request.number)
-            return []
-        if not self._is_leader:
-            leader = self.replica.raft.leader
-            self.send(link, AdminReply(request.number, NOT_LEADER_REASON, leader))
-            return []
-        if (link, request.number) in self._sharding_requests:
-            return []  # a retry of a pending request
-        self._sharding_requests.append((link, request.number))
-        return [self._propose_command(EnableSharding(0, *request[1:]))]
-
-    def _answer_sharding_request(self, link: Link, number: int) -> None:
-        reason = ""
-        if self.group_state is None:
-            reason = "the store has keys, so it can only be the first group of a sharded store"
-        self.send(link, AdminReply(number, reason, NO_NODE))
-
-    def _find_controllers(self, identity: GroupIdentity, now: Nanos) -> None:
-        """Ask a controller for the first configuration, which has the number of shards."""
-        if self._is_leader and now >= self._controller_asked_at + POLL_INTERVAL:
-            self._controller_asked_at = now
-            self._controller = (self._controller + 1) % len(identity.controllers)
-            self.send(peer(identity.controllers[self._controller]), GetConfiguration(0, 0))
-
-    def _on_first_configuration(self, configuration: ShardConfiguration | None) -> None:
-        identity = self._identity
-        if identity is not None and configuration is not None and self._is_leader:
-            count = len(configuration.owners)
-            command = EnableSharding(0, identity.group, count, identity.controllers, False)
-            self._unproposed_commands.append(command)
+            reason = sharding_refusal(self.group_state, request)
+            if self._mover is not None and not reason:
+                self._mover.follower.other_controllers = request.controllers
+            self.send(link, AdminReply(request.number, reason, NO_NODE))
+        elif self._is_leader:
+            self._conversion.on_request(self.replica.environment.now(), link, request)
+        else:
+            self.send(link, AdminReply(request.number, NOT_LEADER_REASON, self.replica.raft.leader))
 
     def _enable_sharding(self, command: EnableSharding) -> None:
         state = split_store(self.state_machine, command)
         if state is not None:
             self._replace_group_state(state)
-        for link, number in self._sharding_requests:
-            self._answer_sharding_request(link, number)
-        self._sharding_requests.clear()
+        self._conversion.finish(state)
 
     def _replace_group_state(self, state: GroupState) -> None:
         """Serve the shards of this state from now on. Clients start their watches again."""
         cancelled = self.watchers.cancel_all()
         self.state_machine = KvStateMachine(state.raft_group)  # releases the memory
+        self._controller_store = ControllerStore(self.state_machine, self._random_bytes)
         self.store = self.group_state = state
         self.is_sharded = True
         self.watchers = self._shard_watchers = ShardWatchers(state)
@@ -321,8 +350,9 @@ class ShardRequestHandler(KvRequestHandler):
         answers = super().apply_entry(index, entry)
         if self.group_state is not None:
             self._on_shards_changed(self.group_state)
-        elif entry.kind == COMMAND and entry.body[:1] == bytes((COMMAND_VERSION,)):
-            command = decode_command(entry.body)
+        elif entry.kind != COMMAND or entry.body[:1] != _FRAMES_ENTRY:
+            self._controller_store.note_inherited_configurations()
+            command = decode_command(entry.body) if entry.kind == COMMAND else None
             if isinstance(command, EnableSharding):
                 self._enable_sharding(command)
         return answers
@@ -339,12 +369,15 @@ class ShardRequestHandler(KvRequestHandler):
             state.applied_commands.clear()
 
     def _on_command_applied(self, state: GroupState, command: LogCommand) -> None:
-        shard = getattr(command, "shard", UNSHARDED)
-        if self._shard_watchers is not None and shard not in state.serving:
-            self._send_notifications(self._shard_watchers.last_reports(shard))
-            for link, numbers in self._shard_watchers.cancel_shard(shard):
-                self._refuse(link, numbers)
-        if self._mover is not None:
+        shards = [command.shard] if hasattr(command, "shard") else range(state.shard_count)
+        for shard in shards:
+            if self._shard_watchers is not None and shard not in state.serving:
+                self._send_notifications(self._shard_watchers.last_reports(shard))
+                for link, numbers in self._shard_watchers.cancel_shard(shard):
+                    self._refuse(link, numbers)
+        if self._mover is not None and self._move_log is not None:
+            for line in self._move_log.lines(shards, self._mover.source_of):
+                self.log_info(line)
             self._mover.on_applied(command)
 
     def served_machines(self) -> Mapping[int, KvStateMachine]:
@@ -385,26 +418,36 @@ class ShardRequestHandler(KvRequestHandler):
 
     def on_peer_message(self, link: Link, message: Any) -> None:
         kind, state = type(message), self.group_state
-        if kind is GetConfiguration:
-            self._send_configuration(link, message)
-        elif kind in KvRequestHandler.peer_message_classes:
+        if kind in KvRequestHandler.peer_message_classes:
             super().on_peer_message(link, message)
+        elif kind is GetConfiguration:
+            # A replica that has not applied its log yet may not know that it admits groups.
+            if message.number != WITHOUT_ADMISSION or (
+                state is None and self._is_up_to_date and not self._controller_store.admits_groups
+            ):
+                self._send_configuration(link, message)
+        elif kind is GetAdmission:
+            self._admit(link, message)
         elif state is None:
-            if kind is Configuration:
-                self._on_first_configuration(message.configuration)
-        elif kind is GetTakeovers:
-            rows = [
-                (shard, since, state.takeover_state(shard, since)) for shard, since in message.moves
-            ]
-            self.send(link, TakeoverStates(tuple(rows)))
-        elif self._mover is not None:
-            if kind is not ShardPart or self._has_room_for(message):
-                self._mover.on_message(self.replica.environment.now(), link, message)
-        elif kind is FetchShard:
+            if kind in (Admission, Configuration) and self._is_leader:
+                self._conversion.on_message(message)
+        elif kind in (Addressed, FetchShard, GetTakeovers):
+            self._on_group_request(state, link, group_answers.accepted_request(state, message))
+        elif self._mover is not None and (kind is not ShardPart or self._has_room_for(message)):
+            self._mover.on_message(self.replica.environment.now(), link, message)
+            self._log_refusal(self._mover.follower.refusal, f"group {state.group} is not admitted")
+
+    def _on_group_request(
+        self, state: GroupState, link: Link, request: FetchShard | GetTakeovers | None
+    ) -> None:
+        if isinstance(request, GetTakeovers):
+            self.send(link, group_answers.takeover_states(state, request))
+        elif request is not None and self._mover is not None:
+            self._mover.on_message(self.replica.environment.now(), link, request)
+        elif request is not None:
             membership, leader = self.replica.raft.membership, self.replica.raft.leader
             address = membership.links[leader].principal if leader in membership.links else ""
-            part = ShardPart(message.number, message.shard, NOT_LEADER, leader=address)
-            self.send(link, part)
+            self.send(link, ShardPart(request.number, request.shard, NOT_LEADER, leader=address))
 
     def _has_room_for(self, part: ShardPart) -> bool:
         """Return whether to accept a part of a shard; if not, it is requested again like a lost
@@ -420,21 +463,27 @@ class ShardRequestHandler(KvRequestHandler):
         events = super().periodic_events(now)
         if self.group_state is not None:
             events += self._move_shards(self.group_state, now)
-        elif self._identity is not None:
-            self._find_controllers(self._identity, now)
-            events += map(self._propose_command, self._unproposed_commands)
-            self._unproposed_commands.clear()
+        elif self._conversion.is_active and self._is_leader:
+            events += map(self._propose_command, self._conversion.step(now))
+        elif self._conversion.is_active:
+            self._conversion.fail(NOT_LEADER_REASON, self.replica.raft.leader)
+        if self._own_proposals:
+            events += self._own_proposals
+            self._own_proposals.clear()
         return events
 
     def _move_shards(self, state: GroupState, now: Nanos) -> Iterable[Any]:
-        raft = self.replica.raft
-        if not self._is_leader or (self._mover is not None and self._mover_term != raft.term):
+        raft, may_move = self.replica.raft, self._is_leader and not state.is_retired
+        if not may_move or (self._mover is not None and self._mover_term != raft.term):
             self._stop_mover()
-        if not self._is_leader or self.replica.has_backlog:
+        if not may_move or self.replica.has_backlog:
             return []
         if self._mover is None:
-            self._mover_term = raft.term
-            self._mover = ShardMover(state, raft.term, self.send, self.part_bytes)
+            if not self._is_up_to_date:
+                return []
+            identity = state.identity or new_identity(self._random_bytes)
+            self._mover_term, self._move_log = raft.term, MoveLog(state)
+            self._mover = ShardMover(state, raft.term, self.send, self.part_bytes, identity)
         return [self._propose_command(command) for command in self._mover.step(now)]
 
     def _stop_mover(self) -> None:
@@ -447,20 +496,21 @@ class ShardRequestHandler(KvRequestHandler):
         body = encode_command(command._replace(time=time))
         return self.make_proposal(body, self._on_command_result, command)
 
-    def _on_command_result(self, answer: Appended | RequestRefused, command: LogCommand) -> None:
-        if not isinstance(answer, RequestRefused):
-            return
-        if self._mover is not None:
-            self._mover.on_refused(command)
-        for link, number in self._sharding_requests:
-            self.send(link, AdminReply(number, answer.reason, answer.leader))
-        self._sharding_requests.clear()
+    def _on_command_result(
+        self, answer: Appended | RequestRefused, command: LogCommand | None
+    ) -> None:
+        """Handle the result of a proposal; `command` is None for a change of the registry, which
+        its group requests again."""
+        if isinstance(answer, RequestRefused) and command is not None:
+            if self._mover is not None:
+                self._mover.on_refused(command)
+            self._conversion.fail(answer.reason, answer.leader)
 
     @property
     def next_wakeup(self) -> Nanos | None:
         wakeup = super().next_wakeup
         if self._mover is not None:
             return earliest(wakeup, self._mover.next_wakeup)
-        if self._identity is not None and self.group_state is None and self._is_leader:
-            return earliest(wakeup, self._controller_asked_at + POLL_INTERVAL)
+        if self._conversion.is_active and self.group_state is None and self._is_leader:
+            return earliest(wakeup, self._conversion.poll_at)
         return wakeup

@@ -240,7 +240,9 @@ class MemoryNetwork:
             self.messages.append(Message(message.target, message.source, part))
 
     def _answer_configuration(self, message: Message) -> None:
-        request: GetConfiguration = message.content
+        request = message.content
+        if not isinstance(request, GetConfiguration):
+            return  # like a controller of a release without identities
         is_known = request.wanted < len(self.configurations)
         found = self.configurations[request.wanted] if is_known else None
         answer = Configuration(1, request.number, found)

@@ -21,12 +21,12 @@ from engine.raft.config import LAN_TIMEOUTS
 from engine.sansio import SECOND, Link, LinkChanged, Nanos, Ready, Received, Send, peer
 from engine.shards.configurations import join_groups
 from engine.shards.group_state import GroupState
-from engine.shards.messages import RequestSharding
-from engine.testing.simulations.shards.simulated_group import (
-    ShardGroup,
-    ShardHost,
+from engine.shards.messages import Addressed, RequestSharding
+from engine.testing.simulations.shards.simulated_controller import (
+    ControllerLog,
     SimulatedController,
 )
+from engine.testing.simulations.shards.simulated_group import ShardGroup, ShardHost
 from engine.testing.simulations.shards.simulation import FAULTS, SHAPE
 from engine.testing.simulator.event_queue import MILLISECOND
 
@@ -76,7 +76,7 @@ class SimulatedStore(ShardHost):
         self.shard_count = shard_count
         self.invariants: Any = NoInvariants()
         self.groups = {number: ShardGroup(self, number) for number in range(1, groups + 1)}
-        self.controller = SimulatedController()
+        self.controller = SimulatedController(ControllerLog(self.queue.rng.randbytes))
         self.start(CONTROLLER, "replica", self.controller)
         self.wait_until(lambda: all(group.shard_leader() for group in self.groups.values()))
         if sharded:
@@ -103,7 +103,7 @@ class SimulatedStore(ShardHost):
             leader.deliver(Received(Link("admin"), request))
 
     def publish(self, configuration: ShardConfiguration) -> None:
-        self.controller.known = [*self.controller.known, configuration]
+        self.controller.log.publish(configuration)
 
     def change(self, change: Callable[..., ShardConfiguration], *arguments: Any) -> None:
         """Publish the configuration that a function of `engine.shards.configurations` returns."""
@@ -128,6 +128,16 @@ class SimulatedStore(ShardHost):
         """Return the state of a group's leader, or None if there is none."""
         leader = self.groups[group].shard_leader()
         return leader.handler.group_state if leader is not None else None
+
+    def addressed(self, sender: int, receiver: int, request: Any) -> Addressed:
+        """Return a request as one group sends it to another, once both are admitted."""
+
+        def identity(group: int) -> str:
+            registry = self.controller.store.registry()
+            return registry.identity_of(group) if registry else ""
+
+        self.wait_until(lambda: identity(sender) and identity(receiver))
+        return Addressed(identity(receiver), sender, identity(sender), request)
 
     def served_shards(self) -> Mapping[int, int]:
         """Return the group that serves each shard."""

@@ -472,7 +472,7 @@ def test_move_ends_although_more_than_a_part_is_written_for_each(
     monkeypatch: pytest.MonkeyPatch, catch_up_bytes: int, freezes_early: bool
 ) -> None:
     """Larger parts catch up with the writes. Beyond their limit, the shard is frozen."""
-    monkeypatch.setattr("engine.shards.mover.CATCH_UP_BYTES_MAX", catch_up_bytes)
+    monkeypatch.setattr("engine.shards.shard_copy.CATCH_UP_BYTES_MAX", catch_up_bytes)
     network = store_of_one_group(1, 2)
     expected, frozen_parts = dict(network.values()), []
 

@@ -35,11 +35,13 @@ from engine.kv.sharding import (
     NO_GROUP,
     configuration_key,
     encode_sharding,
+    initial_sharding,
     number_for,
 )
 from engine.raft.role import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
+from engine.shards.conversion import NO_CONSENT
 from engine.shards.group_state import GroupState
 from engine.shards.messages import (
     ABANDONED,
@@ -158,6 +160,8 @@ def test_operators_turn_a_store_into_a_group() -> None:
     refused = admin.ask(address, sharding_request(2, holds_all=False))
     reason = "the store has keys, so it can only be the first group of a sharded store"
     assert refused == [AdminReply(7, reason, 0)]
+    assert admin.ask(address, sharding_request(1, holds_all=True)) == [AdminReply(7, NO_CONSENT, 0)]
+    store.publish(initial_sharding(SHARDS, (CONTROLLER,), {1: store.groups[1].endpoints}))
     for _ in range(2):
         assert admin.ask(address, sharding_request(1, holds_all=True)) == [AdminReply(7, "", 0)]
     store.wait_until(lambda: len(client.answers) == 2)
@@ -176,7 +180,7 @@ def test_followers_name_the_leader() -> None:
     leader = store.leader_address(1)
     follower = next(name for name in store.groups[1].member_ids if name != leader)
     replica = Probe(store, "replica")
-    (part,) = replica.ask(follower, FetchShard(3, 2, 0, 1, 0, 0, None))
+    (part,) = replica.ask(follower, store.addressed(2, 1, FetchShard(3, 2, 0, 1, 0, 0, None)))
     assert part == ShardPart(3, 0, NOT_LEADER, leader=leader)
     other = SimulatedStore(SHARDS, replicas=3, sharded=False)
     leader = other.leader_address(1)
@@ -193,7 +197,7 @@ def test_all_replicas_know_which_shards_were_taken_over() -> None:
     store.join(2)
     (moved,) = [shard for shard, group in store.served_shards().items() if group == 2]
     since = store.controller.known[-1].since[moved]
-    request = GetTakeovers(((moved, since), (1 - moved, since)))
+    request = store.addressed(1, 2, GetTakeovers(((moved, since), (1 - moved, since))))
     expected = [TakeoverStates(((moved, since, TAKEN_OVER), (1 - moved, since, ABANDONED)))]
     for name in store.groups[2].member_ids:
         store.wait_until(lambda name=name: Probe(store, "replica").ask(name, request) == expected)
@@ -301,7 +305,7 @@ def test_new_client_reaches_a_group_that_has_left(monkeypatch: pytest.MonkeyPatc
     (shard,) = [shard for shard, group in store.served_shards().items() if group == 2]
     monkeypatch.setattr(ShardMover, "_on_fetch", lambda *_: None)
     left = leave_groups(store.controller.known[-1], [2])
-    store.controller.known.append(left)
+    store.publish(left)
     probe, address = Probe(store), store.leader_address(1)
     while probe.ask(address, GetConfiguration(5, -1)) != [Configuration(1, 5, left)]:
         pass

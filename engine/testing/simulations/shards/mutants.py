@@ -12,6 +12,7 @@ from engine.kv.sharding import ShardConfiguration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX
 from engine.sansio import SECOND, Nanos
+from engine.shards.admission import ControllerStore
 from engine.shards.group_state import (
     FrozenShard,
     GroupState,
@@ -20,8 +21,9 @@ from engine.shards.group_state import (
 )
 from engine.shards.log_commands import LoadShard
 from engine.shards.messages import ABANDONED, PENDING, TAKEN_OVER, WAIT, FetchShard
-from engine.shards.mover import ShardCopy, ShardMover
+from engine.shards.mover import ShardMover
 from engine.shards.request_handler import ShardRequestHandler
+from engine.shards.shard_copy import ShardCopy
 from engine.shards.shard_watchers import ShardWatchers
 from engine.testing.simulator.mutation import MutantTable
 
@@ -106,24 +108,15 @@ def configuration_skipped(original: Any, self: GroupState, following: ShardConfi
     original(self, following)
 
 
-@MUTANTS.patch(ShardMover, "_poll_controllers", "configuration_skipped")
-def _poll_newest(original: Any, self: ShardMover) -> None:
-    """Ask for a configuration two numbers ahead."""
-    current = self._state.configuration
-    self._state.configuration = current._replace(number=current.number + 1)
-    original(self)
-    self._state.configuration = current
+@MUTANTS.patch(GroupState, "can_adopt", "configuration_skipped")
+def _accept_later(original: Any, self: GroupState, following: ShardConfiguration) -> bool:
+    return following.number > self.configuration.number
 
 
-@MUTANTS.patch(ShardMover, "on_message", "configuration_skipped")
-def _accept_any_configuration(
-    original: Any, self: ShardMover, now: int, link: Any, message: Any
-) -> None:
-    current, configuration = self._state.configuration, getattr(message, "configuration", None)
-    if configuration is not None:
-        self._state.configuration = current._replace(number=configuration.number - 1)
-    original(self, now, link, message)
-    self._state.configuration = current
+@MUTANTS.patch(ControllerStore, "configuration", "configuration_skipped")
+def _send_later(original: Any, self: ControllerStore, wanted: int) -> Any:
+    """Send the configuration after the wanted one, if there is one."""
+    return original(self, wanted + 1) or original(self, wanted)
 
 
 # --- copies --------------------------------------------------------------------------------------

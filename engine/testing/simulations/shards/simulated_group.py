@@ -1,17 +1,16 @@
-"""Groups of simulated replicas that share one network, and the controllers that they follow."""
+"""Groups of simulated replicas that share one network."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from engine.kv.messages import Configuration, GetConfiguration
-from engine.kv.sharding import GroupEndpoints, ShardConfiguration
+from engine.kv.sharding import GroupEndpoints
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.membership import encode_configuration, initial_configuration
 from engine.raft.node import Raft
 from engine.replica.server import RaftServer, ServerLimits
-from engine.sansio import SECOND, Event, Link, Nanos, Ready, Received, Send
+from engine.sansio import SECOND, Nanos
 from engine.shards.request_handler import ShardRequestHandler
 from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore
@@ -39,6 +38,7 @@ class CheckedShardHandler(ShardRequestHandler):
 
     digest_interval = DIGEST_INTERVAL
     part_bytes = 300  # so that a copy has several parts
+    log_info = log_error = staticmethod(lambda line: None)
 
     def __init__(self, node: ShardNode) -> None:
         super().__init__(KvStateMachine(GROUP), node.on_quarantine)
@@ -131,28 +131,3 @@ class ShardGroup(StoreGroup):
         clock = self.clocks.get(process.name)
         if was_alive and power and isinstance(clock, UptimeClock):
             clock.reboot()
-
-
-class SimulatedController:
-    """Core of a controller's replica, which knows a prefix of the configurations."""
-
-    def __init__(self) -> None:
-        self.known: list[ShardConfiguration] = []
-        self._sends: list[Send] = []
-
-    def step(self, now: Nanos, events: Sequence[Event]) -> None:
-        for event in events:
-            if isinstance(event, Received) and isinstance(event.message, GetConfiguration):
-                self._answer(event.link, event.message)
-
-    def _answer(self, link: Link, request: GetConfiguration) -> None:
-        found = request.wanted < len(self.known) and bool(self.known)
-        configuration = self.known[request.wanted] if found else None
-        self._sends.append(Send(link, Configuration(1, request.number, configuration)))
-
-    def ready(self) -> Ready:
-        sends, self._sends = self._sends, []
-        return Ready(sends=tuple(sends))
-
-    def check(self) -> None:
-        """Check invariants, as every `Core` does: here there are none."""

@@ -24,7 +24,11 @@ from engine.testing.simulations.kv.simulation import FAULTS as KV_FAULTS
 from engine.testing.simulations.kv.simulation import SHAPE as KV_SHAPE
 from engine.testing.simulations.shards.invariants import ShardInvariantChecker
 from engine.testing.simulations.shards.mutants import MUTANTS
-from engine.testing.simulations.shards.simulated_group import ShardGroup, SimulatedController
+from engine.testing.simulations.shards.simulated_controller import (
+    ControllerLog,
+    SimulatedController,
+)
+from engine.testing.simulations.shards.simulated_group import ShardGroup
 from engine.testing.simulations.shards.workload import (
     ClientHost,
     ShardClient,
@@ -91,11 +95,14 @@ class ShardedCluster(ClientHost):
         self.invariants = ShardInvariantChecker(self, plan["shards"])
         self.groups = {number: ShardGroup(self, number) for number in range(1, plan["groups"] + 1)}
         self.faults_end_at = max(group.faults_end_at for group in self.groups.values())
-        self.controllers = [SimulatedController() for _ in range(plan["controllers"])]
+        self.controller_log = log = ControllerLog(queue.rng.randbytes)
+        self.controllers = [
+            SimulatedController(log, leads=not n) for n in range(plan["controllers"])
+        ]
         self.controller_names = [f"controller {n}" for n in range(plan["controllers"])]
         for name, controller in zip(self.controller_names, self.controllers, strict=True):
             self.start(name, "replica", controller)
-        self.configurations: list[ShardConfiguration] = []
+        self.configurations = log.configurations
         self.clients: list[ShardClient] = []
         self.watchers: list[ShardWatcher] = []
         if plan["grown"]:
@@ -137,14 +144,11 @@ class ShardedCluster(ClientHost):
 
     def _publish(self, configuration: ShardConfiguration) -> None:
         """Add a configuration, which each controller learns after a while."""
-        self.configurations.append(configuration)
+        self.controller_log.publish(configuration)
         self.counters["configurations"] += 1
         self.queue.log("operator", "publishes", configuration.number, configuration.owners)
         for controller in self.controllers:
-            self.queue.schedule_random(10 * MILLISECOND, self._teach, controller)
-
-    def _teach(self, controller: SimulatedController) -> None:
-        controller.known = list(self.configurations)
+            self.queue.schedule_random(10 * MILLISECOND, controller.catch_up)
 
     def _change_configuration(self) -> None:
         """Let groups join or leave, or move a shard."""

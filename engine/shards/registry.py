@@ -1,0 +1,77 @@
+"""Registry of a sharded store: its own identity, and that of each group.
+
+A number alone does not identify a group: an empty or a foreign one may be started under it. So each
+group draws an identity and keeps it in its log. The controller records the first identity that
+claims a number, and admits no other (`engine.shards.admission`). Every group keeps a copy of the
+registry.
+"""
+
+# No `from __future__ import annotations` here: the codec needs the types.
+from collections.abc import Callable
+
+from engine.record import Record
+from engine.wire.codec import decode, encode, register_message
+
+REGISTRY_KEY = b"registry"
+"""Key of the registry in the controller's store."""
+OLDEST_CONFIGURATION = b"shards/oldest"
+"""Key of the first configuration of a controller that was rebuilt, and so lacks earlier ones."""
+RESERVED = ""
+"""Entry of a number that was given out, and that no group has claimed yet."""
+UNKNOWN = "unknown"
+"""Entry of a number that a group without an identity has used. Only a group with a state of its own
+may claim it."""
+_KIND = 231
+
+
+@register_message(_KIND)
+class Registry(Record):
+    """Identities of a store and of its groups by number, also of those that have left.
+
+    `conflict` is the reason why the controller must no longer be followed, or "". `retired` are the
+    identities of lost groups that were replaced.
+    """
+
+    store: str
+    groups: dict[int, str]
+    conflict: str = ""
+    retired: tuple[str, ...] = ()
+
+    def identity_of(self, group: int) -> str:
+        """Return the identity of a group, or "" if none is recorded."""
+        entry = self.groups.get(group, RESERVED)
+        return "" if entry == UNKNOWN else entry
+
+    def with_group(self, group: int, entry: str) -> "Registry":
+        """Return the registry with another entry for a number."""
+        return self._replace(groups=dict(sorted({**self.groups, group: entry}.items())))
+
+
+def new_identity(random_bytes: Callable[[int], bytes]) -> str:
+    """Return an identity for a store or a group, from a source such as `os.urandom`."""
+    return random_bytes(8).hex()
+
+
+def merge_registries(first: Registry, second: Registry) -> Registry:
+    """Return the later entries of two registries of one store, without a conflict."""
+    retired = tuple(sorted({*first.retired, *second.retired}))
+
+    def age(entry: str) -> tuple[bool, bool, bool]:
+        return entry == RESERVED, entry == UNKNOWN, entry in retired
+
+    groups = {
+        group: min(first.groups.get(group, RESERVED), second.groups.get(group, RESERVED), key=age)
+        for group in sorted(first.groups.keys() | second.groups.keys())
+    }
+    return Registry(first.store, groups, "", retired)
+
+
+def encode_registry(registry: Registry) -> bytes:
+    """Return the body of a registry's message, as it is stored."""
+    return encode(registry)[1]
+
+
+def decode_registry(body: bytes) -> Registry:
+    """Decode a stored registry. Raises DecodeError."""
+    registry: Registry = decode(_KIND, body)
+    return registry
