@@ -44,10 +44,9 @@ class ControllerFollower:
 
     @property
     def controllers(self) -> tuple[str, ...]:
-        """Return the endpoints to poll. Only an admitted group can tell whether other ones belong
-        to its store."""
-        others = self.other_controllers if self._state.registry else ()
-        return tuple(dict.fromkeys((*self._state.configuration.controllers, *others)))
+        """Return the endpoints to poll."""
+        known = self._state.configuration.controllers
+        return tuple(dict.fromkeys((*known, *self.other_controllers)))
 
     def poll(self, now: Nanos) -> None:
         """Send the next request if it is due."""
@@ -66,7 +65,7 @@ class ControllerFollower:
                 self._send(peer(controller), self._request())
         elif not state.is_empty or state.identity:
             self._send(link, self._request())
-        if state.registry is None:
+        if state.registry is None and link.principal in state.configuration.controllers:
             self._send(link, GetConfiguration(WITHOUT_ADMISSION, state.configuration.number + 1))
 
     def _request(self) -> GetAdmission:
