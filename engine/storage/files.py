@@ -132,7 +132,8 @@ def read_at(
     """
     chunks = []
     end = offset + size
-    while offset < end and (chunk := os.pread(fd, min(end - offset, _READ_BYTES), offset)):
+    step = size if after_chunk is None else _READ_BYTES  # joining chunks takes twice the memory
+    while offset < end and (chunk := os.pread(fd, min(end - offset, step), offset)):
         chunks.append(chunk)
         offset += len(chunk)
         if after_chunk is not None:

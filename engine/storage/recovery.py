@@ -121,6 +121,7 @@ class Recovery:
             data = live[at].read()
             columns = scan(data, HEADER_BYTES, header, self.chain)
             self._replay(segment.number, columns, data)
+            del data  # before the next segment is read
             self.end, self.chain = make_position(segment.number, columns.end), columns.previous
             self._recent.append((segment.number, columns))
             if limit is not None and segment_of(limit) == segment.number and self.end != limit:
@@ -186,6 +187,8 @@ class Recovery:
                 begin = offset_of(self.end)
             data = live_segment.read()
             columns = scan_for_records(data, begin, live_segment.header)
+            if not columns.sizes:
+                data = b""  # spare segments would take their size in memory
             tail.append((columns, data))
             watermark = max([watermark, *columns.watermarks])
         damage = watermark > self.end

@@ -70,11 +70,15 @@ def serve(
 
 
 def _fit_into_memory(config: ReplicaConfig) -> ReplicaConfig:
-    """Return the parameters with a log whose cache and index take a small share of the memory."""
-    memory = min(measure_memory().total, room_after_threads(THREAD_COUNT))
-    log = config.log._replace(cache_bytes=min(config.log.cache_bytes, memory // 32))
-    snapshot_bytes = min(config.limits.snapshot_bytes, max(START_BYTES, memory) // 4)
-    return config._replace(log=log, limits=config.limits._replace(snapshot_bytes=snapshot_bytes))
+    """Return parameters with which the log takes a small share of the memory: its cache and its
+    index are there, and recovery reads whole segments."""
+    memory = max(START_BYTES, min(measure_memory().total, room_after_threads(THREAD_COUNT)))
+    log = config.log._replace(
+        cache_bytes=min(config.log.cache_bytes, memory // 32),
+        segment_bytes=min(config.log.segment_bytes, memory >> 22 << 20),
+    )
+    limits = config.limits._replace(snapshot_bytes=min(config.limits.snapshot_bytes, memory // 4))
+    return config._replace(log=log, limits=limits)
 
 
 def _out_of_memory(folder: str, purpose: str) -> RefusedError:
