@@ -9,7 +9,7 @@ from engine.runtime.limits import UNLIMITED, available_memory, own_memory_figure
 
 _RLIMITS = {resource.RLIMIT_DATA: "VmData:", resource.RLIMIT_AS: "VmSize:"}
 """Limits of memory, each with the figure of the process that it applies to."""
-_UNLIMITED_STACK_BYTES = 2 << 20
+THREAD_STACK_BYTES = 1 << 20
 _M_ARENA_MAX = -8
 
 
@@ -38,22 +38,19 @@ def _below_rlimits(figures: dict[str, int]) -> int:
     return min([UNLIMITED, *left])
 
 
-def room_after_threads(thread_count: int) -> int:
-    """Return the bytes that the rlimits leave once more threads have their stacks, which count in
-    full although they are hardly used."""
-    stack = resource.getrlimit(resource.RLIMIT_STACK)[0]
-    stack = _UNLIMITED_STACK_BYTES if stack < 0 else stack
-    return _below_rlimits(own_memory_figures()) - thread_count * stack
-
-
-def share_heap_under_rlimit() -> None:
-    """Let all threads allocate from one heap if an rlimit is set. glibc otherwise reserves 64 MiB
-    of addresses for each thread, and never reuses what one has freed for another."""
+def economize_under_rlimit() -> None:
+    """Give later threads small stacks and a common heap if an rlimit is set, which counts memory
+    that is only reserved. glibc reserves 8 MiB of stack and 64 MiB of heap for each thread, and
+    does not reuse for one thread what another has freed."""
     if _below_rlimits({}) == UNLIMITED:
         return
     try:
         import ctypes
 
-        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+        libc, attributes = ctypes.CDLL(None), (ctypes.c_uint64 * 16)()
+        libc.pthread_attr_init(attributes)
+        libc.pthread_attr_setstacksize(attributes, ctypes.c_size_t(THREAD_STACK_BYTES))
+        libc.pthread_setattr_default_np(attributes)
+        libc.mallopt(_M_ARENA_MAX, 1)
     except (ImportError, OSError, AttributeError):
         pass  # a Python without ctypes, or another C library

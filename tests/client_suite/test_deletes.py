@@ -38,3 +38,10 @@ def test_command_reports_parts(deployment: Deployment, blocking_store: Store, ta
     assert json.loads(ran.out) == {"deleted": MANY, "parts": 2, "error": None}
     assert "in 2 parts" in ran.err
     assert count(blocking_store, tag) == 0
+
+
+def test_keys_are_gone_when_revoke_returns(store: Any, blocking_store: Store, tag: str) -> None:
+    lease = store.lease(600)
+    fill(blocking_store, tag, 3000, lease.id)
+    lease.revoke()
+    assert count(blocking_store, tag) == 0

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from engine.runtime.limits import available_memory, usable_cores
+from engine.runtime.process_memory import measure_memory
 
 MB = 1 << 20
 NONE_V1 = (1 << 63) - 4096
@@ -177,3 +178,17 @@ def test_this_machine_has_limits_and_no_slow_import_reads_them() -> None:
         "engine.runtime.limits",
         "engine.static_typing",
     ]
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_memory_of_a_replica_includes_all_cached_files(root: Path, version: int) -> None:
+    """The log of a replica fills the cache of its cgroup, and the kernel drops that when needed."""
+    statistics = f"inactive_file {100 * MB}\nactive_file {200 * MB}\n"
+    if version == 1:
+        names = "memory/memory.limit_in_bytes", "memory/memory.usage_in_bytes", "memory/memory.stat"
+    else:
+        names = "memory.max", "memory.current", "memory.stat"
+    files = dict(zip(names, (500 * MB, 450 * MB, statistics), strict=True))
+    limits(root, *(("4:memory:/\n", v1("memory")) if version == 1 else ("0::/\n", V2)), files)
+    write(root, {"proc/self/status": "Name:\tengine x\nVmData:\t 1 kB\nRssAnon:\t 1024 kB\n"})
+    assert measure_memory(str(root)) == (MB, 350 * MB)

@@ -58,6 +58,10 @@ FORGET_RESPONSE_AFTER: Nanos = 60 * SECOND
 """Time after which a late response to a frame that timed out is no longer expected."""
 FRAME_BYTES = 1 << 19
 FRAME_REQUESTS = 256
+WINDOW_BYTES = 4 << 20
+"""Limit of the frames in flight, beyond which large requests wait: a replica has to keep all that
+it receives in memory, and appends no more than this at once."""
+LARGE_REQUEST_BYTES = 1 << 13
 REQUEST_BYTES_MAX = FRAME_BYTES_MAX - 16
 """Limit of one request; no frame can carry more, whatever the limits of the store are."""
 RESPONSE_FULL = commands.TOO_LARGE, "answer"
@@ -67,6 +71,8 @@ EXPIRED = (commands.SESSION_EXPIRED,)
 
 class ClientCore:
     """Client protocol logic: `submit` requests, then run `step` and `ready` as for every `Core`."""
+
+    window_bytes = WINDOW_BYTES
 
     def __init__(self, servers: Sequence[str], rng: random.Random) -> None:
         self.leader_cache = LeaderCache(servers)
@@ -365,6 +371,9 @@ class ClientCore:
         size = 0
         for request in requests:
             body = self._pack_request(request)
+            if len(body) > LARGE_REQUEST_BYTES and self._must_wait(server, size, len(body)):
+                self._unsent += requests[requests.index(request) :]
+                break
             if len(body) > REQUEST_BYTES_MAX:
                 request.error = RefusedError("Nothing was done: the request is too large.")
                 self._finish(request)
@@ -378,6 +387,14 @@ class ClientCore:
             size += len(body)
         if batch:
             self._send_frame(server, batch, packed)
+
+    def _must_wait(self, server: str, unsent: int, size: int) -> bool:
+        """Return whether a request does not fit into the window beside earlier ones. A server may
+        still hold the frames that have timed out."""
+        since = self.now - (RETRY_AFTER << DOUBLINGS_MAX)
+        frames = [frame for frame in self._in_flight.values() if frame.address == server]
+        earlier = unsent + sum([frame.size for frame in frames if frame.sent_at > since])
+        return earlier > 0 and earlier + size > self.window_bytes
 
     def _can_share_frame(self, first: PendingRequest, second: PendingRequest) -> bool:
         """Return whether two requests may be sent in the same frame."""
@@ -405,8 +422,8 @@ class ClientCore:
         for request in requests:
             request.send_count += 1
         timeout = self._retry_timeout(requests[0])
-        self._in_flight[number] = InFlightFrame(server, self.now, timeout, requests)
         body = b"".join([head, msgpack.packb(number), *packed])
+        self._in_flight[number] = InFlightFrame(server, self.now, timeout, requests, len(body))
         self._send(server, ClientRequest(requests[0].mode, body))
 
     def _retry_timeout(self, request: PendingRequest) -> Nanos:

@@ -85,11 +85,16 @@ class InFlightFrame:
     counts; otherwise a server that always needs longer than the timeout could never answer.
     """
 
-    __slots__ = ("address", "requests", "retry_at", "sent_at", "stale")
+    __slots__ = ("address", "requests", "retry_at", "sent_at", "size", "stale")
 
     def __init__(
-        self, address: str, sent_at: Nanos, timeout: Nanos, requests: list[PendingRequest]
+        self,
+        address: str,
+        sent_at: Nanos,
+        timeout: Nanos,
+        requests: list[PendingRequest],
+        size: int,
     ) -> None:
         self.address, self.sent_at, self.requests = address, sent_at, requests
-        self.retry_at = sent_at + timeout
+        self.retry_at, self.size = sent_at + timeout, size
         self.stale = False

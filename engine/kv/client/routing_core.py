@@ -89,6 +89,8 @@ def _combine_requests(sends: list[Send]) -> list[Send]:
 class ShardCore(ClientCore):
     """Core for the requests and watches of one shard, which it sends to one group."""
 
+    window_bytes = 2 * FRAME_BYTES  # a group receives the requests of many shards
+
     def __init__(self, shard: int, group: LeaderCache, rng: Random, contacted: set[str]) -> None:
         super().__init__(group.servers, rng)
         self.leader_cache, self.contacted = group, contacted

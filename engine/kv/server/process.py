@@ -13,20 +13,14 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.replica.config import GROUP, ReplicaConfig
 from engine.replica.process import Gateway
 from engine.replica.process import serve as serve_member
-from engine.runtime.process_memory import (
-    measure_memory,
-    room_after_threads,
-    share_heap_under_rlimit,
-)
+from engine.runtime.process_memory import economize_under_rlimit, measure_memory
 from engine.storage.files import write_atomically
 from engine.storage.member_dir import relative_to_cwd
 
 QUARANTINE = "quarantine"
 """File in the folder of a corrupt replica that contains the reason."""
-THREAD_COUNT = 8
-"""Number of threads that a replica starts."""
 START_BYTES = 24 << 20
-"""Memory that a replica without data needs beside its code and the stacks of these threads."""
+"""Memory that a replica without data needs beside its code, half of it for stacks."""
 STABLE_SECONDS = 60
 """Time after which a replica that runs out of memory is worth restarting."""
 Quarantine = Callable[[str], None]
@@ -49,14 +43,15 @@ def serve(
         write_atomically(path, reason.encode() + b"\n", mode=0o600)
         raise _quarantine_error(config.folder, reason)
 
-    if room_after_threads(THREAD_COUNT) < START_BYTES:
+    economize_under_rlimit()
+    memory = measure_memory().available
+    if memory < START_BYTES:
         raise _out_of_memory(config.folder, "to start")
-    share_heap_under_rlimit()
     handler = make_handler(KvStateMachine(GROUP), quarantine)
     watch = handler.admission.memory = MemoryWatch(measure_memory, quota)
     started_at = monotonic()
     try:
-        serve_member(_fit_into_memory(config), handler, gateway_factory)
+        serve_member(_fit_into_memory(config, memory), handler, gateway_factory)
         return
     except MemoryError:
         pass  # the traceback holds what was being loaded, and an error message needs memory
@@ -69,10 +64,9 @@ def serve(
     raise EngineError(f"The replica in {config.folder} has run out of memory: start it again.")
 
 
-def _fit_into_memory(config: ReplicaConfig) -> ReplicaConfig:
+def _fit_into_memory(config: ReplicaConfig, memory: int) -> ReplicaConfig:
     """Return parameters with which the log takes a small share of the memory: its cache and its
     index are there, and recovery reads whole segments."""
-    memory = max(START_BYTES, min(measure_memory().total, room_after_threads(THREAD_COUNT)))
     log = config.log._replace(
         cache_bytes=min(config.log.cache_bytes, memory // 32),
         segment_bytes=min(config.log.segment_bytes, memory >> 22 << 20),

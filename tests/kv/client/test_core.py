@@ -572,3 +572,14 @@ def test_a_request_that_was_sent_twice_in_an_expired_session_is_not_sent_again()
     client.submit(put())
     client.step()
     assert [type(message) for _, message in client.sent] == [GetTime]
+
+
+def test_large_requests_wait_for_the_window() -> None:
+    """Their retries count too: a replica that is slow still holds the first attempts."""
+    client = ClientHarness(SERVERS[:1])
+    client.submit(*[c.put(b"k", bytes(core_module.WINDOW_BYTES // 5))] * 6)
+    sent = client.step()
+    assert len(sent) == 4
+    assert client.step(later=RETRY_AFTER) == []
+    number = msgpack.unpackb(sent[0][1].frame)[0]
+    assert len(client.receive(SERVERS[0], ClientResponse(11, (c.pack_frame(number, OK),)))) == 1

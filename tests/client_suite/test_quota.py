@@ -1,0 +1,42 @@
+"""The quota of every kind of store, as its operator and its clients see it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from support import engine
+
+from client_suite.deployments import Deployment
+from engine.errors import RefusedError
+
+
+def quota(deployment: Deployment, *arguments: str) -> list[dict[str, Any]]:
+    """Run `engine kv quota` as an operator, and return the quota of each group."""
+    cluster = deployment.cluster.removesuffix("/client")
+    ran = engine("kv", "quota", "--cluster", cluster, *arguments, "--json")
+    assert ran.code == 0, ran.out
+    result = json.loads(ran.out)
+    return [row["quota"] for row in (result["groups"] if deployment.is_sharded else [result])]
+
+
+@pytest.fixture
+def restored_quota(deployment: Deployment) -> Iterator[None]:
+    yield
+    assert {one["state"] for one in quota(deployment, "default")} == {"ok"}
+
+
+@pytest.mark.usefixtures("restored_quota")
+def test_full_store_serves_reads_and_deletes(
+    store: Any, deployment: Deployment, prefix: str
+) -> None:
+    for n in range(16):
+        store.put(f"{prefix}{n}", bytes(1000))
+    assert {(one["bytes"], one["state"]) for one in quota(deployment, "0.5K")} == {(512, "full")}
+    for options in ({}, {"ttl": 60}):
+        with pytest.raises(RefusedError, match="the store is full"):
+            store.put(f"{prefix}more", "", **options)
+    assert store.get(f"{prefix}0").value == bytes(1000)
+    assert store.delete_prefix(prefix) == 16
