@@ -11,7 +11,7 @@ from shards.simulated_store import Probe, SimulatedStore, StoreClient
 from engine.errors import RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.messages import WRITE, ClientRequest, ClientResponse
+from engine.kv.messages import WRITE, ClientRequest, ClientRequests, ClientResponse
 from engine.kv.quota import QuotaFigures
 from engine.kv.server.admission import DEFAULT_QUOTA
 from engine.kv.server.memory_watch import (
@@ -130,7 +130,7 @@ def test_change_of_limits_among_guarded_writes_is_kept() -> None:
     change = operations.configure({"state_bytes": QUOTA}).command
     writes = [commands.put(b"a", VALUE), change, commands.put(b"b", VALUE)]
     frames = [commands.pack_frame(1, commands.request(b"", 1, write)) for write in writes]
-    probe.send(store.leader_address(1), *[ClientRequest(WRITE, frame) for frame in frames])
+    probe.send(store.leader_address(1), ClientRequests(WRITE, tuple(frames)))
     idle(store)
     responses = [one for one in probe.answers if type(one) is ClientResponse]
     codes = [commands.unpack_answers(frame)[1][0][0] for one in responses for frame in one.frames]

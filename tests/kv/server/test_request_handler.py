@@ -147,3 +147,11 @@ def test_notifications_pause_while_requests_are_in_flight() -> None:
     handler._pending_proposals.clear()
     handler._read_round_active = True
     assert handler.next_wakeup == 5 + NOTIFY_PAUSE
+
+
+def test_time_continues_from_entries_that_are_applied_after_the_election() -> None:
+    """A restarted replica may be elected before it knows that its log is committed."""
+    handler, _ = _make_handler()
+    assert handler.replicated_time(0) == 0
+    handler.state_machine.apply(commands.pack_entry(1, 1000, []))
+    assert [handler.replicated_time(now) for now in (10, 30)] == [1000, 1020]
