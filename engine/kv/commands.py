@@ -48,7 +48,8 @@ Reads::
     34 LEASE_GET     id                             -> [OK, revision, ttl, remaining, keys]
     35 LEASES        limit                          -> [OK, revision, more, [[id, ttl, remaining,
                                                         keys], …]]
-    36 LIMITS                                       -> [OK, revision, [limit, …]]
+    36 LIMITS                                       -> [OK, revision, [limit, …]]; a shard may add
+                                                        [key, …], see `engine.shards.old_locks`
     37 INFO                                         -> [OK, revision, time, keys, bytes, sessions,
                                                         leases, compacted]
 

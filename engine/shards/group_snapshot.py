@@ -2,12 +2,13 @@
 
 Grammar, with the kinds of `engine.kv.state.snapshot_codec` for the chunks of a store::
 
-    snapshot = group identities? (shard store)* end
+    snapshot = group identities? old_locks? (shard store)* end
     group    = 16 body                       of a `GroupHead` message, compressed with zlib
     shard    = 17 body                       of a `ShardHead` message
     store    = head leases* … end            a complete snapshot of the shard
     end      = 18
     identities = 19 body                     of a `RecordIdentities` command, from format level 2 on
+    old_locks = 20 body                      of a `RecordOldLocks` command, likewise
 
 Shards are in the order of their state (serving, frozen, arriving) and their number. The snapshot of
 an arriving shard contains the part that was copied.
@@ -27,14 +28,14 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.record import Record
 from engine.sansio import Nanos
 from engine.shards.group_state import ArrivingShard, FrozenShard, GroupState
-from engine.shards.log_commands import RecordIdentities
+from engine.shards.log_commands import RecordIdentities, RecordOldLocks
 from engine.wire.codec import DecodeError, decode, encode, register_message
 
 VERSION = FIRST_LEVEL
 """Lowest version; that of a snapshot is the format level of its group."""
-GROUP, SHARD, END, IDENTITIES = 16, 17, 18, 19
+GROUP, SHARD, END, IDENTITIES, OLD_LOCKS = 16, 17, 18, 19, 20
 _SERVING, _FROZEN, _ARRIVING = range(3)
-_GROUP_KIND, _SHARD_KIND, _IDENTITIES_KIND = 196, 197, 203
+_GROUP_KIND, _SHARD_KIND, _IDENTITIES_KIND, _OLD_LOCKS_KIND = 196, 197, 203, 207
 
 
 @register_message(_GROUP_KIND)
@@ -99,6 +100,8 @@ def encode_group(state: GroupState) -> Iterator[bytes]:
     if state.identity:
         identities = RecordIdentities(0, state.identity, state.registry)
         heads.append(bytes((IDENTITIES,)) + encode(identities)[1])
+    if state.old_lock_keys is not None:
+        heads.append(bytes((OLD_LOCKS,)) + encode(RecordOldLocks(0, state.old_lock_keys))[1])
     return _join_chunks(heads, parts)
 
 
@@ -166,6 +169,8 @@ def _read_group(raft_group: int, first: bytes, chunks: Iterator[bytes]) -> Group
             return state
         if chunk[:1] == bytes((IDENTITIES,)):
             _, state.identity, state.registry = decode(_IDENTITIES_KIND, chunk[1:])
+        elif chunk[:1] == bytes((OLD_LOCKS,)):
+            _, state.old_lock_keys = decode(_OLD_LOCKS_KIND, chunk[1:])
         elif chunk[:1] == bytes((SHARD,)):
             _read_shard(state, decode(_SHARD_KIND, chunk[1:]), chunks)
         else:

@@ -54,6 +54,7 @@ from engine.shards.log_commands import (
     LoadShard,
     LogCommand,
     RecordIdentities,
+    RecordOldLocks,
     ResumeShard,
     ShardItem,
     decode_command,
@@ -157,6 +158,8 @@ class GroupState:
         self.identity = ""
         self.registry: Registry | None = None
         """Copy of the controller's registry, from the time when it has admitted this group."""
+        self.old_lock_keys: tuple[bytes, ...] | None = None
+        """See `engine.shards.old_locks`; None until they are known for all shards."""
         start = initial_sharding(shard_count, controllers)
         self.configuration: ShardConfiguration = start._replace(number=-1)
         """The last configuration that was adopted; -1 is before the first."""
@@ -263,13 +266,18 @@ class GroupState:
     def apply_command(self, command: LogCommand) -> None:
         """Apply a command of `engine.shards.log_commands`. One that arrives too late, or twice, has
         no effect."""
-        if isinstance(command, RecordIdentities) and self.format_level == FIRST_LEVEL:
+        is_new = isinstance(command, RecordIdentities | RecordOldLocks)
+        if is_new and self.format_level == FIRST_LEVEL:
             return
         self.time = max(self.time, command.time)
         if self.is_retired:
             return
         if isinstance(command, RecordIdentities):
             self._record_identities(command)
+        elif isinstance(command, RecordOldLocks):
+            self.old_lock_keys = command.keys
+            for served in self.serving.values():
+                served.machine.old_lock_keys = command.keys
         elif isinstance(command, AdoptConfiguration):
             self._adopt(command.configuration)
         elif isinstance(command, LoadShard):
@@ -340,6 +348,7 @@ class GroupState:
 
     def add_served(self, shard: int, machine: KvStateMachine, offset: Nanos) -> None:
         """Serve a shard from now on."""
+        machine.old_lock_keys = self.old_lock_keys
         served = self.serving[shard] = ServedShard(machine, offset)
         self._on_shard_changed(shard, served)
 

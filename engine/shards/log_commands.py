@@ -100,6 +100,15 @@ class RecordIdentities(Record):
     registry: Registry | None
 
 
+@register_message(207)
+class RecordOldLocks(Record):
+    """Record the keys in all shards that may be left of locks from before the store was sharded. It
+    needs format level 2."""
+
+    time: int
+    keys: tuple[bytes, ...]
+
+
 LogCommand: TypeAlias = (
     EnableSharding
     | AdoptConfiguration
@@ -108,8 +117,9 @@ LogCommand: TypeAlias = (
     | ResumeShard
     | DeleteShard
     | RecordIdentities
+    | RecordOldLocks
 )
-_KINDS = frozenset({*range(190, 196), 203})
+_KINDS = frozenset({*range(190, 196), 203, 207})
 
 
 def encode_command(command: LogCommand) -> bytes:

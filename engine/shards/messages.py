@@ -197,3 +197,13 @@ class RedisAddress(Record):
     member: int
     leads: bool
     address: str
+
+
+@register_message(206)
+class OldLocks(Record):
+    """Keys of locks from before the store `store` was sharded, for each shard of which the sender
+    knows them: see `engine.shards.old_locks`. A request is answered with the same message."""
+
+    store: str
+    keys: dict[int, tuple[bytes, ...]]
+    is_request: bool

@@ -44,6 +44,7 @@ from engine.shards.group_snapshot import encode_group, read_snapshot
 from engine.shards.group_state import REFUSED, GroupState, split_store
 from engine.shards.log_commands import (
     SNAPSHOT_CHUNK,
+    AdoptConfiguration,
     EnableSharding,
     LogCommand,
     decode_command,
@@ -61,6 +62,7 @@ from engine.shards.messages import (
     GetShards,
     GetTakeovers,
     GroupShards,
+    OldLocks,
     RedisAddress,
     RequestSharding,
     ShardPart,
@@ -68,6 +70,7 @@ from engine.shards.messages import (
 )
 from engine.shards.move_log import MoveLog
 from engine.shards.mover import PART_BYTES, ShardMover
+from engine.shards.old_locks import OldLockSearch
 from engine.shards.registry import new_identity
 from engine.shards.shard_watchers import ShardWatchers
 from engine.storage.entries import COMMAND, Entry
@@ -90,6 +93,7 @@ class ShardRequestHandler(KvRequestHandler):
         GetAdmission,
         GetConfiguration,
         GetTakeovers,
+        OldLocks,
         ShardPart,
         TakeoverStates,
     }
@@ -100,6 +104,7 @@ class ShardRequestHandler(KvRequestHandler):
         GetShards,
     }
 
+    _old_locks: OldLockSearch
     part_bytes = PART_BYTES
     """Size of the parts in which shards are copied."""
     log_info, log_error = staticmethod(log_info), staticmethod(log_error)
@@ -220,6 +225,7 @@ class ShardRequestHandler(KvRequestHandler):
         super().on_connect(link)
         if self._mover is not None and link.role == PEER:
             self._mover.on_connect(self.replica.environment.now(), link.principal)
+            self._old_locks.hurry()
         elif link.role == PEER:
             self._conversion.on_connect()
 
@@ -340,6 +346,7 @@ class ShardRequestHandler(KvRequestHandler):
         self.store = self.group_state = state
         self.is_sharded = True
         self.watchers = self._shard_watchers = ShardWatchers(state)
+        self._old_locks = OldLockSearch(state, self.send)
         self._stop_mover()
         for link, numbers in cancelled:
             self._refuse(link, numbers)
@@ -375,6 +382,8 @@ class ShardRequestHandler(KvRequestHandler):
                 self._send_notifications(self._shard_watchers.last_reports(shard))
                 for link, numbers in self._shard_watchers.cancel_shard(shard):
                     self._refuse(link, numbers)
+        if isinstance(command, AdoptConfiguration):
+            self._old_locks.hurry()
         if self._mover is not None and self._move_log is not None:
             for line in self._move_log.lines(shards, self._mover.source_of):
                 self.log_info(line)
@@ -431,6 +440,8 @@ class ShardRequestHandler(KvRequestHandler):
         elif state is None:
             if kind in (Admission, Configuration) and self._is_leader:
                 self._conversion.on_message(message)
+        elif kind is OldLocks:
+            self._old_locks.on_message(link, message)
         elif kind in (Addressed, FetchShard, GetTakeovers):
             self._on_group_request(state, link, group_answers.accepted_request(state, message))
         elif self._mover is not None and (kind is not ShardPart or self._has_room_for(message)):
@@ -484,7 +495,10 @@ class ShardRequestHandler(KvRequestHandler):
             identity = state.identity or new_identity(self._random_bytes)
             self._mover_term, self._move_log = raft.term, MoveLog(state)
             self._mover = ShardMover(state, raft.term, self.send, self.part_bytes, identity)
-        return [self._propose_command(command) for command in self._mover.step(now)]
+        proposed = self._mover.step(now)
+        if now >= self._old_locks.due_at:
+            proposed += self._old_locks.step(now)
+        return [self._propose_command(command) for command in proposed]
 
     def _stop_mover(self) -> None:
         if self._mover is not None:

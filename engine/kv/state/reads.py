@@ -138,7 +138,8 @@ def _lease_row(state: StoreState, lease: LeaseEntry) -> Answer:
 
 
 def limits(state: StoreState, _: ResponseBudget, __: Arguments) -> Answer:
-    return commands.OK, state.revision, tuple(state.limits)
+    listed = () if state.old_lock_keys is None else (state.old_lock_keys,)
+    return commands.OK, state.revision, tuple(state.limits), *listed
 
 
 def info(state: StoreState, _: ResponseBudget, __: Arguments) -> Answer:

@@ -56,6 +56,8 @@ class StoreState:
         between groups of different levels."""
         self.group_level = FIRST_LEVEL
         """Format level of the group that holds this state as a shard."""
+        self.old_lock_keys: tuple[bytes, ...] | None = None
+        """List of that group, which only reads use: see `engine.shards.old_locks`."""
         self.limits = Limits()
         self.key_table = KeyTable()
         self.leases = LeaseTable()
