@@ -22,6 +22,7 @@ from engine_cmd.kv_quota import quota, quota_arguments, quota_json, quota_suffix
 from engine_cmd.kv_serve import exit_with_parent, parent_flag, store_flags
 from engine_cmd.kv_upgrade import upgrade
 from engine_cmd.replica_flags import default_segment_bytes, timing_flag
+from engine_cmd.shards_up import up_instead_of_kv
 
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import AdminEndpoint
@@ -44,17 +45,19 @@ def up(argv: list[str]) -> int:
 
         force_new_local_store(flags.dir)  # before detaching, so that its warning is seen
         argv = [word for word in argv if word != "--force-new-cluster"]
+    options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
+    options += quota_arguments(flags)
+    code = up_instead_of_kv(flags, [*options, "--no-restart"] if flags.no_restart else options)
+    if code is not None:
+        return code
     if flags.detach:
         from engine_cmd.kv_detach import start_detached
 
-        code: int = start_detached(argv, flags.dir, flags.json)
-        return code
+        return start_detached(argv, flags.dir, flags.json)
     from engine.kv.admin.lifecycle import run_until_signal
     from engine.kv.admin.supervisor import ReplicaSupervisor
 
     folder = os.path.abspath(flags.dir)  # before the supervisor changes the working directory
-    options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
-    options += quota_arguments(flags)
     with ExitStack() as resources:
         redis = kv_redis.RedisPorts(flags, resources)
         options += redis.flags
@@ -76,6 +79,7 @@ def _up_flags(parser: Parser) -> None:
     parser.option("--dir", "DIR", required=True)
     parser.option("--replicas", "N", "1 to 9 (default: 3)", type=non_negative_int, default=0)
     parser.flag("--detach", "return once a leader is elected")
+    parser.flag("--only", "in the folder of a sharded store, start only group 1 instead of all")
     parser.flag("--no-restart", "do not restart replicas that exit")
     help_text = "after the loss of a majority, keep only the best replica; writes may be lost"
     parser.flag("--force-new-cluster", help_text)

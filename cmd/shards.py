@@ -11,7 +11,8 @@ examples:
   engine shards up --groups 2 --replicas 3 --dir store     until Ctrl-C; in another terminal:
   engine kv put greeting hello --cluster store             every `engine kv` command works
   engine shards status --dir store
-  engine shards join --dir store                           start another group
+  engine shards join --wait --dir store                    start another group
+  engine shards leave 2 --wait --dir store                 then `engine shards remove 2`
   engine shards rebalance --dry-run --dir store
   engine shards backup store.backup --dir store
   engine shards init cluster --hosts db1,db2,db3           for several hosts

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from engine_cmd.flags import Parser, connection_flags, int_between
+from engine_cmd.flags import Parser, connection_flags, int_between, seconds
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
     from engine.shards.deployment import Deployment
 
+REPLICAS = 3
+TIMEOUT = 10.0
 SHARDS = 16
 """Default number of shards. More allow more groups, but fewer requests share a frame."""
 
@@ -52,8 +55,14 @@ def open_store(flags: Namespace) -> Deployment:
 
 
 def replicas_option(parser: Parser) -> None:
-    help_text = "replicas of a new group, 1 to 9 (default: 3)"
-    parser.option("--replicas", "N", help_text, type=int_between(1, 9), default=3)
+    help_text = f"replicas of a new group, 1 to 9 (default: {REPLICAS})"
+    parser.option("--replicas", "N", help_text, type=int_between(1, 9), default=REPLICAS)
+
+
+def wait_flags(parser: Parser) -> None:
+    parser.flag("--wait", "follow the moves to their end, with progress on stderr")
+    help_text = f"seconds for which a group may fail to answer, or never (default: {TIMEOUT:g})"
+    parser.option("--timeout", "S", help_text, type=seconds, default=TIMEOUT)
 
 
 def configuration_json(configuration: ShardConfiguration) -> dict[str, Any]:
@@ -66,3 +75,10 @@ def configuration_json(configuration: ShardConfiguration) -> dict[str, Any]:
         "shards": configuration.owners,
         "groups": groups,
     }
+
+
+def error_json(problems: Sequence[object], code: int) -> dict[str, Any]:
+    """Return the keys of an error for a result that is printed in spite of problems."""
+    if not problems:
+        return {"error": None}
+    return {"error": " ".join(map(str, problems)), "exit_code": code, "detail": ""}

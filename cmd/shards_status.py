@@ -2,60 +2,87 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from engine.errors import ConnectionFailed
 from engine_cmd.flags import print_json
-from engine_cmd.shards_flags import open_store, store_parser
+from engine_cmd.shards_flags import error_json, open_store, store_parser, wait_flags
 
 if TYPE_CHECKING:
-    from engine.kv.sharding import ShardConfiguration
-    from engine.shards.messages import GroupShards
-    from engine.shards.shard_map import ShardPlace
+    from engine.shards.overview import Overview
+
+DESCRIPTION = """\
+Show the owner, the size and the state of each shard. The exit code is 4 if a group that the store
+needs is down, or the shard controller."""
 
 
 def status(argv: list[str]) -> int:
     """show the owner, the size and the state of each shard"""
-    description = "Show the owner, the size and the state of each shard."
-    flags = store_parser("status", description).parse_args(argv)
-    from engine.shards.shard_map import locate_shards
+    parser = store_parser("status", DESCRIPTION)
+    wait_flags(parser)
+    flags = parser.parse_args(argv)
+    from engine.runtime.stderr_log import log_line
+    from engine.shards.operations import follow_moves
+    from engine.shards.overview import survey
 
     store = open_store(flags)
-    configuration, controller_answers = store.newest_configuration()
-    groups = store.group_shards()
-    places = locate_shards(configuration, groups)
+    if flags.wait:
+        follow_moves(store, None, flags.timeout, log_line)
+    overview = survey(store)
+    problems = overview.problems()
+    code = ConnectionFailed.exit_code if problems else 0
     if flags.json:
-        known = [
-            {"group": group, "answers": answer is not None, "member": group in configuration.groups}
-            for group, answer in groups.items()
-        ]
-        rows = [place._asdict() for place in places]
-        result = {"configuration": configuration.number, "groups": known, "shards": rows}
-        print_json({**result, "controller_answers": controller_answers, "error": None})
-        return 0
-    if not controller_answers:
+        print_json(_status_json(overview) | error_json(problems, code))
+        return code
+    _print_status(overview)
+    sys.stdout.flush()
+    for problem in problems:
+        log_line(problem)
+    return code
+
+
+def _status_json(overview: Overview) -> dict[str, Any]:
+    groups = [
+        {
+            "group": group,
+            "answers": answer is not None,
+            "member": group in overview.configuration.groups,
+            "problem": overview.reasons.get(group),
+            "shards_down": overview.faults[group].shards if group in overview.faults else (),
+        }
+        for group, answer in overview.groups.items()
+    ]
+    return {
+        "configuration": overview.configuration.number,
+        "groups": groups,
+        "shards": [place._asdict() for place in overview.places],
+        "controller_answers": not overview.controller_problem,
+    }
+
+
+def _print_status(overview: Overview) -> None:
+    from engine.shards.shard_map import format_shards
+
+    configuration, places = overview.configuration, overview.places
+    if overview.controller_problem:
         print("the shard controller does not answer: groups serve, but cannot be changed")
-    _print_status(configuration, groups, places)
-    return 0
-
-
-def _print_status(
-    configuration: ShardConfiguration,
-    groups: dict[int, GroupShards | None],
-    places: list[ShardPlace],
-) -> None:
     print(f"configuration {configuration.number}, {len(places)} shards")
     owned = Counter(configuration.owners)
-    for group, answer in groups.items():
+    for group, answer in overview.groups.items():
+        suffix = "; has not joined" if group in overview.unjoined else "; has left"
+        suffix = "" if group in configuration.groups else suffix
         if answer is None:
-            print(f"group {group}: no replica answers")
+            shards = overview.faults[group].shards if group in overview.faults else ()
+            print(f"group {group}: down, with {format_shards(shards)}{suffix}")
             continue
         served = [one for one in answer.shards if one.state == "serving"]
         moving = len(answer.shards) - len(served)
         keys, size = sum(one.keys for one in served), sum(one.size for one in served)
         text = f"group {group}: owns {owned[group]} shards, serves {len(served)}, {keys:,} keys, "
         text += f"{size:,} bytes" + (f", {moving} moving" if moving else "")
-        print(text + ("" if group in configuration.groups else "; has left"))
+        print(text + suffix)
     print(f"{'shard':>5}  {'slots':<11}  {'group':>5}  {'keys':>10}  {'bytes':>13}  state")
     for place in places:
         first, last = place.slots

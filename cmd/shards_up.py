@@ -12,11 +12,19 @@ from engine.errors import RefusedError, UsageError
 from engine_cmd import health_flags, kv_redis
 from engine_cmd.flags import int_between, print_json, print_result
 from engine_cmd.kv_quota import quota_arguments, quota_flag
-from engine_cmd.shards_flags import SHARDS, configuration_json, folder_parser, replicas_option
+from engine_cmd.shards_flags import (
+    REPLICAS,
+    SHARDS,
+    configuration_json,
+    error_json,
+    folder_parser,
+    replicas_option,
+)
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
-    from engine.shards.local_store import StoreProcess
+    from engine.shards.store_process import StoreProcess
+    from engine.shards.store_start import StoreStart
 
 GROUPS_MAX = 100
 """Limit of the groups on one machine."""
@@ -51,41 +59,69 @@ def up(argv: list[str]) -> int:
     health_flags.group_flag(parser)
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)
+    from engine.shards.store_folders import has_cluster, locate_part
+
+    folder = os.path.abspath(flags.dir)
+    store, part = locate_part(folder) or ("", 1)
+    if part != 1:
+        raise UsageError(f"{folder} is a part of the store in {store}: name that folder.")
+    if not store and has_cluster(folder) and not flags.yes:
+        raise RefusedError(REFUSED_AFTERWARDS.format(folder=folder))
+    return _run_store(flags, flags.groups, flags.shards)
+
+
+def up_instead_of_kv(flags: Namespace, options: Sequence[str]) -> int | None:
+    """Start the whole store if `engine kv up` names the folder of a sharded one, with `options` for
+    each part, and return the exit code. Raises RefusedError for a lost folder of a single part."""
+    from engine.shards.store_folders import folder_problem, locate_part
+
+    found = locate_part(flags.dir)
+    if found and found[1] == 1 and not flags.only:
+        return _run_store(flags, None, None, options)
+    if found and (problem := folder_problem(*found)):
+        raise RefusedError(problem)
+    return None
+
+
+def _run_store(
+    flags: Namespace, groups: int | None, shards: int | None, options: Sequence[str] = ()
+) -> int:
+    """Start the store, and supervise it unless it is detached. Returns the exit code, which is not
+    0 if a part is missing."""
+    from engine.kv.store_parts import CONTROLLER
     from engine.runtime.health import Health
     from engine.runtime.stderr_log import log_info
     from engine.runtime.systemd import SystemdNotifier
-    from engine.shards import local_store
+    from engine.shards.local_store import stop_groups_after
+    from engine.shards.store_start import StoreStart
 
-    folder = os.path.abspath(flags.dir)
-    groups = _choose_groups(folder, flags)
-    parent = 0 if flags.detach else os.getpid()
-    paths = {local_store.group_folder(folder, group): flags.replicas for group in groups}
-    options = {
-        local_store.group_folder(folder, group): port_flags(flags, group) for group in groups
-    }
-    paths[local_store.controllers_folder(folder)] = min(flags.replicas, 3)
-    options[local_store.controllers_folder(folder)] = health_flags.flags_of_group(flags, None)
+    def flags_of(part: int) -> list[str]:
+        if part == CONTROLLER:
+            return [*options, *health_flags.flags_of_group(flags, None)]
+        return [*options, *port_flags(flags, part)]
+
+    folder, parent = os.path.abspath(flags.dir), 0 if flags.detach else os.getpid()
+    start = StoreStart(folder, flags.replicas or REPLICAS, flags_of, parent)
     if flags.detach:
         os.environ.pop("NOTIFY_SOCKET", None)  # this process is no service
     health = Health("starting the groups")
     with _TerminationSignals() as signals, SystemdNotifier(health) as systemd:
-        processes = local_store.start_stores(paths, options, parent)
+        configuration = start.run(groups, shards, SHARDS)
         try:
-            configuration = local_store.set_up_sharding(folder, flags.shards, SHARDS)
-            _print_started(flags, folder, configuration, processes)
+            code = _print_started(flags, start, configuration)
             if not flags.detach:
-                health.suspend(f"{len(groups)} groups are up")
+                count = len(start.processes.keys() - {CONTROLLER})
+                health.suspend(f"{count} groups are up" + ("; parts are missing" if code else ""))
                 log_info(f"started: sharded store in {folder}, pid {os.getpid()}")
                 systemd.ready()
-                signals.wait(processes)
+                signals.wait(list(start.processes.values()))
                 systemd.stopping()
                 log_info(f"stopping: sharded store in {folder}")
         finally:
             if not flags.detach:
-                for process in processes:
-                    process.stop()
-                local_store.stop_groups_after(folder, groups[-1])
-    return 0
+                start.stop()
+                stop_groups_after(folder, max(start.processes | start.problems))
+    return code
 
 
 def port_flags(flags: Namespace, group: int) -> list[str]:
@@ -93,27 +129,6 @@ def port_flags(flags: Namespace, group: int) -> list[str]:
     EngineError."""
     ports = [*kv_redis.flags_of_group(flags, group), *health_flags.flags_of_group(flags, group)]
     return ports + quota_arguments(flags)
-
-
-def _choose_groups(folder: str, flags: Namespace) -> list[int]:
-    """Return the numbers of the groups to start. Raises UsageError or RefusedError."""
-    from engine.errors import NotFoundError
-    from engine.shards import local_store
-
-    try:
-        existing = local_store.group_numbers(folder)
-    except NotFoundError:
-        return [*range(1, (flags.groups or 2) + 1)]
-    count = flags.groups or len(existing)
-    if count < len(existing):
-        raise UsageError(
-            f"{folder} has {len(existing)} groups: let one leave with `engine shards leave`."
-        )
-    if not local_store.is_sharded(folder) and not flags.yes:
-        raise RefusedError(REFUSED_AFTERWARDS.format(folder=folder))
-    if not local_store.is_sharded(folder) and local_store.running_groups(folder):
-        local_store.check_release(folder)
-    return [*existing, *range(existing[-1] + 1, existing[-1] + 1 + count - len(existing))]
 
 
 class _TerminationSignals:
@@ -137,30 +152,38 @@ class _TerminationSignals:
 
 
 def _print_started(
-    flags: Namespace,
-    folder: str,
-    configuration: ShardConfiguration,
-    processes: Sequence[StoreProcess],
-) -> None:
-    from engine.shards.local_store import controllers_folder, group_folder
+    flags: Namespace, start: StoreStart, configuration: ShardConfiguration | None
+) -> int:
+    """Print the groups that serve and the parts that do not, and return the exit code."""
+    from engine.runtime.stderr_log import log_line
 
-    names = {group_folder(folder, group): str(group) for group in configuration.groups}
-    names[controllers_folder(folder)] = "controller"
-    stores = {names[process.folder]: process for process in processes if process.folder in names}
-    redis = {name: one.redis_addresses for name, one in stores.items() if one.redis_addresses}
-    health = {name: one.health_addresses for name, one in stores.items() if one.health_addresses}
+    errors = start.errors(configuration)
+    code = max([error.exit_code for error in errors], default=0)
+    for text in (*start.warnings(configuration), *(() if flags.json else errors)):
+        log_line(str(text))
+    stores = {str(part or "controller"): one for part, one in sorted(start.processes.items())}
+    redis, health = [
+        {name: found for name, one in stores.items() if (found := one.addresses(kind))}
+        for kind in ("redis", "health")
+    ]
     if flags.json:
+        result = {"dir": os.path.abspath(flags.dir)}
+        result |= configuration_json(configuration) if configuration else {}
         ports = {key: found for key, found in (("redis", redis), ("health", health)) if found}
-        print_json({"dir": folder, **configuration_json(configuration), **ports})
-        return
-    for group, endpoints in configuration.groups.items():
+        replicas = stores["1"].replicas if "1" in stores else []
+        print_json({**result, **ports, "replicas": replicas, **error_json(errors, code)})
+        return code
+    for group, endpoints in configuration.groups.items() if configuration else ():
+        assert configuration is not None
         count, name = configuration.owners.count(group), str(group)
         suffix = f", Redis clients at {','.join(redis[name])}" if name in redis else ""
         suffix += f", probes at {','.join(health[name])}" if name in health else ""
-        print(f"group {group} with {count} shards at {','.join(endpoints.clients)}{suffix}")
+        if group not in start.problems:
+            print(f"group {group} with {count} shards at {','.join(endpoints.clients)}{suffix}")
     if "controller" in health:
         print(f"controller with probes at {','.join(health['controller'])}")
     print(f"engine shards status --dir {flags.dir}", flush=True)
+    return code
 
 
 def down(argv: list[str]) -> int:

@@ -3,7 +3,7 @@
     DIR/            mode 0700, locked while the cluster is up
       cluster.json  the configuration
       sharded       exists if the store is a part of a sharded one
-      shards/       the other parts, if it is the first group (`engine.shards.local_store`)
+      shards/       the other parts, if it is the first group (`engine.shards.store_folders`)
       1/ 2/ 3/      data folders of the replicas (`engine.storage.member_dir`)
       1.log …       their log files
 
@@ -34,7 +34,6 @@ import json
 import os
 import select
 from collections.abc import Sequence
-from contextlib import suppress
 from time import monotonic
 
 from engine.errors import (
@@ -48,7 +47,7 @@ from engine.errors import (
 from engine.kv.socket_directory import SocketDirectory, create_socket_directory
 from engine.record import Record
 from engine.storage.files import DirectoryLock, write_atomically
-from engine.storage.member_dir import create_member_dir
+from engine.storage.member_dir import create_member_dir, read_member_id
 
 VERSION = 1
 REPLICAS_MAX = 9
@@ -86,6 +85,10 @@ class ReplicaInfo(Record):
     @property
     def admin(self) -> str:
         return f"ipc://{self.sockets}/{self.id}.admin"
+
+    def has_used(self, sockets: str) -> bool:
+        """Return whether this is the current socket folder of the cluster, or a previous one."""
+        return sockets == self.sockets or sockets in self.former
 
 
 def _peer_address(sockets: str, number: int) -> str:
@@ -153,7 +156,7 @@ def load_cluster(folder: str) -> list[ReplicaInfo]:
     Raises NotFoundError, RefusedError or UsageError, and ConnectionFailed if the folder is a copy
     that was never started, since its sockets are still those of the original.
     """
-    replicas, recorded_identity = _read_config(folder)
+    replicas, recorded_identity = read_cluster(folder)
     if recorded_identity is not None and not recorded_identity.matches(folder):
         _is_copy(folder, recorded_identity)
         raise ConnectionFailed(
@@ -163,8 +166,9 @@ def load_cluster(folder: str) -> list[ReplicaInfo]:
     return replicas
 
 
-def _read_config(folder: str) -> tuple[list[ReplicaInfo], DirectoryIdentity | None]:
-    """Read `cluster.json`. Raises NotFoundError, RefusedError or UsageError."""
+def read_cluster(folder: str) -> tuple[list[ReplicaInfo], DirectoryIdentity | None]:
+    """Return the replicas in `cluster.json`, and the identity that it records for its folder.
+    Raises NotFoundError, RefusedError or UsageError."""
     name = os.path.join(folder, "cluster.json")
     try:
         with open(name, "rb") as file:
@@ -220,7 +224,7 @@ def open_or_create(folder: str, replica_count: int) -> tuple[list[ReplicaInfo], 
     The calling process must have locked the cluster's folder. Raises EngineError.
     """
     try:
-        replicas, recorded_identity = _read_config(folder)
+        replicas, recorded_identity = read_cluster(folder)
         is_new = False
     except NotFoundError:
         replicas, recorded_identity, is_new = new_cluster(folder, replica_count), None, True
@@ -265,25 +269,65 @@ def is_marked_as_sharded(folder: str) -> bool:
 def further_groups(folder: str) -> dict[int, str]:
     """Return the folders of the groups after the first, by number, if the store is sharded."""
     shards = os.path.join(folder, "shards")
-    names = os.listdir(shards) if os.path.isdir(shards) else []
+    try:
+        names = os.listdir(shards)
+    except OSError:
+        return {}
     numbers = sorted([int(name) for name in names if name.isdecimal()])
-    return {number: os.path.join(shards, str(number)) for number in numbers}
+    return {number: os.path.join(shards, str(number)) for number in numbers if number > 1}
 
 
 def client_endpoints(folder: str) -> list[str]:
-    """Return the client endpoints of all groups of the store in a folder. Raises EngineError."""
-    replicas = load_cluster(folder)
-    for path in further_groups(folder).values():
-        if is_marked_as_sharded(path):  # until then it would answer as an empty store of its own
-            with suppress(EngineError):  # the other groups know its endpoints
-                replicas += load_cluster(path)
-    return [replica.client for replica in replicas]
+    """Return the client endpoints of all groups of the store in a folder, without those whose
+    folders are lost or foreign. Raises EngineError."""
+    # Until a group is marked, it would answer as an empty store of its own.
+    groups = {n: path for n, path in further_groups(folder).items() if is_marked_as_sharded(path)}
+    if not groups:
+        return [replica.client for replica in load_cluster(folder)]
+    from engine.kv.part_list import read_part_list
+
+    if is_marked_as_sharded(folder):
+        groups = {1: folder, **groups}
+    parts, endpoints, errors = read_part_list(folder).parts, [], []
+    for group, path in groups.items():
+        try:
+            replicas = load_cluster(path)
+        except EngineError as error:  # the other groups know its endpoints
+            errors.append(error)
+            continue
+        if group not in parts or replicas[0].has_used(parts[group].sockets):
+            endpoints += [replica.client for replica in replicas]
+    if not endpoints:
+        reason = f"No group in {folder} has its own folder: see `engine shards status`."
+        raise errors[0] if errors else RefusedError(reason)
+    return endpoints
+
+
+def has_log(replica: ReplicaInfo) -> bool:
+    """Return whether a replica has ever run in its folder."""
+    try:
+        return bool(os.listdir(os.path.join(replica.folder, "log")))
+    except OSError:
+        return False
+
+
+def lost_data(replica: ReplicaInfo) -> str:
+    """Return how a replica of a cluster that has served has lost its data; "" if it has not."""
+    try:
+        if read_member_id(replica.folder) != replica.member:
+            return "its folder has the data of another replica"
+    except NotFoundError:
+        return "its folder is missing or empty"
+    except EngineError:
+        return ""  # the replica reports the problem with its folder
+    is_unused = not replica.founder and os.path.isdir(os.path.join(replica.folder, "log"))
+    return "" if is_unused or has_log(replica) else "its log is missing"
 
 
 def check_copy(folder: str) -> None:
     """Raise RefusedError if a folder has a copy of a cluster that must not be started."""
     if os.path.exists(os.path.join(folder, "cluster.json")):
-        _is_copy(folder, _read_config(folder)[1])
+        _is_copy(folder, read_cluster(folder)[1])
 
 
 def _is_copy(folder: str, recorded_identity: DirectoryIdentity | None) -> bool:

@@ -17,6 +17,7 @@ from engine.kv.store_parts import CONTROLLER as CONTROLLER
 from engine.kv.store_parts import part_name as part_name
 from engine.shards.controller import ShardController
 from engine.shards.group_client import GroupClient
+from engine.shards.group_reports import GroupReport, ask_groups
 from engine.shards.messages import GroupShards
 
 ANSWER_SECONDS = 2.0
@@ -56,6 +57,9 @@ class Deployment(ABC):
         """Forget a group that has left and holds nothing, but keep its number used. Returns a
         sentence about what remains for the operator to do. Raises EngineError."""
 
+    def on_joined(self, group: int) -> None:  # noqa: B027
+        """Note that the controller has taken a group into the configuration."""
+
     def known_problem(self, part: int) -> str:
         """Return a sentence with the reason why a part cannot answer and the remedy, if that is
         known without a request; otherwise ""."""
@@ -81,19 +85,26 @@ class Deployment(ABC):
         result is None for a group that is known to be down."""
         from concurrent.futures import ThreadPoolExecutor
 
-        def ask_group(group: int) -> Answer | None:
-            if self.known_problem(group):
-                return None
+        def ask_group(group: int) -> Answer:
             with self.connect_group(group) as client:
                 return ask(client)
 
         numbers = self.group_numbers() if groups is None else list(groups)
-        with ThreadPoolExecutor(len(numbers) or 1) as threads:
-            return dict(zip(numbers, threads.map(ask_group, numbers), strict=True))
+        asked = [group for group in numbers if not self.known_problem(group)]
+        with ThreadPoolExecutor(len(asked) or 1) as threads:
+            answers = dict(zip(asked, threads.map(ask_group, asked), strict=True))
+        return {group: answers.get(group) for group in numbers}
 
     def group_shards(self, groups: Iterable[int] | None = None) -> dict[int, GroupShards | None]:
         """Return the shards of each group, by default of all; None if no replica answers."""
         return self.ask_groups(GroupClient.shards, groups)
+
+    def group_reports(self, groups: Iterable[int] | None = None) -> dict[int, GroupReport | None]:
+        """Return the report of each group, by default of all; None if no replica answers."""
+        numbers = self.group_numbers() if groups is None else list(groups)
+        asked = {n: self.endpoints(n).clients for n in numbers if not self.known_problem(n)}
+        reports = ask_groups(asked, timeout=ANSWER_SECONDS, **self.connection_options)
+        return {group: reports.get(group) for group in numbers}
 
     def adopted_configuration(self) -> ShardConfiguration | None:
         """Return the newest configuration that a group follows; None if no group answers."""

@@ -1,74 +1,112 @@
-"""Sharded store on this machine: the folders of its groups and of its controller.
+"""Sharded store on this machine (`engine.shards.store_folders`): adding, removing and stopping its
+groups.
 
-    DIR/                group 1: a store of `engine kv up`
-      shards/
-        controllers/    the store of the shard controller
-        2/ 3/ …         the other groups
-
-Each of these folders is a store of its own with its own supervisor. So a store that was not sharded
-becomes one without being moved, and clients keep its name.
+A part goes through the states of `engine.kv.part_list`. Each step can be repeated, so the next
+`engine shards up` continues after a crash.
 """
 
 from __future__ import annotations
 
-import json
-import os
-import sys
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+import select
+from collections.abc import Callable, Sequence
+from operator import not_
+from time import monotonic
 
-from engine.errors import ConnectionFailed, NotFoundError, RefusedError
-from engine.kv.admin.cluster_control import stop_cluster, supervisor_pid
-from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
-from engine.kv.admin.supervisor import replica_environment
-from engine.kv.cluster_config import (
-    check_copy,
-    create_directory,
-    further_groups,
-    is_marked_as_sharded,
-    load_cluster,
-    mark_as_sharded,
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
+from engine.kv.admin.cluster_control import stop_cluster
+from engine.kv.admin.endpoints import POLL_MS, ClusterEndpoints, resolve_cluster
+from engine.kv.cluster_config import has_log, load_cluster, mark_as_sharded
+from engine.kv.part_list import (
+    JOINING,
+    NEW,
+    READY,
+    REMOVED,
+    UNVERIFIED,
+    Part,
+    edit_parts,
+    read_part_list,
 )
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.shards.controller import ShardController
 from engine.shards.deployment import CONTROLLER, Deployment, part_name
-from engine.shards.group_client import GroupClient, enable_sharding
+from engine.shards.group_client import WAIT_SECONDS, GroupClient, enable_sharding
+from engine.shards.store_folders import (
+    controllers_folder,
+    folder_problem,
+    group_folder,
+    group_numbers,
+    is_sharded,
+    list_parts,
+    locate_part,
+    part_folder,
+    record_part,
+    remedy,
+    restart_set_up,
+    verify_parts,
+)
+from engine.shards.store_process import is_running, start_stores
 
-if TYPE_CHECKING:
-    import subprocess
+__all__ = ["controllers_folder", "group_folder", "group_numbers", "is_sharded", "start_stores"]
 
-CONTROLLERS = "controllers"
 STATUS_SECONDS = 10.0
 
 
-def controllers_folder(folder: str) -> str:
-    return os.path.join(folder, "shards", CONTROLLERS)
+class LocalDeployment(Deployment):
+    """Sharded store in a folder of this machine."""
 
+    def __init__(self, folder: str) -> None:
+        super().__init__(folder, {})
 
-def group_folder(folder: str, group: int) -> str:
-    """Return the folder of a group."""
-    return folder if group == 1 else os.path.join(folder, "shards", str(group))
+    def folder_of(self, part: int) -> str:
+        """Return the folder of a group or of the controller."""
+        return part_folder(self.location, part)
 
+    def group_numbers(self) -> list[int]:
+        return group_numbers(self.location)
 
-def group_numbers(folder: str) -> list[int]:
-    """Return the groups that have a folder. Raises NotFoundError if there is none."""
-    if not os.path.exists(os.path.join(folder, "cluster.json")):
-        raise NotFoundError(
-            f"{folder} has no store: create one with `engine shards up --dir {folder}`."
+    def admin(self, part: int) -> ClusterEndpoints:
+        if problem := folder_problem(self.location, part):
+            raise RefusedError(problem)
+        return resolve_cluster(self.folder_of(part))
+
+    def endpoints(self, part: int) -> GroupEndpoints:
+        if problem := folder_problem(self.location, part):
+            raise RefusedError(problem)
+        return endpoints_of(self.folder_of(part))
+
+    def known_problem(self, part: int) -> str:
+        if (problem := folder_problem(self.location, part)) or is_running(self.folder_of(part)):
+            return problem
+        name = part_name(part) if _running_parts(self.location) else "the store"
+        return (
+            f"{name.capitalize()} in {self.location} is down: start it with `engine shards up "
+            f"--dir {self.location}`."
         )
-    return [1, *further_groups(folder)]
 
+    def prepare_group(self, group: int) -> None:
+        if list_parts(self.location)[group].state in (NEW, JOINING):
+            if problem := self.known_problem(group):
+                raise ConnectionFailed(problem)
+            with self.connect_controller() as controller:
+                _prepare_group(self.location, group, len(controller.query().owners))
 
-def whole_store_folder(part: str) -> str | None:
-    """Return the folder of the sharded store of which a folder is a group or the controller."""
-    if not is_marked_as_sharded(part):
-        return None
-    return part if is_sharded(part) else os.path.dirname(os.path.dirname(os.path.abspath(part)))
+    def on_joined(self, group: int) -> None:
+        record_part(self.location, group)
 
-
-def is_sharded(folder: str) -> bool:
-    """Return whether the store in a folder has a shard controller."""
-    return os.path.exists(os.path.join(controllers_folder(folder), "cluster.json"))
+    def remove_group(self, group: int) -> str:
+        path, is_own = self.folder_of(group), not folder_problem(self.location, group)
+        with edit_parts(self.location) as parts:
+            parts[group] = parts.get(group, Part(NEW))._replace(state=REMOVED)
+        if not is_own:
+            return f"Group {group} is removed."
+        if is_running(path):
+            stop_cluster(path)
+        if group > 1:
+            return f"Group {group} is removed and stopped: you may delete {path}."
+        return (
+            f"Group 1 is removed and stopped: you may delete the numbered folders in {path}, but "
+            "`shards` in it has the other groups."
+        )
 
 
 def endpoints_of(folder: str) -> GroupEndpoints:
@@ -78,97 +116,26 @@ def endpoints_of(folder: str) -> GroupEndpoints:
     return GroupEndpoints(clients, tuple([replica.peers for replica in replicas]))
 
 
+def whole_store_folder(part: str) -> str | None:
+    """Return the folder of the sharded store of which a folder is a group or the controller."""
+    found = locate_part(part)
+    return found[0] if found else None
+
+
 # --- processes ------------------------------------------------------------------------------------
 
 
-class StoreProcess:
-    """`engine kv up` for one of the folders, unless the store is up already. With `parent` the
-    store stops when this process exits."""
-
-    def __init__(self, folder: str, replica_count: int, flags: Sequence[str], parent: int) -> None:
-        import subprocess
-
-        self.folder, self._is_detached = folder, not parent
-        self._process: subprocess.Popen[bytes] | None = None
-        self.redis_addresses: list[str] = []
-        """Addresses of the replicas for Redis clients, once the store serves."""
-        self.health_addresses: list[str] = []
-        """Addresses of the replicas for HTTP probes, once the store serves."""
-        create_directory(folder)
-        if supervisor_pid(folder):
-            return
-        command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", "up", "--json"]
-        command += ["--dir", folder, *flags]
-        if not os.path.exists(os.path.join(folder, "cluster.json")):
-            command += ["--replicas", str(replica_count)]
-        command += ["--parent", str(parent)] if parent else ["--detach"]
-        with open(os.path.join(folder, "up.log"), "ab") as log:
-            self._process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env=replica_environment(),
-            )
-
-    def wait_until_serving(self) -> None:
-        """Wait until the store serves. Raises ConnectionFailed with the reason if it does not."""
-        if self._process is None:
-            return
-        assert self._process.stdout is not None
-        line = self._process.stdout.readline()
-        result: dict[str, Any] = json.loads(line) if line.strip() else {}
-        if "replicas" not in result:
-            reason = result.get("error") or f"see {self.folder}/up.log"
-            raise ConnectionFailed(f"The store in {self.folder} did not start: {reason}")
-        replicas = result["replicas"]
-        self.redis_addresses = [replica["redis"] for replica in replicas if "redis" in replica]
-        self.health_addresses = [replica["health"] for replica in replicas if "health" in replica]
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether this process has started the store, and it is down."""
-        return self._process is not None and self._process.poll() is not None
-
-    def stop(self) -> None:
-        """Stop the store if this process has started it."""
-        if self._process is None:
-            return
-        if not self._is_detached:
-            self._process.terminate()
-        self._process.wait()  # a detached store can be stopped once it serves
-        if self._is_detached and supervisor_pid(self.folder):
-            stop_cluster(self.folder)
-
-
-def start_stores(
-    folders: Mapping[str, int], flags: Mapping[str, Sequence[str]] | None = None, parent: int = 0
-) -> list[StoreProcess]:
-    """Start the stores in these folders, with the number of replicas of new ones, and wait until
-    all serve. `flags` has further flags of `engine kv up` by folder. Raises EngineError."""
-    for folder in folders:
-        check_copy(folder)
-    flags = flags or {}
-    processes = [
-        StoreProcess(folder, count, flags.get(folder, ()), parent)
-        for folder, count in folders.items()
-    ]
-    try:
-        for process in processes:
-            process.wait_until_serving()
-    except BaseException:
-        for process in processes:
-            process.stop()
-        raise
-    return processes
+def _running_parts(folder: str) -> dict[int, str]:
+    """Return the folders of the parts that are up, also of removed ones; the controller is last."""
+    paths = {part: part_folder(folder, part) for part in sorted(list_parts(folder), key=not_)}
+    return {part: path for part, path in paths.items() if is_running(path)}
 
 
 def stop_stores(folder: str) -> list[int]:
     """Stop all groups, then the controller. Returns the pids of their supervisors. Raises
     NotFoundError if nothing is up."""
-    folders = [group_folder(folder, group) for group in group_numbers(folder)]
-    running = [path for path in (*folders, controllers_folder(folder)) if os.path.isdir(path)]
-    pids = [stop_cluster(path) for path in running if supervisor_pid(path)]
+    group_numbers(folder)  # raises NotFoundError without a store
+    pids = [stop_cluster(path) for path in _running_parts(folder).values()]
     if not pids:
         raise NotFoundError(f"No store is up in {folder}.")
     return pids
@@ -177,10 +144,15 @@ def stop_stores(folder: str) -> list[int]:
 def stop_groups_after(folder: str, last_group: int) -> None:
     """Stop the groups with higher numbers than `last_group`, which were added to a running
     store."""
-    for group in group_numbers(folder):
-        path = group_folder(folder, group)
-        if group > last_group and supervisor_pid(path):
+    for part, path in _running_parts(folder).items():
+        if part > last_group:
             stop_cluster(path)
+
+
+def check_running(folder: str) -> None:
+    """Raise ConnectionFailed if the shard controller in a folder is down."""
+    if problem := LocalDeployment(folder).known_problem(CONTROLLER):
+        raise ConnectionFailed(problem)
 
 
 def check_release(folder: str) -> None:
@@ -197,119 +169,138 @@ def check_release(folder: str) -> None:
                     )
 
 
-def running_groups(folder: str) -> list[str]:
-    """Return the folders of the groups that are up."""
-    paths = [group_folder(folder, group) for group in group_numbers(folder)]
-    return [path for path in paths if supervisor_pid(path)]
+# --- set-up ---------------------------------------------------------------------------------------
 
 
-def check_running(folder: str) -> None:
-    """Raise ConnectionFailed if the shard controller in a folder is down."""
-    if not supervisor_pid(controllers_folder(folder)):
-        part = "shard controller" if running_groups(folder) else "store"
-        raise ConnectionFailed(
-            f"The {part} in {folder} is down: start it with `engine shards up --dir {folder}`."
+def verify_folders(folder: str) -> None:
+    """Compare unverified folders with the records of the controller, which must be up, and add the
+    groups that only the controller knows to the part list. Raises EngineError."""
+    if list_parts(folder)[CONTROLLER].state in (NEW, JOINING):
+        return
+    with LocalDeployment(folder).connect_controller() as controller:
+        try:
+            newest, known = controller.query(), controller.all_groups()
+        except NotFoundError:
+            is_own = restart_set_up(folder)
+        else:
+            is_own = verify_parts(folder, known, newest.number)
+    if not is_own:
+        raise RefusedError(
+            f"The shard controller in {controllers_folder(folder)} knows none of the groups in "
+            f"{folder}: {remedy(folder, CONTROLLER)}."
         )
 
 
-# --- groups ---------------------------------------------------------------------------------------
+def reserve_group(folder: str, replica_count: int) -> int:
+    """Enter a new group in the part list, and return its number, which was never used before. The
+    controller must be up, unless it is new as well. Raises EngineError."""
+    with edit_parts(folder) as parts:
+        listed = list_parts(folder)
+        group = max(listed) + 1
+        if listed[CONTROLLER].state == READY:
+            with LocalDeployment(folder).connect_controller() as controller:
+                group = controller.next_group_number(at_least=group)
+        parts[group] = Part(NEW, replicas=replica_count)
+    return group
+
+
+def add_group(
+    folder: str, replica_count: int, flags_of: Callable[[int], Sequence[str]] = lambda _: ()
+) -> int:
+    """Start another group, or one whose creation was interrupted, and return its number. `flags_of`
+    returns further flags of `engine kv up` for a number. Raises EngineError."""
+    verify_folders(folder)
+    unfinished = [group for group in unfinished_groups(folder) if not folder_problem(folder, group)]
+    group = unfinished[0] if unfinished else reserve_group(folder, replica_count)
+    path = group_folder(folder, group)
+    start_stores({path: replica_count}, {path: flags_of(group)})
+    return group
+
+
+def unfinished_groups(folder: str) -> list[int]:
+    """Return the groups that were entered in the part list, but may not have joined."""
+    parts = list_parts(folder).items()
+    return [group for group, part in parts if group != CONTROLLER and part.state in (NEW, JOINING)]
+
+
+def has_unverified_parts(folder: str) -> bool:
+    return any(part.state == UNVERIFIED for part in list_parts(folder).values())
 
 
 def set_up_sharding(folder: str, shard_count: int | None, default_count: int) -> ShardConfiguration:
-    """Make the stores in a folder the groups of a sharded store, all of which must be up.
+    """Create the first configuration unless there is one, and let the new groups join that are up.
 
-    Steps that were done before are left out, so it can be repeated after a failure. Without
-    `shard_count`, the number of shards is that of the store, or `default_count` if it is new.
-    Returns the newest configuration. Raises EngineError.
+    Without `shard_count`, the number of shards is that of the store, or `default_count` if it is
+    new. Returns the newest configuration. Raises EngineError.
     """
+    store = LocalDeployment(folder)
+    if list_parts(folder)[CONTROLLER].state != READY:
+        _create_configuration(folder, shard_count or read_part_list(folder).shards or default_count)
+    with store.connect_controller() as controller:
+        count = len(controller.query().owners)
+        if shard_count not in (None, count):
+            raise RefusedError(
+                f"The store has {count:,} shards already, and their number cannot be changed."
+            )
+        for group in unfinished_groups(folder):
+            if not store.known_problem(group):
+                _prepare_group(folder, group, count)
+                controller.join({group: store.endpoints(group)})
+                record_part(folder, group)
+    return publish_endpoints(folder)
+
+
+def _create_configuration(folder: str, shard_count: int) -> None:
+    """Write configuration 0, in which group 1 has all shards."""
+    with edit_parts(folder) as parts:
+        parts |= list_parts(folder)  # once a part is marked, unlisted ones no longer count as new
+    for part in (CONTROLLER, 1):
+        _record_new_folder(folder, part)
     mark_as_sharded(controllers_folder(folder))
     controllers = endpoints_of(controllers_folder(folder))
     with ShardController(controllers.clients) as controller:
-        first = {1: endpoints_of(folder)}
-        if shard_count is None:
-            shard_count = _count_shards(controller) or default_count
-        configuration = controller.create(shard_count, controllers.peers, first)
-        count = len(configuration.owners)
-        for group in group_numbers(folder):
-            path = group_folder(folder, group)
-            if not is_marked_as_sharded(path):
-                store, holds_all = resolve_cluster(path), group == 1
-                enable_sharding(store, group, count, controllers.peers, holds_all=holds_all)
-                controller.join({group: endpoints_of(path)})
-                mark_as_sharded(path)
-    return publish_endpoints(folder)
+        controller.create(shard_count, controllers.peers, {1: endpoints_of(folder)})
+    record_part(folder, CONTROLLER)
+
+
+def _prepare_group(folder: str, group: int, shard_count: int) -> None:
+    """Make the store in the folder of a new group that group."""
+    path, controllers = group_folder(folder, group), endpoints_of(controllers_folder(folder)).peers
+    _record_new_folder(folder, group)
+    if group == 1:
+        check_release(path)
+    enable_sharding(resolve_cluster(path), group, shard_count, controllers, holds_all=group == 1)
+    mark_as_sharded(path)
+
+
+def _record_new_folder(folder: str, part: int) -> None:
+    """Record the folder of a new part once all its replicas have run, since from then on an empty
+    log counts as lost. An interrupted command may have left it while it was starting."""
+    path, deadline = part_folder(folder, part), monotonic() + WAIT_SECONDS
+    while list_parts(folder)[part].state == NEW:
+        try:
+            if all(map(has_log, load_cluster(path))) or monotonic() > deadline:
+                record_part(folder, part, JOINING)
+                break
+        except EngineError:
+            if monotonic() > deadline:
+                raise
+        select.poll().poll(POLL_MS)
 
 
 def publish_endpoints(folder: str) -> ShardConfiguration:
     """Write the current endpoints of all replicas to the configuration, and return it once the
     groups that have a leader follow it. Raises EngineError."""
-    groups = {group: endpoints_of(group_folder(folder, group)) for group in group_numbers(folder)}
-    controllers = endpoints_of(controllers_folder(folder))
-    with ShardController(controllers.clients) as controller:
-        configuration = controller.set_endpoints(groups, controllers.peers)
-    for path in running_groups(folder):
-        with GroupClient(endpoints_of(path).clients) as client:
-            client.wait_for_configuration(configuration.number)
-    return configuration
-
-
-def _count_shards(controller: ShardController) -> int:
-    """Return the number of shards, or 0 if the store is new."""
-    try:
-        return len(controller.query().owners)
-    except NotFoundError:
-        return 0
-
-
-def add_group(folder: str, replica_count: int, flags: Sequence[str] = ()) -> int:
-    """Create another group in a folder, start it, and return its number. It owns no shards until it
-    joins. Raises EngineError."""
-    if not is_sharded(folder):
-        raise RefusedError(f"{folder} is not sharded yet: use `engine shards up --groups 2`.")
-    check_running(folder)
-    group = group_numbers(folder)[-1] + 1
-    path = group_folder(folder, group)
-    start_stores({path: replica_count}, {path: flags})
-    controllers = endpoints_of(controllers_folder(folder))
-    with ShardController(controllers.clients) as controller:
-        count = len(controller.query().owners)
-    enable_sharding(resolve_cluster(path), group, count, controllers.peers)
-    mark_as_sharded(path)
-    return group
-
-
-class LocalDeployment(Deployment):
-    """Sharded store in a folder of this machine."""
-
-    def __init__(self, folder: str) -> None:
-        super().__init__(folder, {})
-
-    def folder_of(self, part: int) -> str:
-        """Return the folder of a group or of the controller."""
-        if part == CONTROLLER:
-            return controllers_folder(self.location)
-        return group_folder(self.location, part)
-
-    def group_numbers(self) -> list[int]:
-        return group_numbers(self.location)
-
-    def admin(self, part: int) -> ClusterEndpoints:
-        return resolve_cluster(self.folder_of(part))
-
-    def endpoints(self, part: int) -> GroupEndpoints:
-        return endpoints_of(self.folder_of(part))
-
-    def known_problem(self, part: int) -> str:
-        if supervisor_pid(self.folder_of(part)):
-            return ""
-        name = part_name(part) if running_groups(self.location) else "the store"
-        return (
-            f"{name.capitalize()} in {self.location} is down: start it with `engine shards up "
-            f"--dir {self.location}`."
-        )
-
-    def prepare_group(self, group: int) -> None:
-        """Do nothing: `add_group` has prepared the group."""
-
-    def remove_group(self, group: int) -> str:
-        raise RefusedError(f"Group {group} cannot be removed from a folder.")
+    store = LocalDeployment(folder)
+    verify_folders(folder)
+    intact = [group for group in group_numbers(folder) if group not in unfinished_groups(folder)]
+    groups = {n: store.endpoints(n) for n in intact if not folder_problem(folder, n)}
+    controllers = store.endpoints(CONTROLLER).peers
+    with store.connect_controller() as controller:
+        newest = controller.set_endpoints(groups, controllers)
+    # A group that was down while the controller was rebuilt does not know where it is.
+    for group, adopted in store.ask_groups(GroupClient.configuration, groups).items():
+        if adopted is not None and not set(adopted.controllers) & set(controllers):
+            enable_sharding(store.admin(group), group, len(newest.owners), controllers)
+    store.ask_groups(lambda client: client.wait_for_configuration(newest.number), groups)
+    return newest

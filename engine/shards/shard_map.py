@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from engine.kv.sharding import NO_GROUP, ShardConfiguration, slots_of
 from engine.record import Record
@@ -15,9 +15,9 @@ class ShardPlace(Record):
     """Place of a shard. `owner` is its group by the configuration, and `holder` the one that serves
     it, or hands it over to the owner at this moment; `NO_GROUP` if there is none.
 
-    `state` is "serving", "moving" (to the owner), "unreachable" (it is not served, and the owner
-    does not answer) or "unassigned". While a shard moves, `copied` is the size of the part that the
-    owner has.
+    `state` is "serving", "moving" (to the owner), "unreachable" (it is not served, and its owner
+    or its holder does not answer) or "unassigned". While a shard moves, `copied` is the size of
+    the part that the owner has.
     """
 
     shard: int
@@ -58,7 +58,21 @@ def _locate(
             yield place._replace(state=SERVING)
         elif "serving" not in copies and owner != NO_GROUP and groups.get(owner) is None:
             yield place._replace(state=UNREACHABLE, holder=NO_GROUP)
+        elif owner != NO_GROUP and place.holder == NO_GROUP and None in groups.values():
+            yield place._replace(state=UNREACHABLE)
         elif copies:
             yield place._replace(copied=copies["arriving"][1].size if "arriving" in copies else 0)
         else:
             yield place._replace(state=UNASSIGNED)
+
+
+def format_shards(shards: Iterable[int]) -> str:
+    """Return shards as ranges: "shards 0-3, 7", "shard 5" or "no shards"."""
+    parts: list[list[int]] = []
+    for shard in (numbers := sorted(shards)):
+        if parts and shard == parts[-1][1] + 1:
+            parts[-1][1] = shard
+        else:
+            parts.append([shard, shard])
+    texts = [f"{first}-{last}" if first < last else str(first) for first, last in parts]
+    return f"shard{'s' * (len(numbers) > 1)} {', '.join(texts)}" if texts else "no shards"

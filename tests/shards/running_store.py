@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
-from support import engine, eventually
+import pytest
+from support import CommandResult, engine, eventually
 
 from engine.errors import EngineError
 from engine.shards.controller import ShardController
@@ -17,6 +20,7 @@ from engine.shards.local_store import (
     group_folder,
     stop_stores,
 )
+from engine_cmd import main as program
 
 
 def start(folder: Path, *flags: str) -> None:
@@ -53,3 +57,30 @@ def move_shard(folder: str, shard: int, group: int) -> None:
             return any(one.shard == shard and one.state == "serving" for one in found)
 
         eventually(is_served, description=f"group {group} to serve shard {shard}")
+
+
+class Commands:
+    """Runs `engine shards …` for the store in this process."""
+
+    def __init__(self, folder: str, capsys: pytest.CaptureFixture[str]) -> None:
+        self.folder, self._capsys = folder, capsys
+
+    def run(self, *words: str) -> CommandResult:
+        self._capsys.readouterr()
+        code = program.main(["shards", *words, "--dir", self.folder])
+        return CommandResult(code, *self._capsys.readouterr())
+
+    def json(self, *words: str) -> Any:
+        """Run a command that succeeds, and return its JSON output."""
+        ran = self.run(*words, "--json")
+        assert ran.code == 0, ran.out
+        return json.loads(ran.out)
+
+    def wait_until_settled(self) -> list[dict[str, Any]]:
+        """Wait until each group serves its shards, and return the rows of `status`."""
+
+        def settled() -> list[dict[str, Any]]:
+            rows: list[dict[str, Any]] = self.json("status")["shards"]
+            return rows if {row["state"] for row in rows} == {"serving"} else []
+
+        return eventually(settled, description="shards to move")

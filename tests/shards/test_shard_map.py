@@ -25,7 +25,7 @@ def answer(group: int, state: str = "", size: int = 0) -> GroupShards:
         (2, answer(1, "frozen", 90), answer(2, "arriving", 80), 1, "moving", 90, 80),
         (2, answer(1, "frozen", 90), answer(2, "serving", 95), 2, "serving", 95, None),
         (2, answer(1, "serving", 90), None, 1, "moving", 90, 0),
-        (2, None, answer(2, "arriving", 30), 0, "moving", None, 30),
+        (2, None, answer(2, "arriving", 30), 0, "unreachable", None, None),
         (2, answer(1), None, 0, "unreachable", None, None),
         (2, answer(1, "frozen", 90), None, 0, "unreachable", 90, None),
         (0, answer(1, "serving", 90), answer(2), 1, "serving", 90, None),

@@ -3,17 +3,16 @@ again. One store with one replica in each group serves all tests."""
 
 from __future__ import annotations
 
-import json
 import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 from harness import programs
-from shards.running_store import start
+from shards.running_store import Commands, start
 from support import CommandResult, engine, eventually, scaled_timeout
 
 from engine.errors import EngineError
@@ -94,33 +93,6 @@ def store(grown_store: GrownStore) -> str:
     if not supervisor_pid(grown_store.folder):
         start(Path(grown_store.folder))
     return grown_store.folder
-
-
-class Commands:
-    """Runs `engine shards …` for the store in this process."""
-
-    def __init__(self, folder: str, capsys: pytest.CaptureFixture[str]) -> None:
-        self.folder, self._capsys = folder, capsys
-
-    def run(self, *words: str) -> CommandResult:
-        self._capsys.readouterr()
-        code = program.main(["shards", *words, "--dir", self.folder])
-        return CommandResult(code, *self._capsys.readouterr())
-
-    def json(self, *words: str) -> Any:
-        """Run a command that succeeds, and return its JSON output."""
-        ran = self.run(*words, "--json")
-        assert ran.code == 0, ran.out
-        return json.loads(ran.out)
-
-    def wait_until_settled(self) -> list[dict[str, Any]]:
-        """Wait until each group serves its shards, and return the rows of `status`."""
-
-        def settled() -> list[dict[str, Any]]:
-            rows: list[dict[str, Any]] = self.json("status")["shards"]
-            return rows if {row["state"] for row in rows} == {"serving"} else []
-
-        return eventually(settled, description="shards to move")
 
 
 @pytest.fixture
@@ -215,6 +187,11 @@ def test_group_joins_leaves_and_stops(grown_store: GrownStore, commands: Command
         ("move x 1", 2, "argument SHARD: invalid int value: 'x'"),
         ("leave 77", 3, "Group 77 does not exist; the groups are "),
         ("leave 1 2", 2, "At least one group must stay: it holds all keys."),
+        ("query 99", 3, "The store has no configuration 99; the newest is "),
+        ("remove 77", 3, "Group 77 does not exist; the groups are "),
+        ("remove 1", 6, "Group 1 has not left: run `engine shards leave 1 --wait`."),
+        ("cancel 8", 2, "The shards are 0 to 7, not 8."),
+        ("rebalance --dry-run --wait", 2, "--dry-run moves nothing that --wait could follow"),
         ("join 77", 2, "There is no group 77: `engine shards join` creates one."),
         ("up --detach --groups 1", 2, "groups: let one leave with `engine shards leave`."),
         ("up --groups -1", 2, "argument --groups: '-1' is not a number from 1 to 100"),

@@ -11,7 +11,7 @@ import select
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from time import monotonic
 from typing import IO, TYPE_CHECKING
 
@@ -21,14 +21,18 @@ from engine.kv.cluster_config import (
     ReplicaInfo,
     address_overrides,
     create_directory,
+    is_marked_as_sharded,
     load_cluster,
     lock_directory,
+    lost_data,
     open_or_create,
 )
+from engine.kv.format_level import FIRST_LEVEL
 from engine.runtime.interpreter import pidfd_open
 from engine.runtime.stderr_log import log_error, log_info, log_warning
 from engine.runtime.systemd import without_systemd
 from engine.storage.files import is_disk_full
+from engine.storage.member_dir import MemberDirectory
 
 if TYPE_CHECKING:
     import subprocess
@@ -271,6 +275,8 @@ class ReplicaSupervisor(ChildSupervisor):
         import subprocess
 
         replica = next(replica for replica in self.replicas if replica.id == number)
+        if is_marked_as_sharded("."):
+            _guard_data(replica._replace(folder=str(number)))
         self.reserve_ports(replica)
         self._sockets.ensure_exists()
         command = self._command(replica, self._path)
@@ -302,6 +308,20 @@ class ReplicaSupervisor(ChildSupervisor):
         if replica.id in self.health_addresses:
             command += ["--health", self.health_addresses[replica.id]]
         return command
+
+
+def _guard_data(replica: ReplicaInfo) -> None:
+    """Check the data of a replica of a sharded store, and keep earlier releases from opening it.
+
+    Raises RefusedError if it is lost: the replica would begin as an empty store, or as one of
+    another group. Release 0.1 would serve it as a plain store until the format level has risen,
+    which takes all replicas.
+    """
+    if loss := lost_data(replica):
+        raise RefusedError(f"{loss}: put it back, or use `engine kv member replace {replica.id}`.")
+    with suppress(EngineError, OSError), closing(MemberDirectory(replica.folder)) as data:
+        if data.version == FIRST_LEVEL:  # the replica itself reports problems with its folder
+            data.raise_version(FIRST_LEVEL + 1)
 
 
 def replica_environment() -> dict[str, str]:

@@ -1,0 +1,263 @@
+"""Folders of a sharded store on this machine, and the checks that each is the right one.
+
+    DIR/                group 1: a store of `engine kv up`
+      shards/
+        parts.json      the part list (`engine.kv.part_list`)
+        controllers/    the store of the shard controller
+        2/ 3/ …         the other groups
+
+Each of these folders is a store of its own with its own supervisor. So a store that was not sharded
+becomes one without being moved, and clients keep its name.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+
+from engine.errors import EngineError, NotFoundError
+from engine.kv.cluster_config import (
+    DirectoryIdentity,
+    ReplicaInfo,
+    check_copy,
+    further_groups,
+    has_log,
+    is_marked_as_sharded,
+    lost_data,
+    read_cluster,
+)
+from engine.kv.part_list import (
+    JOINING,
+    NEW,
+    READY,
+    REMOVED,
+    UNVERIFIED,
+    Part,
+    edit_parts,
+    part_list_path,
+    read_part_list,
+)
+from engine.kv.sharding import GroupEndpoints
+from engine.kv.store_parts import CONTROLLER, part_name
+
+CONTROLLERS = "controllers"
+
+
+def controllers_folder(folder: str) -> str:
+    return os.path.join(folder, "shards", CONTROLLERS)
+
+
+def group_folder(folder: str, group: int) -> str:
+    """Return the folder of a group."""
+    return folder if group == 1 else os.path.join(folder, "shards", str(group))
+
+
+def part_folder(folder: str, part: int) -> str:
+    """Return the folder of a group or of the controller."""
+    return controllers_folder(folder) if part == CONTROLLER else group_folder(folder, part)
+
+
+def has_cluster(path: str) -> bool:
+    return os.path.exists(os.path.join(path, "cluster.json"))
+
+
+def locate_part(path: str) -> tuple[str, int] | None:
+    """Return the folder of the sharded store of which a path is a part, and the number of the part.
+    Any of the store's folders may be empty."""
+    parent, name = os.path.split(os.path.abspath(path))
+    store, shards = os.path.split(parent)
+    is_part_name = name == CONTROLLERS or (name.isdecimal() and int(name) > 1)
+    if shards == "shards" and is_part_name and _has_parts(store):
+        return store, CONTROLLER if name == CONTROLLERS else int(name)
+    return (path, 1) if _has_parts(path) else None
+
+
+def _has_parts(folder: str) -> bool:
+    """Return whether any trace of a sharded store is in a folder."""
+    return not is_partly_restored(folder) and (
+        os.path.exists(part_list_path(folder))
+        or has_cluster(controllers_folder(folder))
+        or _has_marked_group(folder)
+    )
+
+
+def _has_marked_group(folder: str) -> bool:
+    # A folder with parts of its own is another store, which happens to be named like a group.
+    return is_marked_as_sharded(folder) or any(
+        is_marked_as_sharded(path) and not os.path.isdir(os.path.join(path, "shards"))
+        for path in further_groups(folder).values()
+    )
+
+
+def is_sharded(folder: str) -> bool:
+    """Return whether a folder is that of a whole sharded store."""
+    return locate_part(folder) == (folder, 1)
+
+
+def is_partly_restored(folder: str) -> bool:
+    """Return whether group 1 was never started and lacks the file that a restore writes last."""
+    if has_cluster(folder) or not is_marked_as_sharded(folder):
+        return False
+    has_run = any(name.endswith(".log") for name in os.listdir(folder))
+    return not has_run and not os.path.exists(part_list_path(folder))
+
+
+def list_parts(folder: str) -> dict[int, Part]:
+    """Return the parts of a sharded store by ascending number, with those that have a folder but
+    are missing from the part list. Raises EngineError."""
+    has_served = _has_marked_group(folder) or is_marked_as_sharded(controllers_folder(folder))
+    unlisted = Part(UNVERIFIED if has_served else NEW)
+    found = dict.fromkeys((CONTROLLER, 1, *further_groups(folder)), unlisted)
+    return dict(sorted((found | read_part_list(folder).parts).items()))
+
+
+def group_numbers(folder: str) -> list[int]:
+    """Return the groups that were not removed. Raises NotFoundError if there is no store."""
+    if is_sharded(folder):
+        parts = list_parts(folder).items()
+        return [number for number, part in parts if number != CONTROLLER and part.state != REMOVED]
+    if not has_cluster(folder):
+        raise NotFoundError(
+            f"{folder} has no store: create one with `engine shards up --dir {folder}`."
+        )
+    return [1]
+
+
+def record_part(folder: str, part: int, state: str = READY) -> None:
+    """Record that the present folder of a part is the right one, so that any other is refused.
+    Raises EngineError."""
+    sockets = read_cluster(part_folder(folder, part))[0][0].sockets
+    with edit_parts(folder) as parts:
+        parts[part] = Part(state, sockets)
+
+
+# --- checks ---------------------------------------------------------------------------------------
+
+
+def folder_problem(folder: str, part: int) -> str:
+    """Return why the folder of a part must not be started, and the remedy; "" if it is intact.
+    Raises EngineError if the part list is damaged."""
+    path, parts = part_folder(folder, part), list_parts(folder)
+    parts.setdefault(part, Part(UNVERIFIED))
+    if parts[part].state == REMOVED:
+        return f"Group {part} was removed from {folder}: `engine shards join` creates a new group."
+    try:
+        fault = _find_fault(folder, part, parts)
+        if not fault:
+            check_copy(path)
+            return ""
+    except EngineError as error:
+        return str(error)
+    return f"The folder of {part_name(part)}, {path}, {fault}: {remedy(folder, part)}."
+
+
+def remedy(folder: str, part: int) -> str:
+    """Return what an operator can do about the lost folder of a part."""
+    if part == CONTROLLER:
+        return f"put the right one back, or run `engine shards rebuild-controller --dir {folder}`"
+    return (
+        f"put the right one back, or run `engine shards restore FILE --group {part} --dir "
+        f"{folder}`; if the group holds no shards, run `engine shards remove {part} --dir {folder}`"
+    )
+
+
+def _find_fault(folder: str, part: int, parts: Mapping[int, Part]) -> str:
+    """Return what is wrong with the folder of a part, as the predicate of a sentence."""
+    path, (state, sockets, _) = part_folder(folder, part), parts[part]
+    is_marked = is_marked_as_sharded(path)
+    if state == NEW:
+        return "has a part of another store" if is_marked else ""
+    if not os.path.isdir(path):
+        return "is missing"
+    if not has_cluster(path):
+        return "has no cluster.json" if _has_files(path) else "is empty"
+    replicas, home = read_cluster(path)
+    if sockets and not replicas[0].has_used(sockets):
+        owners = [number for number, other in parts.items() if replicas[0].has_used(other.sockets)]
+        return f"has the data of {part_name(owners[0]) if owners else 'another store'}"
+    if not sockets and part != 1 and (former := _former_part(home)) not in (None, part):
+        return f"has the data of {part_name(former)}"
+    if not is_marked and state != JOINING:
+        return "has a store that is not sharded"
+    lost = [replica for replica in replicas if lost_data(replica)]
+    if not any(map(has_log, replicas)):
+        return "has lost the data of all replicas"
+    if 2 * len(lost) >= len(replicas):
+        return f"has lost the data of {len(lost)} of {len(replicas)} replicas"
+    return ""
+
+
+def _has_files(path: str) -> bool:
+    """Return whether a folder has more than a new volume and a refused start leave in it."""
+    try:
+        return bool(set(os.listdir(path)) - {"shards", "lock", "up.log", "lost+found"})
+    except OSError:
+        return True
+
+
+def _former_part(home: DirectoryIdentity | None) -> int | None:
+    """Return the part whose place a folder had at its last start, unless that was group 1."""
+    parent, name = os.path.split(home.path if home else "")
+    if os.path.basename(parent) != "shards":
+        return None
+    return int(name) if name.isdecimal() else {CONTROLLERS: CONTROLLER}.get(name)
+
+
+# --- unverified folders ---------------------------------------------------------------------------
+
+
+def restart_set_up(folder: str) -> bool:
+    """Record all parts of a store whose controller has no configuration as new, unless one of them
+    is a group already. Returns whether it did."""
+    if _has_marked_group(folder):
+        return False
+    with edit_parts(folder) as parts:
+        parts |= dict.fromkeys(list_parts(folder), Part(NEW))
+    record_part(folder, CONTROLLER, JOINING)
+    return True
+
+
+def verify_parts(folder: str, known: Mapping[int, GroupEndpoints], configuration: int) -> bool:
+    """Complete the part list from the records of the controller: all groups that it has ever known,
+    and the number of its newest configuration. Returns False, and changes nothing, if the
+    controller is unverified and knows none of the groups in the folder."""
+    listed = list_parts(folder)
+    sockets = {group: _socket_folder(endpoints) for group, endpoints in known.items()}
+    present = {group: _first_replica(group_folder(folder, group)) for group in listed if group}
+    marked = [one for n, one in present.items() if is_marked_as_sharded(group_folder(folder, n))]
+    if listed[CONTROLLER].state == UNVERIFIED:
+        if any(marked) and not any(
+            one.has_used(name) for one in marked if one for name in sockets.values()
+        ):
+            return False
+        record_part(folder, CONTROLLER)
+    with edit_parts(folder) as parts:
+        for group in (present.keys() | known.keys()) - parts.keys():
+            path, replica = group_folder(folder, group), present.get(group)
+            is_marked = is_marked_as_sharded(path)
+            if group in known:
+                # Release 0.2 marked a group after it had joined.
+                is_own = replica is not None and replica.has_used(sockets[group])
+                is_joining = is_own and not is_marked and (group > 1 or configuration == 0)
+                parts[group] = Part(JOINING if is_joining else READY, sockets[group])
+            elif replica and is_marked and _was_started_here(path):
+                parts[group] = Part(READY, replica.sockets)
+            else:
+                parts[group] = Part(NEW)
+    return True
+
+
+def _socket_folder(endpoints: GroupEndpoints) -> str:
+    return os.path.dirname(endpoints.clients[0].removeprefix("ipc://"))
+
+
+def _first_replica(path: str) -> ReplicaInfo | None:
+    with suppress(EngineError):  # `folder_problem` reports it
+        return read_cluster(path)[0][0]
+    return None
+
+
+def _was_started_here(path: str) -> bool:
+    home = read_cluster(path)[1]
+    return home is not None and home.path == os.path.abspath(path)
