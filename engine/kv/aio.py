@@ -19,6 +19,7 @@ from engine.kv.client import operations, reads
 from engine.kv.client.connection import ConnectionSettings, import_transport
 from engine.kv.client.connection_aio import LoopConnections, wake
 from engine.kv.client.deletes import RangeDeletion
+from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
 from engine.kv.client.reads import RangeOptions
 from engine.kv.client.store import resolve_store
@@ -42,7 +43,7 @@ class AsyncStore:
         via: Mapping[str, str] | None = None,
     ) -> None:
         endpoints, token = resolve_store(cluster, token)
-        settings = ConnectionSettings(endpoints, token, dict(via or {}))
+        settings = ConnectionSettings(endpoints, token, dict(via or {}), KnownStore())
         import_transport(settings)
         self._connections = LoopConnections(settings)
         self._timeout_ns = None if timeout is None else int(timeout * SECOND)

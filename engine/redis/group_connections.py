@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import zmq
 
 from engine.errors import EngineError
-from engine.kv.messages import GetTime
+from engine.kv.messages import GetGroups, GetTime
 from engine.replica.client import LeaderCache
 from engine.sansio import Event, LinkChanged, Nanos, earliest
 from engine.wire.endpoint import ReconnectingDialer
@@ -26,6 +26,8 @@ class GroupConnections:
         self._replica, self._token = replica, token
         self.groups: dict[int, LeaderCache] = {}
         self.connected = {replica.clients}
+        self.store = ""
+        """Identity of the store, once it is known."""
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._dialers: dict[str, ReconnectingDialer] = {}
 
@@ -42,6 +44,12 @@ class GroupConnections:
             self._disconnect(server)
         for server in wanted - self._dialers.keys():
             self._connect(server)
+
+    def expect_store(self, store: str) -> None:
+        """Name the store on all connections, so that a group of another one serves no request."""
+        self.store = store
+        for server in self.connected:
+            self.send(server, GetGroups(store))
 
     def _connect(self, server: str) -> None:
         try:
@@ -79,6 +87,7 @@ class GroupConnections:
                 server = event.link.principal
                 if event.up:
                     self.connected.add(server)
+                    self.send(server, GetGroups(self.store))
                     self.send(server, GetTime(0))  # the response shows the member's ID
                 else:
                     self.connected.discard(server)

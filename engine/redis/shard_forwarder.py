@@ -23,6 +23,7 @@ from engine.kv.messages import (
     ClientResponse,
     Configuration,
     GetConfiguration,
+    Groups,
     Time,
     WrongShard,
 )
@@ -46,6 +47,7 @@ REFUSAL_BACKOFF: Nanos = SECOND // 500
 """Delay after a second refusal in a row, which doubles with each further one: the shard is
 moving."""
 DOUBLINGS_MAX = 4
+_KNOWN_KINDS = ClientResponse, Rejected, WrongShard, Time, Configuration, Groups
 
 
 class ShardQueue:
@@ -56,6 +58,8 @@ class ShardQueue:
         self.buffer, self.frame_count = new_request_buffer(), 0
         self.refusals = 0
         """Refusals since the last response."""
+        self.attempts = 0
+        """Number of times that another group was tried because one could not answer."""
         self.sessions_valid_until: Nanos = 0
         """Time until which new sessions can begin with the known replicated time of the shard."""
         self.postponed_writes: list[tuple[Any, list[bytes]]] = []
@@ -73,6 +77,8 @@ class ShardFrame(InFlightFrame):
     def __init__(self, queue: ShardQueue, batch: CommandBatch, now: Nanos) -> None:
         super().__init__(batch, now)
         queue.frame_count += 1
+        self.group = queue.group
+        """Group to which the frame was last sent."""
         self.queue, self.number = queue, number_for(queue.frame_count, queue.shard)
         frame, begin = self.frame, 4 if self.frame[0] == 0xDC else 2  # behind the array's header
         self.frame = frame[:begin] + self.number.to_bytes(8, "big") + frame[begin + 8 :]
@@ -149,6 +155,19 @@ class ShardForwarder:
             return state.group
         return state.likely_holder(shard) or state.configuration.owners[shard]
 
+    def _try_other_group(self, frame: ShardFrame) -> None:
+        """Turn to the next group that may hold the shard of a frame that a group could not answer:
+        an earlier owner serves it until the new one has taken it over."""
+        state, queue = self._state, frame.queue
+        if frame.group != queue.group:
+            return  # another frame has failed first
+        others = [group for group in state.owner_history[queue.shard] if group != state.group]
+        queue.attempts += 1
+        if queue.shard in state.serving or not others:
+            queue.group = self._probable_group(queue.shard)
+        else:
+            queue.group = others[queue.attempts % len(others)]
+
     # --- timing -----------------------------------------------------------------------------------
 
     @property
@@ -170,7 +189,7 @@ class ShardForwarder:
             elif now >= frame.retry_at:
                 if frame.target != NO_NODE:  # it did not respond
                     self._connections.follow_redirect(str(frame.target), NO_NODE)
-                    frame.queue.group = self._probable_group(frame.queue.shard)
+                    self._try_other_group(frame)
                 self._send(frame, now)
             self._check_at = min(self._check_at, frame.deadline, frame.retry_at)
 
@@ -178,6 +197,8 @@ class ShardForwarder:
 
     def send_due(self, now: Nanos) -> list[bytes]:
         """Send what is due. Returns the frames for this replica's own request handler."""
+        if (registry := self._state.registry) is not None and not self._connections.store:
+            self._connections.expect_store(registry.store)
         if self._state.configuration.number != self._configuration:
             self._configuration = self._state.configuration.number
             endpoints = self._state.endpoints
@@ -197,12 +218,13 @@ class ShardForwarder:
         return local_frames
 
     def _send(self, frame: ShardFrame, now: Nanos) -> None:
-        server = self._connections.leader_of(frame.queue.group, self._state.group)
+        frame.group = frame.queue.group
+        server = self._connections.leader_of(frame.group, self._state.group)
         mode = frame.batch.mode
         if server == self._replica.clients:
             self._local_frames.append(msgpack.packb((mode, frame.frame)))
         elif not self._connections.send(server, ClientRequest(mode, frame.frame)):
-            frame.queue.group = self._probable_group(frame.queue.shard)
+            self._try_other_group(frame)
             self._retry(frame, now + NO_LEADER_BACKOFF)
             return
         self.counts["frames"] += 1
@@ -244,6 +266,8 @@ class ShardForwarder:
             for frame in self._rejected_frames(message.numbers):
                 frame.unrejected_sends -= not message.unknown
                 if frame.target == server:
+                    if message.leader == NO_NODE:
+                        self._try_other_group(frame)
                     self._retry(frame, now if leader_known else now + NO_LEADER_BACKOFF)
         elif kind is WrongShard:
             self._on_wrong_shard(server, message, now)
@@ -254,9 +278,7 @@ class ShardForwarder:
             if configuration is not None and configuration.number > self._configuration:
                 groups = configuration.groups
                 self._connections.update({group: one.clients for group, one in groups.items()})
-        else:
-            return False
-        return True
+        return kind in _KNOWN_KINDS
 
     def _rejected_frames(self, numbers: Iterable[int]) -> list[ShardFrame]:
         return [self._in_flight[number] for number in numbers if number in self._in_flight]
@@ -267,7 +289,10 @@ class ShardForwarder:
         delays = {queue: queue.backoff() for queue in {frame.queue for frame in frames}}
         for frame in frames:
             frame.unrejected_sends -= 1
-            frame.queue.group = message.holder or self._probable_group(frame.queue.shard)
+            if message.holder:
+                frame.queue.group = message.holder
+            else:
+                self._try_other_group(frame)
             if frame.target == server:
                 self._retry(frame, now + delays[frame.queue])
         if message.holder not in self._connections.groups:
@@ -283,5 +308,5 @@ class ShardForwarder:
         except ValueError:
             return  # from an incompatible version: the frame is sent again
         del self._in_flight[frame.number]
-        frame.queue.refusals = 0
+        frame.queue.refusals, frame.queue.group = 0, frame.group
         self._on_done(owners, calls, truncated, b"")

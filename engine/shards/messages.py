@@ -171,7 +171,7 @@ class GetGroupDetails(Record):
     number: int
 
 
-@register_message(230)
+@register_message(225)
 class GroupDetails(Record):
     """Response with fields of `GroupState`. `refusal` is the reason why the group does not follow
     the controller, or ""; in most cases only the leader knows it."""

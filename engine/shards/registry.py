@@ -21,7 +21,7 @@ RESERVED = ""
 UNKNOWN = "unknown"
 """Entry of a number that a group without an identity has used. Only a group with a state of its own
 may claim it."""
-_KIND = 231
+_KIND = 226
 
 
 @register_message(_KIND)

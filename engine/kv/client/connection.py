@@ -11,6 +11,7 @@ from importlib import import_module
 from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
+from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import RoutingCore
@@ -38,6 +39,7 @@ class ConnectionSettings(Record):
     endpoints: Sequence[str]
     token: str | None
     via: Mapping[str, str] | None
+    store: KnownStore
 
 
 def import_transport(settings: ConnectionSettings) -> None:
@@ -73,7 +75,7 @@ class StoreConnection:
     def __init__(
         self, settings: ConnectionSettings, configuration: ShardConfiguration | None
     ) -> None:
-        self.core = RoutingCore(settings.endpoints, random.Random(os.urandom(16)))
+        self.core = RoutingCore(settings.endpoints, random.Random(os.urandom(16)), settings.store)
         if configuration is not None:
             self.core.adopt(configuration)
         self.environment = SocketEnvironment(token=settings.token, via=settings.via)

@@ -7,7 +7,8 @@ number on the way from group to group, so it is carried out once. A write that w
 cannot keep them, so it waits until a response has shown whether the store is sharded.
 
 A group that does not hold a shard refuses its requests and names another group. The configuration
-is read again whenever a group follows a newer one, and while requests get no responses.
+is read again whenever a group follows a newer one, and while requests get no responses. Then all
+other groups are asked for the shard too: its last holder serves it while its owner is down.
 """
 
 from __future__ import annotations
@@ -20,7 +21,14 @@ from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageEr
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
 from engine.kv.client.core import FRAME_BYTES, ClientCore
+from engine.kv.client.group_directory import (
+    CONFIGURATION_INTERVAL,
+    GroupDirectory,
+    KnownStore,
+    search_number,
+)
 from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.client.shard_core import ShardCore
 from engine.kv.client.shard_operations import (
     at_shard_revisions,
     divide,
@@ -37,16 +45,13 @@ from engine.kv.messages import (
     ClientRequests,
     ClientResponse,
     Configuration,
-    GetConfiguration,
-    GetTime,
+    Groups,
     Time,
     WrongShard,
 )
-from engine.kv.sharding import ShardConfiguration, number_for, shard_in, shard_of
-from engine.replica.client import LeaderCache
+from engine.kv.sharding import ShardConfiguration, ShardedEndpoints, shard_in, shard_of
 from engine.replica.client_messages import Rejected
 from engine.sansio import (
-    SECOND,
     Event,
     Link,
     LinkChanged,
@@ -55,17 +60,8 @@ from engine.sansio import (
     Received,
     Send,
     earliest,
-    peer,
 )
 
-CONFIGURATION_INTERVAL: Nanos = SECOND // 10
-"""Minimum time between two requests for the configuration."""
-STUCK_AFTER: Nanos = SECOND // 4
-"""Time without a response after which the configuration is read again."""
-REFUSAL_BACKOFF: Nanos = SECOND // 500
-"""Delay after a second refusal in a row, which doubles with each further one: the shard is
-moving."""
-DOUBLINGS_MAX = 4
 BEFORE_SHARDING = "The write may have been carried out before the store was sharded."
 NOT_SHARDED = "This revision is that of a sharded store, which this one is not."
 
@@ -86,62 +82,23 @@ def _combine_requests(sends: list[Send]) -> list[Send]:
     return combined + rest
 
 
-class ShardCore(ClientCore):
-    """Core for the requests and watches of one shard, which it sends to one group."""
+class WaitingCore(ClientCore):
+    """Core for a store that is known to be sharded. It sends no request, since a replica that has
+    lost its data would answer as an empty store; it only keeps them until there is a
+    configuration."""
 
-    window_bytes = 2 * FRAME_BYTES  # a group receives the requests of many shards
+    def __init__(self, servers: Sequence[str], rng: Random) -> None:
+        super().__init__(servers, rng)
+        self.store_is_sharded = True
+        self.connected: set[str] = set()
 
-    def __init__(self, shard: int, group: LeaderCache, rng: Random, contacted: set[str]) -> None:
-        super().__init__(group.servers, rng)
-        self.leader_cache, self.contacted = group, contacted
-        self.shard = shard
-        self._counter = 0
-        self._time_request = GetTime(number_for(0, shard))
-        self._refusals = 0
-        """Refusals since the last response."""
-        self._refused_at: Nanos = 0
+    def _on_link_change(self, link: Link, connected: bool) -> None:
+        (self.connected.add if connected else self.connected.discard)(link.principal)
 
-    def new_number(self) -> int:
-        self._counter += 1
-        return number_for(self._counter, self.shard)
-
-    @property
-    def is_stuck(self) -> bool:
-        """Return whether requests have been waiting for a long time, or no replica serves a
-        watch."""
-        if self.watch_registry.is_unserved:
-            return True
-        return self.now - self.responded_at > STUCK_AFTER and any(
-            self.now - request.submitted_at > STUCK_AFTER for request in self._waiting_requests()
-        )
-
-    @property
-    def is_idle(self) -> bool:
-        """Return whether there are neither requests nor watches."""
-        return not (self._unsent or self._in_flight or self.watch_registry.has_watches)
-
-    def use_group(self, group: LeaderCache) -> None:
-        """Send all further requests to this group."""
-        if group is not self.leader_cache:
-            self.leader_cache, self._backoff_until = group, 0
-
-    def on_refused(self, server: str, numbers: Sequence[int], holder: LeaderCache | None) -> None:
-        """Send refused requests again, to `holder` if it is another group."""
-        frames = [self._in_flight.pop(number) for number in numbers if number in self._in_flight]
-        for frame in frames:
-            self._retry(frame, maybe_executed=False)
-        self.watch_registry.on_refused(server, numbers, self.now)
-        if server not in self.leader_cache.servers:
-            return  # the response of a group that is no longer asked
-        if self._refused_at < self.responded_at:
-            self._refusals = 0
-        self._refused_at = self.now
-        self._refusals += 1
-        if holder is not None:
-            self.use_group(holder)
-        if self._refusals > 1 or holder is None:
-            delay = REFUSAL_BACKOFF << min(self._refusals, DOUBLINGS_MAX)
-            self._backoff_until = self.now + delay
+    def timeout_error(self, request: PendingRequest) -> EngineError:
+        reachable = f"{len(self.connected)} of {len(self.leader_cache.servers)} replicas reachable"
+        reason = ", and none belongs to a group of the sharded store" if self.connected else ""
+        return request.timeout_error(reachable + reason, self.now)
 
 
 class FanOut:
@@ -156,15 +113,23 @@ class FanOut:
 class RoutingCore:
     """Client protocol logic with the interface of `ClientCore`."""
 
-    def __init__(self, servers: Sequence[str], rng: Random) -> None:
-        self.plain = ClientCore(servers, rng)
+    def __init__(
+        self, servers: Sequence[str], rng: Random, store: KnownStore | None = None
+    ) -> None:
+        self.plain = (WaitingCore if isinstance(servers, ShardedEndpoints) else ClientCore)(
+            servers, rng
+        )
         """Core for a store that is not sharded."""
         self.configuration: ShardConfiguration | None = None
         """Newest known configuration of a sharded store."""
         self.now: Nanos = 0
         self.contacted = self.plain.contacted
         self._rng = rng
-        self._groups: dict[int, LeaderCache] = {}
+        plain = self.plain
+        connected = (plain if isinstance(plain, WaitingCore) else plain.leader_cache).connected
+        self._directory = GroupDirectory(servers, connected, self.contacted, store or KnownStore())
+        self._first_groups: dict[Link, Groups] = {}
+        """Responses that precede the first configuration."""
         self._cores: dict[int, ShardCore] = {}
         self._touched: set[int] = set()
         """Shards with new input or requests."""
@@ -176,9 +141,6 @@ class RoutingCore:
         """Requests that wait for its response."""
         self.unrouted_watches: set[Callable[[RoutingCore], None]] = set()
         """Callbacks of watches for that response, and for the first configuration."""
-        self._sends: list[Send] = []
-        self._refresh_at: Nanos = 0
-        self._refresh_server = 0
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -187,7 +149,7 @@ class RoutingCore:
         """Return whether the next step has something to do without new input."""
         if self.configuration is None:
             return self.plain.pending
-        return bool(self._touched or self._sends)
+        return bool(self._touched or self._directory.sends)
 
     def submit(
         self,
@@ -362,7 +324,8 @@ class RoutingCore:
         core = self._cores.get(shard)
         if core is None:
             assert self.configuration is not None
-            group = self._group(self.configuration.owners[shard]) or self.plain.leader_cache
+            owner = self.configuration.owners[shard]
+            group = self._directory.groups.get(owner) or self._directory.seeds
             core = self._cores[shard] = ShardCore(shard, group, self._rng, self.contacted)
             core.now = self.now
         return core
@@ -375,25 +338,13 @@ class RoutingCore:
         for route in self.unrouted_watches:
             route(self)
 
-    def _group(self, number: int) -> LeaderCache | None:
-        """Return the replicas of a group, or None if they are unknown."""
-        return self._groups.get(number)
-
-    def _set_endpoints(self, number: int, endpoints: tuple[str, ...]) -> None:
-        """Use these client endpoints for a group, unless there are none."""
-        known = self._groups.get(number)
-        if endpoints and (known is None or known.servers != endpoints):
-            group = self._groups[number] = LeaderCache(endpoints)
-            group.connected = self.plain.leader_cache.connected
-
     def adopt(self, configuration: ShardConfiguration) -> None:
-        """Use a configuration, if it is a newer one, and send requests that get no responses to the
+        """Use a configuration if it is a newer one, and send requests that get no responses to the
         owners of their shards."""
         was_plain = self.configuration is None
-        if self.configuration is None or configuration.number > self.configuration.number:
-            self.configuration = configuration
-            for number, endpoints in configuration.groups.items():
-                self._set_endpoints(number, endpoints.clients)
+        if not self._directory.adopt(configuration):
+            return
+        self.configuration = configuration
         if was_plain:
             if self._probe is not None:
                 self._probe.done = True  # it has served its purpose
@@ -404,7 +355,7 @@ class RoutingCore:
             self._route_watches()
             self.unrouted_watches.clear()
         for shard, core in self._cores.items():
-            owner = self._group(self.configuration.owners[shard])
+            owner = self._directory.groups.get(configuration.owners[shard])
             if owner is not None and (core.is_idle or core.is_stuck):
                 core.use_group(owner)
                 self._touched.add(shard)
@@ -436,25 +387,25 @@ class RoutingCore:
     def _learn_configuration(self, events: Sequence[Event]) -> None:
         """Ask a connected replica for the configuration, once it is known that there is one."""
         for event in events:
-            message = event.message if isinstance(event, Received) else None
-            if isinstance(message, Configuration) and message.configuration is not None:
-                self.adopt(message.configuration)
+            if isinstance(event, LinkChanged) and event.up:
+                self._directory.request_configuration(event.link.principal)
+            elif not isinstance(event, Received):
+                continue
+            elif isinstance(event.message, Groups):
+                self._first_groups[event.link] = event.message
+            elif isinstance(event.message, Configuration) and event.message.configuration:
+                if event.link in self._first_groups:
+                    self._directory.on_groups(self._first_groups[event.link])
+                self.adopt(event.message.configuration)
                 return
-        self._request_configuration([*self.plain.leader_cache.servers])
-
-    def _request_configuration(self, servers: Sequence[str]) -> None:
-        connected = [server for server in servers if server in self.plain.leader_cache.connected]
-        if self.now >= self._refresh_at and servers:
-            self._refresh_at = self.now + CONFIGURATION_INTERVAL
-            self._refresh_server += 1
-            targets = connected or servers
-            server = targets[self._refresh_server % len(targets)]
-            self.contacted.add(server)
-            self._sends.append(Send(peer(server), GetConfiguration(0, -1)))
+        self._directory.refresh(self.now)
 
     def _on_link_change(self, event: LinkChanged, routed: dict[int, list[Event]]) -> None:
-        connected = self.plain.leader_cache.connected
-        (connected.add if event.up else connected.discard)(event.link.principal)
+        if event.up:
+            self._directory.connected.add(event.link.principal)
+            self._directory.greet(event.link.principal)
+        else:
+            self._directory.connected.discard(event.link.principal)
         for shard in self._cores:
             routed.setdefault(shard, []).append(event)
 
@@ -478,6 +429,10 @@ class RoutingCore:
                 else:
                     event = Received(link, message._replace(numbers=tuple(refused)))
                     routed.setdefault(shard, []).append(event)
+        elif kind is Groups:
+            self._directory.on_groups(message)
+        elif kind is Time and message.number == search_number(shard_in(message.number)):
+            self._on_shard_found(link.principal, shard_in(message.number))
         elif kind is Time or kind in WATCH_MESSAGES:
             routed.setdefault(shard_in(message.number), []).append(Received(link, message))
         elif kind is Configuration and message.configuration is not None:
@@ -491,54 +446,63 @@ class RoutingCore:
         assert self.configuration is not None
         core = self._cores[shard]
         core.now = self.now
-        if message.holder not in self.configuration.groups:
-            self._set_endpoints(message.holder, message.endpoints)
-        holder = self._group(message.holder)
+        self._directory.add_former_group(message.holder, message.endpoints)
+        if search_number(shard) in numbers:
+            return
+        holder = self._directory.groups.get(message.holder)
         if holder is core.leader_cache:
             holder = None
         core.on_refused(server, numbers, holder)
         self._touched.add(shard)
         if message.configuration > self.configuration.number:
-            self._request_configuration([server])
+            self._directory.refresh(self.now, [server])
 
     def ready(self) -> Ready:
         if self.configuration is None:
             ready = self.plain.ready()
-            if self._sends:
-                ready = ready._replace(sends=(*ready.sends, *self._take_sends()))
+            if self._directory.sends:
+                ready = ready._replace(sends=self._after_directory(ready.sends))
             if self.plain.store_is_sharded:
-                ready = ready._replace(wake_at=earliest(ready.wake_at, self._refresh_at))
+                ready = ready._replace(wake_at=earliest(ready.wake_at, self._directory.refresh_at))
             if self._undecided:
                 deadline = min(request.deadline for request in self._undecided)
                 ready = ready._replace(wake_at=earliest(ready.wake_at, deadline))
             return ready
         touched, self._touched = sorted(self._touched), set()
-        is_stuck = False
+        sends: list[Send] = []
         for shard in touched:
             core = self._cores[shard]
             ready = core.ready()
-            self._sends += ready.sends
+            sends += ready.sends
             self._wake_at.pop(shard, None)
             if ready.wake_at is not None:
                 self._wake_at[shard] = ready.wake_at
-                is_stuck = is_stuck or core.is_stuck
-        if is_stuck:
-            self._request_configuration(self._known_servers())
+                if core.is_stuck:
+                    self._search(core)
         if self._fan_outs:
             self._collect_fan_outs()  # a part may be refused before it is sent
         wake_at = self.now if self._touched else min(self._wake_at.values(), default=None)
-        sends = self._take_sends()
         if len(touched) > 1:
             sends = _combine_requests(sends)
-        return Ready(sends=tuple(sends), wake_at=wake_at)
+        return Ready(sends=self._after_directory(sends), wake_at=wake_at)
 
-    def _take_sends(self) -> list[Send]:
-        sends, self._sends = self._sends, []
-        return sends
+    def _search(self, core: ShardCore) -> None:
+        """Look for the group that serves a shard whose requests get no responses."""
+        self._directory.refresh(self.now)
+        if self.now >= core.search_at:
+            core.search_at = self.now + CONFIGURATION_INTERVAL
+            self._directory.search(core.shard, core.leader_cache)
 
-    def _known_servers(self) -> list[str]:
-        servers = [server for group in self._groups.values() for server in group.servers]
-        return list(dict.fromkeys([*self.plain.leader_cache.servers, *servers]))
+    def _on_shard_found(self, server: str, shard: int) -> None:
+        core, group = self._cores.get(shard), self._directory.group_at(server)
+        if core is not None and group is not None and core.is_stuck:
+            core.use_group(group)
+            self._touched.add(shard)
+
+    def _after_directory(self, sends: Sequence[Send]) -> tuple[Send, ...]:
+        """Return the messages of the directory, followed by these."""
+        first, self._directory.sends = self._directory.sends, []
+        return (*first, *sends)
 
     def check(self) -> None:
         """Check invariants, as every `Core` does: here there are none."""

@@ -14,6 +14,7 @@ from engine.kv import commands
 from engine.kv.client import operations, reads
 from engine.kv.client.connection import ConnectionSettings, import_transport
 from engine.kv.client.deletes import RangeDeletion
+from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import (
     CompareFailed,
     Info,
@@ -29,7 +30,7 @@ from engine.kv.client.process_connections import ProcessConnections
 from engine.kv.client.reads import RangeOptions
 from engine.kv.client.watch import Event
 from engine.kv.client.watch_stream import WatchStream
-from engine.kv.sharding import ShardConfiguration
+from engine.kv.sharding import ShardConfiguration, ShardedEndpoints
 from engine.kv.state.event_history import Compacted
 from engine.runtime.forks import process_identity
 from engine.sansio import SECOND
@@ -67,7 +68,7 @@ class Store(Closeable):
         via: Mapping[str, str] | None = None,
     ) -> None:
         endpoints, token = resolve_store(cluster, token)
-        self._settings = ConnectionSettings(endpoints, token, dict(via or {}))
+        self._settings = ConnectionSettings(endpoints, token, dict(via or {}), KnownStore())
         import_transport(self._settings)
         self._timeout_ns = None if timeout is None else int(timeout * SECOND)
         self._by_process = {process_identity(): ProcessConnections(self._settings, None)}
@@ -398,7 +399,7 @@ def resolve_store(cluster: str | Sequence[str], token: str | None) -> tuple[list
     """Return the client endpoints that `cluster` lists, or those of the cluster in that folder or
     cluster file, and the token file or keys to connect with. Raises EngineError."""
     if not isinstance(cluster, str):
-        return list(cluster), token
+        return cluster if isinstance(cluster, ShardedEndpoints) else list(cluster), token
     if "://" in cluster:
         return cluster.split(","), token
     if not cluster:

@@ -18,15 +18,10 @@ from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands as c
 from engine.kv.client import operations
 from engine.kv.client.core import FRAME_BYTES, RETRY_AFTER
+from engine.kv.client.group_directory import CONFIGURATION_INTERVAL, search_number
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.routing_core import (
-    BEFORE_SHARDING,
-    CONFIGURATION_INTERVAL,
-    DOUBLINGS_MAX,
-    REFUSAL_BACKOFF,
-    STUCK_AFTER,
-    RoutingCore,
-)
+from engine.kv.client.routing_core import BEFORE_SHARDING, RoutingCore
+from engine.kv.client.shard_core import DOUBLINGS_MAX, REFUSAL_BACKOFF, STUCK_AFTER
 from engine.kv.messages import (
     READ,
     SHARDED_STORE,
@@ -66,6 +61,10 @@ def two_groups() -> ShardConfiguration:
     return assign_shard(assign_shard(joined, 0, 1), 1, 2)
 
 
+def is_search(request: GetTime) -> bool:
+    return request.number == search_number(shard_in(request.number))
+
+
 class RoutingHarness:
     """Client core whose messages the test answers. Each step checks that the core does not want to
     run again at once without anything to do."""
@@ -87,7 +86,7 @@ class RoutingHarness:
         self.wake_at = ready.wake_at
         self.sent = [(send.link.principal, send.message) for send in ready.sends]
         for address, message in self.sent:
-            if isinstance(message, GetTime):
+            if isinstance(message, GetTime) and not is_search(message):
                 self.answer_time(address, message)
         return self.sent
 
@@ -422,13 +421,13 @@ def test_requests_without_responses_time_out() -> None:
     client.step()
     client.step(LinkChanged(peer("b"), False))
     assert str(ended(client, read)) == (
-        "The read was not answered within 1 s: 1 of 2 replicas reachable."
+        "The read was not answered within 1 s: 1 of 2 replicas reachable in group 1, for shard 0."
     )
     error = ended(client, write)
     assert type(error) is OutcomeUnknown
     assert str(error) == (
-        "The write was not answered within 1 s: 1 of 1 replicas reachable. "
-        "It may have been carried out, or may still be."
+        "The write was not answered within 1 s: 1 of 1 replicas reachable in group 2, for shard "
+        "1. It may have been carried out, or may still be."
     )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from engine.kernels.request_frames import group_by_shard, shard_of_frame
-from engine.kv.client.routing_core import ShardCore
+from engine.kv.client.shard_core import ShardCore
 from engine.kv.client.store_watch import StoreWatch
 from engine.kv.sharding import ShardConfiguration
 from engine.kv.state.state_machine import KvStateMachine

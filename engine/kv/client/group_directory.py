@@ -1,0 +1,135 @@
+"""Groups of a sharded store as a client knows them, and its requests to learn more, without I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from engine.kv.messages import GetConfiguration, GetGroups, GetTime, Groups
+from engine.kv.sharding import NO_GROUP, ShardConfiguration, number_for
+from engine.replica.client import LeaderCache
+from engine.sansio import SECOND, Nanos, Send, peer
+
+CONFIGURATION_INTERVAL: Nanos = SECOND // 10
+"""Minimum time between two requests for the configuration, and between two searches for a shard."""
+_SEARCH_COUNTER = (1 << 46) - 1
+
+
+def search_number(shard: int) -> int:
+    """Return the number of the `GetTime` by which a client searches for the group of a shard."""
+    return number_for(_SEARCH_COUNTER, shard)
+
+
+class KnownStore:
+    """Identity of a client's store, "" until it is known. All its connections share it."""
+
+    identity = ""
+
+
+class GroupReplicas(LeaderCache):
+    """Replicas of group `group`."""
+
+    def __init__(self, group: int, servers: Sequence[str], connected: set[str]) -> None:
+        super().__init__(servers)
+        self.group, self.connected = group, connected
+
+
+class GroupDirectory:
+    """Endpoints of all groups, also of those that have left. `seeds` are the servers that the
+    client was given."""
+
+    def __init__(
+        self, seeds: Sequence[str], connected: set[str], contacted: set[str], store: KnownStore
+    ) -> None:
+        self.connected, self._contacted, self._store = connected, contacted, store
+        self.seeds = GroupReplicas(NO_GROUP, seeds, connected)
+        self.configuration: ShardConfiguration | None = None
+        self.groups: dict[int, GroupReplicas] = {}
+        self.sends: list[Send] = []
+        """Messages that must precede all requests of the same step."""
+        self.refresh_at: Nanos = 0
+        """Time from which on the configuration may be requested again."""
+        self._turn = 0
+
+    def _send(self, server: str, message: Any) -> None:
+        self._contacted.add(server)
+        self.sends.append(Send(peer(server), message))
+
+    # --- endpoints --------------------------------------------------------------------------------
+
+    def adopt(self, configuration: ShardConfiguration) -> bool:
+        """Use a configuration if it is a newer one; return whether it is."""
+        if self.configuration is None:
+            self._greet_all()
+        elif configuration.number <= self.configuration.number:
+            return False
+        self.configuration = configuration
+        for group, endpoints in configuration.groups.items():
+            self._set_endpoints(group, endpoints.clients)
+        return True
+
+    def add_former_group(self, group: int, endpoints: tuple[str, ...]) -> None:
+        """Use the client endpoints of a group, unless the configuration has some."""
+        if self.configuration is None or group not in self.configuration.groups:
+            self._set_endpoints(group, endpoints)
+
+    def _set_endpoints(self, group: int, endpoints: tuple[str, ...]) -> None:
+        known = self.groups.get(group)
+        if endpoints and (known is None or known.servers != endpoints):
+            self.groups[group] = GroupReplicas(group, endpoints, self.connected)
+
+    def group_at(self, server: str) -> GroupReplicas | None:
+        """Return the group of a replica."""
+        return next((group for group in self.groups.values() if server in group.servers), None)
+
+    # --- identity ---------------------------------------------------------------------------------
+
+    def greet(self, server: str) -> None:
+        """Name the store on a new connection, so that a group of another one serves no request."""
+        self._send(server, GetGroups(self._store.identity))
+
+    def _greet_all(self) -> None:
+        for server in sorted(self.connected):
+            self.greet(server)
+
+    def on_groups(self, message: Groups) -> None:
+        """Learn the identity of the store and its former groups from a replica that agrees with the
+        configuration, or is about to send the first one."""
+        current = self.configuration.groups if self.configuration is not None else {}
+        if message.store != self._store.identity or not message.store:
+            agrees = all(message.endpoints.get(n) == one.clients for n, one in current.items())
+            if not agrees or (self._store.identity and message.store):
+                return
+            if message.store:
+                self._store.identity = message.store
+                if self.configuration is not None:
+                    self._greet_all()
+        for group, endpoints in message.endpoints.items():
+            self.add_former_group(group, endpoints)
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    def refresh(self, now: Nanos, servers: Sequence[str] = ()) -> None:
+        """Ask the next of these servers for the configuration, by default of all, unless the last
+        request is recent."""
+        if now < self.refresh_at:
+            return
+        self.refresh_at = now + CONFIGURATION_INTERVAL
+        if not servers:
+            known = [server for group in self.groups.values() for server in group.servers]
+            servers = list(dict.fromkeys([*self.seeds.servers, *known]))
+        targets = [server for server in servers if server in self.connected] or servers
+        self.request_configuration(targets[self._turn % len(targets)])
+        self._turn += 1
+
+    def request_configuration(self, server: str) -> None:
+        """Ask a server for all groups and for the configuration."""
+        self.greet(server)
+        self._send(server, GetConfiguration(0, -1))
+
+    def search(self, shard: int, current: LeaderCache) -> None:
+        """Ask the replicas of all other groups for the time of a shard. Only those of the group
+        that serves it answer with the time."""
+        for group in self.groups.values():
+            for server in () if group is current else group.servers:
+                self._send(server, GetTime(search_number(shard)))
