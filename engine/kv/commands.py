@@ -73,11 +73,12 @@ which the client detects at once:
 milliseconds; with id 0 the store chooses an unused one. CAS_VALUE with nil and CAS_REVISION with 0
 expect that the key does not exist. PUT_VERSION is that of the MIT labs: 0 creates a key.
 
-In a transaction, then and else are lists of at most 128 of PUT, APPEND, DELETE, DELETE_RANGE, GET
-and RANGE, as [op, argument, …]; no key may be written by two of them. A compare is [key, target,
-operator, operand], with targets VALUE 0 (bytes, or nil for no such key), VERSION 1, CREATE 2, MOD
-3, LEASE 4 (integers, all 0 if there is no such key), operators = 0, != 1, < 2, > 3. If one of the
-writes is rejected, none is carried out, and its answer is that of the transaction.
+In a transaction, then and else are lists of at most 128 (from format level 2 on, 1024) of PUT,
+APPEND, DELETE, DELETE_RANGE, GET and RANGE, as [op, argument, …]; no key may be written by two of
+them. A compare is [key, target, operator, operand], with targets VALUE 0 (bytes, or nil for no such
+key), VERSION 1, CREATE 2, MOD 3, LEASE 4 (integers, all 0 if there is no such key), operators = 0,
+!= 1, < 2, > 3. If one of the writes is rejected, none is carried out, and its answer is that of the
+transaction.
 
 Answers of failed requests::
 
@@ -162,6 +163,8 @@ FRAME_REQUESTS_MAX = 1024
 """Maximum number of requests in a frame."""
 TXN_OPS_MAX = 128
 """Maximum number of compares, and of operations in a branch, of a transaction."""
+LONG_TXN_OPS_MAX = 1024
+"""The same from format level 2 on. Only the Redis port uses it."""
 ROWS_MAX = 10_000
 READ_BYTES_MAX = 1 << 20
 """Limit of the keys and values in the answers to one frame."""

@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from engine.kv import commands
-from engine.kv.commands import COUNT_ONLY, NOT_FOUND, OK
+from engine.kv.commands import COUNT_ONLY, NOT_FOUND, OK, TXN_OPS_MAX
 from engine.kv.messages import READ, WRITE
 from engine.record import Record
 from engine.redis import strings
 from engine.redis.expire import LeaseIds
-from engine.redis.multi_key_writes import LIMIT_QUERIES, check_limits, transactions, write_answers
+from engine.redis.multi_key_writes import TOO_LONG, short_transactions, write_answers
 from engine.redis.replies import CommandError, SimpleString, store_error
 from engine.redis.txn_view import KEEP_TTL, NO_EXPIRY, TTL_MAX
 
@@ -74,19 +74,34 @@ def _exists(responses: list[Any]) -> int:
     return sum([response[3] for response in _require_ok(responses)])
 
 
+def _write_atomically(
+    writes: list[commands.Command],
+    make_reply: Callable[[list[Any]], Any],
+    partly_written: bool = False,
+) -> StoreRequest:
+    """Return the request for writes to different keys; `make_reply` gets their answers."""
+
+    def on_written(responses: list[Any]) -> Any:
+        if tuple(responses[0]) == TOO_LONG and len(responses) == 1 and len(writes) > TXN_OPS_MAX:
+            return StoreRequest(WRITE, short_transactions(writes), on_written, partly_written)
+        return make_reply(write_answers(responses))
+
+    return StoreRequest(WRITE, [commands.txn((), writes)], on_written, partly_written)
+
+
 def _delete(args: Args, _: LeaseIds, __: int) -> StoreRequest:
     deletes = [commands.delete(key) for key in dict.fromkeys(args[1:])]
 
-    def next_frame(start: int, deleted: int) -> StoreRequest:
+    def next_part(start: int, deleted: int) -> StoreRequest:
         end = start + ATOMIC_REQUESTS_MAX
 
-        def make_reply(responses: list[Any]) -> StoreRequest | int:
-            total = deleted + sum([answer[2] for answer in write_answers(responses)])
-            return next_frame(end, total) if end < len(deletes) else total
+        def make_reply(answers: list[Any]) -> StoreRequest | int:
+            total = deleted + sum([answer[2] for answer in answers])
+            return next_part(end, total) if end < len(deletes) else total
 
-        return StoreRequest(WRITE, transactions(deletes[start:end]), make_reply, deleted > 0)
+        return _write_atomically(deletes[start:end], make_reply, deleted > 0)
 
-    return next_frame(0, 0)
+    return next_part(0, 0)
 
 
 def _type(responses: list[Any]) -> SimpleString:
@@ -105,20 +120,7 @@ def _mset(args: Args, _: LeaseIds, __: int) -> StoreRequest:
     if len(values) > ATOMIC_REQUESTS_MAX:
         raise CommandError(f"ERR MSET may set at most {ATOMIC_REQUESTS_MAX} keys")
     puts = [commands.put(*pair) for pair in values.items()]
-    write = StoreRequest(WRITE, transactions(puts), _all_written)
-    if len(write.requests) == 1:
-        return write
-
-    def write_if_it_fits(responses: list[Any]) -> StoreRequest:
-        check_limits(values, _require_ok(responses))
-        return write
-
-    return StoreRequest(READ, LIMIT_QUERIES, write_if_it_fits)
-
-
-def _all_written(responses: list[Any]) -> SimpleString:
-    write_answers(responses)
-    return SimpleString("OK")
+    return _write_atomically(puts, lambda _: SimpleString("OK"))
 
 
 def _ok(responses: list[Any]) -> SimpleString:

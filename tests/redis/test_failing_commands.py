@@ -12,6 +12,7 @@ from raw_redis_client import RawRedisClient, encode_command
 from sharded_gateway import ShardedHarness
 from support import import_or_skip
 
+from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis import lua_process, multi_key_writes, replies, simple_commands
 from engine.redis.internal_errors import INTERNAL_ERROR
@@ -70,6 +71,7 @@ def test_write_beyond_a_limit_sets_no_key(
     if limit != "space":
         words[-2 if limit == "key" else -1] += b"x" * 5000
     for machine in machines:
+        machine.group_level = CURRENT_LEVEL
         space = count * 750 if limit == "space" else 1 << 30
         set_limits(machine, value_bytes=5000, state_bytes=space)
     if sharded:
@@ -97,19 +99,16 @@ def test_del_may_be_longer_than_a_frame(client: RawRedisClient) -> None:
 def test_full_session_table_does_not_divide_a_delete(
     gateway: InProcessGateway, client: RawRedisClient, command: str
 ) -> None:
-    assert client.call("mset", *pairs(128)) == OK
+    gateway.machine.format_level = CURRENT_LEVEL
+    assert client.call("mset", *pairs(900)) == OK
     set_limits(gateway.machine, sessions=1)
-    assert client.call("mset", *pairs(900)).startswith(b"-OOM the store has too many sessions")
-    assert client.call(command, *keys(128)) == b":128\r\n"
+    assert client.call(command, *keys(900)) == b":900\r\n"
 
 
-def test_limit_that_is_reached_after_the_check_is_reported_as_partial(
-    gateway: InProcessGateway, client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
+def test_mset_in_parts_below_format_level_2_reports_a_partial_write(
+    gateway: InProcessGateway, client: RawRedisClient
 ) -> None:
-    def lower_limit(*_: Any) -> None:
-        set_limits(gateway.machine, state_bytes=200_000)
-
-    monkeypatch.setattr(simple_commands, "check_limits", lower_limit)
+    set_limits(gateway.machine, state_bytes=200_000)
     assert client.call("mset", *pairs(900)) == replies.encode_error(PARTLY_WRITTEN)
 
 

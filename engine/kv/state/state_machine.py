@@ -109,8 +109,7 @@ class KvStateMachine(StoreState):
         message = unpack_frame(frame)
         if not well_formed_write(message):
             return b""
-        level = max(self.format_level, self.group_level)
-        if level < CURRENT_LEVEL and required_level(message) > level:
+        if self.level < CURRENT_LEVEL and required_level(message) > self.level:
             return b""  # as members that do not know the operation answer
         budget = ResponseBudget()
         large = len(frame) > self.limits.request_bytes

@@ -70,6 +70,11 @@ class StoreState:
     def __repr__(self) -> str:
         return f"<revision {self.revision}, digest {self.digest:08x}>"
 
+    @property
+    def level(self) -> int:
+        """Return the format level that decides which operations this state carries out."""
+        return max(self.format_level, self.group_level)
+
     def put(self, revision: int, key: bytes, value: bytes, lease: int) -> int:
         """Write a key and return its new version. The lease must exist."""
         head = self.key_table.head(key)

@@ -9,6 +9,7 @@ from operator import eq, gt, lt, ne
 from typing import Any
 
 from engine.kv import commands
+from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.state import reads, writes
 from engine.kv.state.reads import ResponseBudget
 from engine.kv.state.store_state import Answer, Arguments, StoreState
@@ -25,7 +26,8 @@ COMPARISONS = {commands.EQUAL: eq, commands.NOT_EQUAL: ne, commands.LESS: lt, co
 
 def txn(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
     compares, then, otherwise = arguments
-    too_long = max(map(len, arguments)) > commands.TXN_OPS_MAX
+    ops_max = commands.TXN_OPS_MAX if state.level == FIRST_LEVEL else commands.LONG_TXN_OPS_MAX
+    too_long = max(map(len, arguments)) > ops_max
     if too_long or not (writes_keys_once(then) and writes_keys_once(otherwise)):
         return commands.INVALID, "txn"
     succeeded = all(compare_holds(state, compare) for compare in compares)
