@@ -433,7 +433,11 @@ class RoutingCore:
             self._directory.on_groups(message)
         elif kind is Time and message.number == search_number(shard_in(message.number)):
             self._on_shard_found(link.principal, shard_in(message.number))
-        elif kind is Time or kind in WATCH_MESSAGES:
+        elif kind in WATCH_MESSAGES and (shard := shard_in(message.number)) in self._cores:
+            # At once, like `WrongShard`: the last report of a group precedes its refusal.
+            self._cores[shard].watch_registry.on_message(link.principal, message)
+            self._touched.add(shard)
+        elif kind is Time:
             routed.setdefault(shard_in(message.number), []).append(Received(link, message))
         elif kind is Configuration and message.configuration is not None:
             self.adopt(message.configuration)

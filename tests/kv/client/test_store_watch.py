@@ -8,7 +8,7 @@ from shards.memory_groups import keys_of
 from shards.simulated_store import SimulatedStore, StoreClient
 
 from engine.errors import UsageError
-from engine.kv.client import operations
+from engine.kv.client import operations, watch_registry
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.shard_operations import pack_revisions
 from engine.kv.client.store_watch import StoreWatch
@@ -155,3 +155,24 @@ def test_revision_of_a_sharded_store_is_refused_by_others() -> None:
         client.next_event(client.watch(b"", b"", revision))
     with pytest.raises(UsageError, match="revision is that of a sharded store"):
         client.run(operations.compact(revision))
+
+
+def test_quiet_watch_leaves_a_group_at_the_revision_of_the_handover(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The last report arrives together with the refusal, before any status check."""
+    monkeypatch.setattr(watch_registry, "CHECK_INTERVAL", 3600 * SECOND)
+    store = SimulatedStore(1, groups=2)
+    client = StoreClient(store)
+    for _ in range(40):
+        client.run(operations.put(b"other", b""))
+    watch = client.watch(b"quiet", None, 39)
+    client.process.wake()
+    store.wait_until(lambda: watch.delivered_revision == 40)
+    revision = client.run(operations.put(b"other", b""))
+    registry = client.core.shard_core(0).watch_registry
+    store.change(join_groups, {2: store.groups[2].endpoints})
+    store.change(leave_groups, [1])
+    (part,) = registry._watches.values()
+    store.wait_until(lambda: part.server != store.leader_address(1))
+    assert watch.delivered_revision == revision
