@@ -127,6 +127,7 @@ def test_change_of_limits_among_guarded_writes_is_kept() -> None:
     store = SimulatedStore(1, sharded=False)
     client, probe = StoreClient(store), Probe(store)
     client.run(operations.configure({"state_bytes": 500}))
+    idle(store)
     change = operations.configure({"state_bytes": QUOTA}).command
     writes = [commands.put(b"a", VALUE), change, commands.put(b"b", VALUE)]
     frames = [commands.pack_frame(1, commands.request(b"", 1, write)) for write in writes]

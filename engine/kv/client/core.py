@@ -10,7 +10,7 @@ without a response in time ends with `OutcomeUnknown` if it was sent to a server
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -72,8 +72,6 @@ EXPIRED = (commands.SESSION_EXPIRED,)
 class ClientCore:
     """Client protocol logic: `submit` requests, then run `step` and `ready` as for every `Core`."""
 
-    window_bytes = WINDOW_BYTES
-
     def __init__(self, servers: Sequence[str], rng: random.Random) -> None:
         self.leader_cache = LeaderCache(servers)
         self.now: Nanos = 0
@@ -103,6 +101,8 @@ class ClientCore:
         self.serves_watches = False
         """Set once a server has sent the events or the status of a watch."""
         self._time_request = GetTime(0)
+        self.window_sharers: Iterable[ClientCore] = ()
+        """Cores of all shards, if the store is sharded: they share `WINDOW_BYTES` for a server."""
 
     @property
     def pending(self) -> bool:
@@ -389,12 +389,18 @@ class ClientCore:
             self._send_frame(server, batch, packed)
 
     def _must_wait(self, server: str, unsent: int, size: int) -> bool:
-        """Return whether a request does not fit into the window beside earlier ones. A server may
-        still hold the frames that have timed out."""
+        """Return whether a request does not fit into the window. The first one always fits."""
+        own = unsent + self._bytes_at(server)
+        others = [
+            core._bytes_at(server) for core in self.window_sharers if own and core is not self
+        ]
+        return own > 0 and own + sum(others) + size > WINDOW_BYTES
+
+    def _bytes_at(self, server: str) -> int:
+        """Return the size of the frames that a server may still hold, also after their timeout."""
         since = self.now - (RETRY_AFTER << DOUBLINGS_MAX)
         frames = [frame for frame in self._in_flight.values() if frame.address == server]
-        earlier = unsent + sum([frame.size for frame in frames if frame.sent_at > since])
-        return earlier > 0 and earlier + size > self.window_bytes
+        return sum([frame.size for frame in frames if frame.sent_at > since])
 
     def _can_share_frame(self, first: PendingRequest, second: PendingRequest) -> bool:
         """Return whether two requests may be sent in the same frame."""

@@ -327,7 +327,7 @@ class RoutingCore:
             owner = self.configuration.owners[shard]
             group = self._directory.groups.get(owner) or self._directory.seeds
             core = self._cores[shard] = ShardCore(shard, group, self._rng, self.contacted)
-            core.now = self.now
+            core.now, core.window_sharers = self.now, self._cores.values()
         return core
 
     def touch(self, shard: int) -> None:

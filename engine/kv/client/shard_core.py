@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from random import Random
 
 from engine.errors import EngineError
-from engine.kv.client.core import FRAME_BYTES, ClientCore
+from engine.kv.client.core import ClientCore
 from engine.kv.client.group_directory import GroupReplicas
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.messages import FOREIGN_STORE, GetTime
@@ -27,7 +27,6 @@ class ShardCore(ClientCore):
     """Core for the requests and watches of one shard, which it sends to one group."""
 
     leader_cache: GroupReplicas
-    window_bytes = 2 * FRAME_BYTES  # a group receives the requests of many shards
 
     def __init__(self, shard: int, group: GroupReplicas, rng: Random, contacted: set[str]) -> None:
         super().__init__(group.servers, rng)

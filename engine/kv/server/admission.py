@@ -218,7 +218,7 @@ class Admission:
         flag, figures = self.memory.own.quota, self._figures(budget)
         if flag and budget.stored not in (flag, DEFAULT_QUOTA) and not self._has_logged_flag:
             self._has_logged_flag = True
-            log_info(f"--quota is replaced by `engine kv quota {format_size(budget.stored)}`")
+            log_info(f"--quota is ignored: `engine kv quota` has set {format_size(budget.stored)}")
         state = figures.state
         if state == self._logged_state or (state == "ok" and figures.percent >= RELIEF_PERCENT):
             return
