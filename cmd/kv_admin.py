@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
+from collections.abc import Mapping
 from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed, EngineError
+from engine.kv.store_parts import CONTROLLER
 from engine_cmd import health_flags, kv_redis
 from engine_cmd.flags import (
     Parser,
@@ -17,18 +19,26 @@ from engine_cmd.flags import (
     print_json,
     print_result,
 )
-from engine_cmd.kv_operator import parse_flags, replica_json, resolve_endpoints
+from engine_cmd.kv_operator import (
+    group_flag,
+    parse_flags,
+    replica_json,
+    resolve_endpoints,
+    whole_sharded_store,
+)
 from engine_cmd.kv_quota import quota, quota_arguments, quota_json, quota_suffix
+from engine_cmd.kv_reports import Report, merge_reports, print_report, report_parts
 from engine_cmd.kv_serve import exit_with_parent, parent_flag, store_flags
 from engine_cmd.kv_upgrade import upgrade
 from engine_cmd.replica_flags import default_segment_bytes, timing_flag
 from engine_cmd.shards_up import up_instead_of_kv
 
 if TYPE_CHECKING:
-    from engine.kv.admin.endpoints import AdminEndpoint
+    from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints
     from engine.kv.admin.supervisor import ReplicaSupervisor
     from engine.kv.cluster_config import ReplicaInfo
     from engine.replica.client_messages import SlowRequest, Status
+    from engine.shards.deployment import Deployment
 
 
 def up(argv: list[str]) -> int:
@@ -129,28 +139,50 @@ def down(argv: list[str]) -> int:
 def status(argv: list[str]) -> int:
     """print the status of all replicas"""
     parser = kv_parser("status", "Print the status of each replica of a cluster.")
+    group_flag(parser)
     flags = parse_flags(parser, argv)
-    endpoints = resolve_endpoints(flags)
-    members, statuses = endpoints.replicas, endpoints.statuses(min(flags.timeout or 2.0, 2.0))
-    reachable = f"{len(statuses)} of {len(members)} replicas reachable"
+    ask = partial(_group_status, seconds=min(flags.timeout or 2.0, 2.0))
+    if (store := whole_sharded_store(flags)) is None:
+        report = ask(resolve_endpoints(flags))
+    else:
+        reports = report_parts(store, ask)
+        report = merge_reports(reports, _unused(store, reports))
+    code: int = print_report(flags, report, ConnectionFailed)
+    return code
+
+
+def _group_status(endpoints: ClusterEndpoints, seconds: float) -> Report:
+    """Return the status of the replicas of one group."""
+    members, statuses = endpoints.replicas, endpoints.statuses(seconds)
     leaders = [
         (status.term, replica.id)
         for replica in members
         if (status := statuses.get(replica.id)) and status.role == "leader"
     ]
     leader = max(leaders)[1] if leaders else None
-    if flags.json:
-        replicas = [_status_json(replica, statuses.get(replica.id)) for replica in members]
-        term = max((status.term for status in statuses.values()), default=None)
-        error = None if leader is not None else f"No leader: {reachable}."
-        print_json({"leader": leader, "term": term, "replicas": replicas, "error": error})
-    else:
-        versions = _differing_versions(statuses)
-        for replica in members:
-            print(_status_line(replica, statuses.get(replica.id)) + versions.get(replica.id, ""))
-        if leader is None:
-            raise ConnectionFailed(f"No leader: {reachable}.")
-    return 0 if leader is not None else ConnectionFailed.exit_code
+    replicas = [_status_json(replica, statuses.get(replica.id)) for replica in members]
+    term = max((status.term for status in statuses.values()), default=None)
+    versions = _differing_versions(statuses)
+    lines = [_status_line(one, statuses.get(one.id)) + versions.get(one.id, "") for one in members]
+    error = None if leaders else f"No leader: {len(statuses)} of {len(members)} replicas reachable."
+    return Report({"leader": leader, "term": term, "replicas": replicas}, lines, error)
+
+
+def _unused(store: Deployment, reports: Mapping[int, Report]) -> set[int]:
+    """Return the groups that may be down: they have left or not joined yet, and the others serve
+    all shards."""
+    if not any(report.error for report in reports.values()):
+        return set()
+    if (configuration := store.adopted_configuration()) is None:
+        return set()
+    served = sum(
+        replica["figures"].get("shards", 0)
+        for report in reports.values()
+        for replica in report.json["replicas"]
+        if replica["id"] == report.json.get("leader")
+    )
+    others = reports.keys() - configuration.groups.keys() - {CONTROLLER}
+    return others if served >= len(configuration.owners) else set()
 
 
 def _differing_versions(statuses: dict[int, Status]) -> dict[int, str]:
@@ -210,10 +242,20 @@ def hash_(argv: list[str]) -> int:
     """compare the data of all replicas"""
     description = "Print a checksum over all keys for each replica; exit code 1 if they differ."
     parser = kv_parser("hash", description)
+    group_flag(parser)
     flags = parse_flags(parser, argv)
+    ask = partial(_group_hashes, timeout=flags.timeout)
+    store = whole_sharded_store(flags)
+    report = merge_reports(report_parts(store, ask)) if store else ask(resolve_endpoints(flags))
+    code: int = print_report(flags, report, EngineError)
+    return code
+
+
+def _group_hashes(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
+    """Return the checksums of the replicas of one group."""
     from engine.kv.admin.backup import get_hashes
 
-    hashes = get_hashes(resolve_endpoints(flags), timeout=flags.timeout)
+    hashes = get_hashes(endpoints, timeout=timeout)
     rows = {
         number: checksum and {"revision": checksum.revision, "hash": f"{checksum.crc:08x}"}
         for number, checksum in hashes.items()
@@ -227,18 +269,14 @@ def hash_(argv: list[str]) -> int:
         error = (
             "Replicas differ at the same revision: replace the one that differs from the others."
         )
-    if flags.json:
-        replicas = [
-            {"id": id_, "reachable": row is not None, **(row or {})} for id_, row in rows.items()
-        ]
-        print_json({"replicas": replicas, "error": error})
-        return EngineError.exit_code if error else 0
+    replicas = [
+        {"id": id_, "reachable": row is not None, **(row or {})} for id_, row in rows.items()
+    ]
+    lines = []
     for number, row in rows.items():
         description = f"{row['hash']} at revision {row['revision']}" if row else "no answer"
-        print(f"replica {number}: {description}")
-    if error:
-        raise EngineError(error)
-    return 0
+        lines.append(f"replica {number}: {description}")
+    return Report({"replicas": replicas}, lines, error)
 
 
 VERBS = (up, down, status, quota, hash_, upgrade)

@@ -6,15 +6,17 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
+from engine.kv.store_parts import CONTROLLER, part_label, part_name
 from engine_cmd.flags import (
     kv_parser,
     print_result,
 )
-from engine_cmd.kv_hosts import change_hosts
-from engine_cmd.kv_operator import parse_flags, replica_json, resolve_endpoints
+from engine_cmd.kv_hosts import change_hosts, host_json
+from engine_cmd.kv_operator import group_flag, parse_flags, replica_json, resolve_endpoints
 
 if TYPE_CHECKING:
     from engine.kv.cluster_config import ReplicaInfo
+    from engine.kv.cluster_file import ClusterFile
 
 
 MEMBER_SECONDS = 60.0
@@ -29,6 +31,7 @@ def member(argv: list[str]) -> int:
     parser.add_argument("id", metavar="ID", nargs="?", default="", help=help_text)
     help_text = "with a cluster file, for add, replace and move: the address of the replica"
     parser.add_argument("host", metavar="HOST[:PORT]", nargs="?", default="", help=help_text)
+    group_flag(parser)
     flags = parse_flags(parser, argv, timeout=MEMBER_SECONDS)
     if flags.what == "add" and not flags.host:
         flags.id, flags.host = "", flags.id
@@ -37,12 +40,19 @@ def member(argv: list[str]) -> int:
     flags.id = int(flags.id or 0)
     from engine.kv.admin import members
 
-    endpoints = resolve_endpoints(flags).with_timeout(flags.timeout)
-    folder = endpoints.folder
+    endpoints = resolve_endpoints(flags)
+    folder, file = endpoints.folder, endpoints.file
     if flags.what in ("remove", "replace", "move") and not flags.id:
         raise UsageError(f"`engine kv member {flags.what}` needs the ID of a replica.")
     if flags.host and flags.what not in ("add", "replace", "move"):
         raise UsageError(f"`engine kv member {flags.what}` takes no HOST.")
+    if file is not None and file.is_sharded:
+        if flags.what == "list":
+            _list_sharded(flags, file)
+            return 0
+        flags.group = _find_group(flags, file)
+        endpoints = resolve_endpoints(flags)
+    endpoints = endpoints.with_timeout(flags.timeout)
     if flags.what not in ("list", "lead"):
         if endpoints.file is not None:
             change_hosts(flags, endpoints)
@@ -69,6 +79,29 @@ def member(argv: list[str]) -> int:
     lines = [f"{replica['id']}\t{replica['client'] or 'no answer'}" for replica in replicas]
     print_result(flags, {"replicas": replicas}, "\n".join(lines) if flags.what == "list" else "")
     return 0
+
+
+def _list_sharded(flags: Namespace, file: ClusterFile) -> None:
+    """Print the replicas in the cluster file of a sharded store."""
+    replicas = file.replicas if flags.group is None else file.replicas_of(flags.group)
+    lines = [f"{one.id}\t{one.client}\t{part_label(one.group or CONTROLLER)}" for one in replicas]
+    print_result(flags, {"replicas": [host_json(one) for one in replicas]}, "\n".join(lines))
+
+
+def _find_group(flags: Namespace, file: ClusterFile) -> int | None:
+    """Return the part of a sharded store that the flags name, by a replica or by `--group`. Raises
+    UsageError or NotFoundError."""
+    if not flags.id:
+        if flags.group is None:
+            raise UsageError(
+                f"The store is sharded: give `engine kv member {flags.what}` --group N, or --group "
+                "controller."
+            )
+        return int(flags.group)
+    replica = file.replica(flags.id)
+    if flags.group not in (None, replica.group):
+        raise UsageError(f"{part_name(flags.group).capitalize()} does not have {replica.name}.")
+    return replica.group
 
 
 def _change_replicas(folder: str, flags: Namespace) -> ReplicaInfo | None:

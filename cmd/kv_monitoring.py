@@ -57,7 +57,7 @@ def _parse(parser: Parser, argv: list[str]) -> tuple[Namespace, MonitoredStore]:
     """Return the flags, and the store that they name. Raises NotFoundError, RefusedError or
     UsageError."""
     cluster_flag(parser, CLUSTER)
-    help_text = "a group of a sharded store on several hosts, whose shard controller is --cluster"
+    help_text = "a group of a store that was connected by hand, whose shard controller is --cluster"
     parser.repeatable("--group", "N=CLUSTER", f"{help_text}; repeatable", type=_group)
     parser.flag("--json", "one JSON object when it serves, errors too")
     connection_flags(parser, "")

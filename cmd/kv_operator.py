@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from argparse import Namespace
+from argparse import ArgumentTypeError, Namespace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from engine.errors import NotFoundError
+from engine.kv.store_parts import CONTROLLER
 from engine_cmd.flags import (
+    Parser,
     parse_client_flags,
     require_cluster,
 )
@@ -14,18 +17,52 @@ from engine_cmd.flags import (
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints
     from engine.kv.cluster_config import ReplicaInfo
+    from engine.shards.deployment import Deployment
 
 
-CLUSTER = "the folder of `engine kv up` or `init`, or the replicas' --admin endpoints: A,B,C"
+CLUSTER = "the folder of `up` or `init`, or the replicas' --admin endpoints: A,B,C"
 parse_flags = partial(parse_client_flags, cluster=CLUSTER)
 """Parse a command line with the flags of all admin verbs."""
 
 
+def group_flag(parser: Parser) -> None:
+    help_text = "in a sharded store: only this group, or the shard controller"
+    parser.option("--group", "N|controller", help_text, type=_part)
+
+
+def _part(text: str) -> int:
+    """Parse `--group`."""
+    if text == "controller":
+        return CONTROLLER
+    if not (text.isdecimal() and len(text) <= 10 and int(text)):
+        raise ArgumentTypeError(f"{text!r} is neither the number of a group nor `controller`")
+    return int(text)
+
+
 def resolve_endpoints(flags: Namespace) -> ClusterEndpoints:
+    """Return the replicas that the flags name: in a sharded store those of `--group`, or else of
+    its first group. Raises EngineError."""
     from engine.kv.admin.endpoints import resolve_cluster
 
     cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
-    return resolve_cluster(cluster, flags.token, dict(flags.via))
+    if getattr(flags, "group", None) is None:
+        return resolve_cluster(cluster, flags.token, dict(flags.via))
+    from engine.shards.lookup import open_deployment
+
+    store = open_deployment(cluster, flags.token, dict(flags.via))
+    if flags.group not in (CONTROLLER, *store.group_numbers()):
+        known = ", ".join(map(str, store.group_numbers()))
+        raise NotFoundError(f"Group {flags.group} does not exist; the groups are {known}.")
+    return store.admin(flags.group)
+
+
+def whole_sharded_store(flags: Namespace) -> Deployment | None:
+    """Return the store that the flags name, if it is sharded and `--group` selects no part of it.
+    Raises EngineError."""
+    from engine.shards.lookup import find_deployment
+
+    cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
+    return find_deployment(cluster, flags.token, dict(flags.via)) if flags.group is None else None
 
 
 def replica_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str, Any]:

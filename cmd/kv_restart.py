@@ -39,6 +39,7 @@ def serve_restartable(
     argv: Sequence[str],
     config: ReplicaConfig,
     gateway_factory: Callable[[], Gateway] | None,
+    listed_controllers: Callable[[], Sequence[str]] = tuple,
 ) -> None:
     """Run a replica until it is stopped, and replace this process when an operator requests a
     restart. With `--check`, only load the code and the keys. Raises EngineError."""
@@ -65,6 +66,7 @@ def serve_restartable(
 
     def create_handler(state: KvStateMachine, quarantine: Quarantine) -> ShardRequestHandler:
         handler = ShardRequestHandler(state, quarantine)
+        handler.listed_controllers = listed_controllers
         if program is not None:
             handler.maintenance.restarts = RestartHandler(check_command)
         return handler

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, UsageError
@@ -94,17 +96,18 @@ def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None
     config = host.host_config(cluster, replica, given)
     flags.token = config.token  # the Redis gateway uses the same keys, and the users beside them
     gateway_factory = None if replica.group == CONTROLLER else kv_redis.gateway_factory(flags)
-    if not flags.check:
-        current_file, witness = host.follow_cluster_file(cluster), None
-        if replica.group is not None:
-            from engine.runtime.stderr_log import set_log_name
-            from engine.shards.host_replica import find_witness
+    current_file = (lambda: cluster) if flags.check else host.follow_cluster_file(cluster)
+    witness = None
+    controllers: Callable[[], Sequence[str]] = tuple
+    if replica.group is not None:
+        from engine.runtime.stderr_log import set_log_name
+        from engine.shards.host_replica import find_witness, listed_controllers
 
-            set_log_name(part_label(replica.group))
-            witness = find_witness(current_file, replica)
-        if not host.prepare_start(current_file, replica, config, witness):
-            return
-    kv_restart.serve_restartable(flags, argv, config, gateway_factory)
+        set_log_name(part_label(replica.group))
+        witness = find_witness(current_file, replica)
+        controllers = partial(listed_controllers, current_file)
+    if flags.check or host.prepare_start(current_file, replica, config, witness):
+        kv_restart.serve_restartable(flags, argv, config, gateway_factory, controllers)
 
 
 def store_flags(parser: Parser) -> None:

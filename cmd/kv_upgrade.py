@@ -6,18 +6,22 @@ from argparse import Namespace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import EngineError, NotFoundError, UsageError
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
+from engine.kv.store_parts import CONTROLLER, part_label, part_name
 from engine_cmd.flags import kv_parser, print_json
-from engine_cmd.kv_operator import parse_flags, resolve_endpoints
+from engine_cmd.kv_operator import group_flag, parse_flags, resolve_endpoints, whole_sharded_store
 
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import ClusterEndpoints
 
 TIMEOUT_SECONDS = 120.0
+DOWN_SECONDS = 10.0
+"""Time after which a group on other hosts counts as down if none of its replicas has answered."""
 DESCRIPTION = """\
 Restart the replicas one by one, so that they run the code that is installed now: followers first,
 then the leader. Each step waits until all replicas have caught up, at most for --timeout. With
-three or more replicas, clients continue. An interrupted upgrade can be run again."""
+three or more replicas, clients continue. An interrupted upgrade can be run again. In a sharded
+store, the shard controller is first, and then each group."""
 EPILOG = """\
 usage: engine kv upgrade [flags] [-- COMMAND …]
 
@@ -32,23 +36,30 @@ def upgrade(argv: list[str]) -> int:
     """restart the replicas one by one with the installed code"""
     parser = kv_parser("upgrade", DESCRIPTION)
     parser.epilog = EPILOG
+    group_flag(parser)
     end = argv.index("--") if "--" in argv else len(argv)
     flags, command = parse_flags(parser, argv[:end], timeout=TIMEOUT_SECONDS), argv[end + 1 :]
     if end < len(argv) and not command:
         raise UsageError("A command that restarts a replica must follow `--`.")
     from engine.kv.admin.upgrade import GroupUpgrade
 
-    groups = _groups(resolve_endpoints(flags))
+    groups = _groups(flags)
+    # A command that restarts a host restarts the replicas of later groups too.
+    earlier = {name: one.statuses() for name, one in groups.items() if command and name}
     restarted: list[dict[str, Any]] = []
     for name, endpoints in groups.items():
         prefix = f"{name}: " if name else ""
-        steps = GroupUpgrade(endpoints, command, flags.timeout, partial(_report, prefix)).run()
+        neighbours = _neighbours(endpoints) if command else {}
+        steps = GroupUpgrade(
+            endpoints, command, flags.timeout, partial(_report, prefix), neighbours
+        )
         try:
-            for replica in steps:
+            for replica in steps.run(earlier.get(name or "", {})):
                 restarted.append({"group": name, **replica._asdict()})
                 if not flags.json:
                     version = f"version {replica.version or 'unknown'}"
-                    result = f"restarted in {replica.seconds:.1f} s, {version}"
+                    took = f"in {replica.seconds:.1f} s" if replica.seconds else "with its host"
+                    result = f"restarted {took}, {version}"
                     print(f"{prefix}replica {replica.id} (pid {replica.pid}): {result}", flush=True)
         except EngineError as error:
             total = sum(len(group.replicas) for group in groups.values())
@@ -60,28 +71,42 @@ def upgrade(argv: list[str]) -> int:
     return 0
 
 
-def _groups(endpoints: ClusterEndpoints) -> dict[str | None, ClusterEndpoints]:
+def _groups(flags: Namespace) -> dict[str | None, ClusterEndpoints]:
     """Return the groups to upgrade by name; the name is None unless the store is sharded. Raises
-    NotFoundError if a folder is not up."""
-    folder = endpoints.folder
-    if not folder:
-        return {None: endpoints}
+    NotFoundError if a folder is not up, and ConnectionFailed if no host answers."""
     from engine.kv.admin.cluster_control import supervisor_pid
-    from engine.kv.admin.endpoints import resolve_cluster
-    from engine.shards import local_store
+    from engine.shards.host_deployment import HostDeployment
 
-    folders: dict[str | None, str] = {None: folder}
-    if local_store.is_sharded(folder):
-        folders = {"controller": local_store.controllers_folder(folder)}
-        for group in local_store.group_numbers(folder):
-            folders[f"group {group}"] = local_store.group_folder(folder, group)
-    running = {name: path for name, path in folders.items() if supervisor_pid(path)}
+    not_up = NotFoundError(f"No cluster is up in {flags.cluster}; `up` starts the installed code.")
+    if (store := whole_sharded_store(flags)) is None:
+        endpoints = resolve_endpoints(flags)
+        if endpoints.folder and not supervisor_pid(endpoints.folder):
+            raise not_up
+        return {None if flags.group is None else part_label(flags.group): endpoints}
+    parts = [CONTROLLER, *store.group_numbers()]
+    running = {part: store.admin(part) for part in parts if not store.known_problem(part)}
     if not running:
-        raise NotFoundError(f"No cluster is up in {folder}; `up` starts the installed code.")
-    for name in folders:
-        if name not in running:
-            _report(f"{name}: ", "skipped, because it is down")
-    return {name: resolve_cluster(path) for name, path in running.items()}
+        raise not_up
+    if isinstance(store, HostDeployment):
+        seconds = min(flags.timeout or DOWN_SECONDS, DOWN_SECONDS)
+        running = {part: one for part, one in running.items() if one.statuses(seconds)}
+        if not running:
+            raise ConnectionFailed(f"No replica in {store.file.path} answers: nothing was done.")
+    for part in parts:
+        if part not in running:
+            _report(f"{part_label(part)}: ", "skipped, because it is down")
+    return {part_label(part): endpoints for part, endpoints in running.items()}
+
+
+def _neighbours(endpoints: ClusterEndpoints) -> dict[str, ClusterEndpoints]:
+    """Return the other parts of a cluster file that run, since they may share their hosts."""
+    from engine.kv.admin.endpoints import file_endpoints
+
+    if (file := endpoints.file) is None or endpoints.part is None:
+        return {}
+    others = [part for part in (CONTROLLER, *file.groups) if part != endpoints.part]
+    parts = {part: file_endpoints(file, part, endpoints.connection_options) for part in others}
+    return {part_name(part): one for part, one in parts.items() if one.statuses(DOWN_SECONDS)}
 
 
 def _report(prefix: str, text: str) -> None:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
-from engine_cmd import kv_serve
+from engine_cmd import kv_serve, kv_upgrade
 from engine_cmd.flags import Parser, int_between
 from engine_cmd.kv_hosts import print_new_cluster, print_steps
 from engine_cmd.shards_flags import SHARDS
@@ -47,7 +48,16 @@ def init(argv: list[str]) -> int:
 
 def serve(argv: list[str]) -> int:
     """run the replicas of a host until they are stopped; the same as `engine kv serve`"""
-    return kv_serve.serve(argv)
+    code: int = kv_serve.serve(argv)
+    return code
+
+
+def upgrade(argv: list[str]) -> int:
+    """restart the replicas of all groups one by one; the same as `engine kv upgrade`"""
+    end = argv.index("--") if "--" in argv else len(argv)
+    own = [re.sub("^--dir(?==|$)", "--cluster", word) for word in argv[:end]]
+    code: int = kv_upgrade.upgrade([*own, *argv[end:]])
+    return code
 
 
 def hosts_flag(parser: Parser, *, required: bool = False) -> None:
@@ -85,4 +95,4 @@ def create_group(flags: Namespace, store: Deployment) -> bool:
     return True
 
 
-VERBS = (init, serve)
+VERBS = (init, serve, upgrade)

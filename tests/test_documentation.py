@@ -214,11 +214,35 @@ def test_paths_in_the_source_exist() -> None:
 # --- a sharded store on several hosts -------------------------------------------------------------
 
 
-def test_documented_program_connects_groups_on_several_hosts(tmp_path: Path) -> None:
+CONNECT_BY_HAND = """
+from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.sharding import GroupEndpoints
+from engine.shards.controller import ShardController
+from engine.shards.group_client import enable_sharding
+
+SHARDS, KEYS = 16, "keys"
+
+
+def endpoints(hosts, port):
+    return tuple(f"tcp://{host}:{port}" for host in hosts)
+
+
+controllers, group = ("c1", "c2", "c3"), ("a1", "a2", "a3")
+with ShardController(endpoints(controllers, 7002), token=KEYS) as controller:
+    controller.create(SHARDS, endpoints(controllers, 7001))
+    store = resolve_cluster(",".join(endpoints(group, 7003)), KEYS)
+    enable_sharding(store, 1, SHARDS, endpoints(controllers, 7001))
+    controller.join({1: GroupEndpoints(endpoints(group, 7002), endpoints(group, 7001))})
+"""
+"""The program of the documentation of release 0.2."""
+
+
+def test_program_of_release_0_2_connects_groups_on_several_hosts(tmp_path: Path) -> None:
     """Each host is a process here, with sockets in its folder instead of ports."""
-    (code,) = code_blocks("docs/operations.md", "Groups on several hosts")
     sockets = {7001: "peers", 7002: "clients", 7003: "admin"}
-    code = re.sub(r"tcp://\{host\}:\{port\}", f"ipc://{tmp_path}/{{host}}/{{port}}", code)
+    code = re.sub(
+        r"tcp://\{host\}:\{port\}", f"ipc://{tmp_path}/{{host}}/{{port}}", CONNECT_BY_HAND
+    )
     for port, name in sockets.items():
         code = code.replace(str(port), repr(name))
     assert engine("keys", "new", "ann", "--dir", str(tmp_path / "keys")).code == 0

@@ -138,7 +138,12 @@ class ClusterFile(Record):
     @property
     def client_endpoints(self) -> list[str]:
         """Return the endpoints of all replicas that have keys of applications."""
-        return [replica.client for replica in self.replicas if replica.group != CONTROLLER]
+        endpoints = [replica.client for replica in self.replicas if replica.group != CONTROLLER]
+        if not self.is_sharded:
+            return endpoints
+        from engine.kv.sharding import ShardedEndpoints
+
+        return ShardedEndpoints(endpoints)
 
     def replicas_of(self, part: int | None) -> tuple[HostReplica, ...]:
         """Return the replicas of a part of a sharded store, or with None those of another store.

@@ -8,7 +8,7 @@ controller answers.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from engine.kv.format_level import FIRST_LEVEL
@@ -38,6 +38,8 @@ class ControllerFollower:
         self.poll_at: Nanos = 0
         self.other_controllers: tuple[str, ...] = ()
         """Endpoints at which an operator has started the controller, beside the known ones."""
+        self.listed_controllers: Callable[[], Iterable[str]] = tuple
+        """Returns the endpoints of the controller in the cluster file, if there is one."""
         self.refusal = ""
         """Reason why the controller has not admitted the group at its last answer."""
         self._turn = 0
@@ -46,7 +48,7 @@ class ControllerFollower:
     def controllers(self) -> tuple[str, ...]:
         """Return the endpoints to poll."""
         known = self._state.configuration.controllers
-        return tuple(dict.fromkeys((*known, *self.other_controllers)))
+        return tuple(dict.fromkeys((*known, *self.other_controllers, *self.listed_controllers())))
 
     def poll(self, now: Nanos) -> None:
         """Send the next request if it is due."""

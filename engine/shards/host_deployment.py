@@ -40,14 +40,12 @@ class HostDeployment(Deployment):
         """Create the folders of another group, and return its number. Raises EngineError."""
         self.admin(CONTROLLER).wait_for_leader()  # refuses the folder of an application
         with self.connect_controller() as controller:
-            configuration = controller.query()
-            group = self.file.next_group
-        for part, endpoints in configuration.groups.items():
-            if part not in self.file.groups:
+            if missing := controller.query().groups.keys() - set(self.file.groups):
                 raise RefusedError(
-                    f"{self.file.path} does not list group {part} at {endpoints.peers[0]}, so it "
-                    "is outdated: copy the current one from a host."
+                    f"{self.file.path} does not list group {min(missing)}, so it is outdated: copy "
+                    "the current one from a host."
                 )
+            group = controller.next_group_number(self.file.next_group)
         with new_group(self.file, group, addresses) as self.file:
             return group
 

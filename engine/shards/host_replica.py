@@ -26,6 +26,12 @@ STARTED = b"hosts/started/%d"
 them has run."""
 
 
+def listed_controllers(current_file: Callable[[], ClusterFile]) -> list[str]:
+    """Return the controller's endpoints for replicas by the cluster file, so that a group finds a
+    controller whose replicas have all moved or were replaced."""
+    return [replica.peers for replica in current_file().replicas if replica.group == CONTROLLER]
+
+
 def find_witness(current_file: Callable[[], ClusterFile], replica: HostReplica) -> Witness | None:
     """Return the witness for the first start of a replica, if it needs one."""
     if not replica.later:

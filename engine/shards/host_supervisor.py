@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 from collections.abc import Callable
 from contextlib import closing
+from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, RefusedError
 from engine.kv.admin.lifecycle import SignalReceiver
@@ -25,6 +25,9 @@ from engine.runtime.health import Health, start_thread
 from engine.runtime.stderr_log import log_info, log_warning
 from engine.runtime.systemd import SystemdNotifier
 from engine.shards.endpoint_publisher import EndpointPublisher
+
+if TYPE_CHECKING:
+    import subprocess
 
 REFUSAL_DELAYS = (2.0, 5.0, 15.0, 60.0)
 """Delays before a replica that has refused to run is tried again: its files may be on their way,
@@ -63,7 +66,8 @@ class HostSupervisor(ChildSupervisor):
         run, or another EngineError."""
         folder, health = self._cluster.folder, Health("starting the replicas")
         with closing(lock_directory(folder)):
-            wait_for_old_replicas([data_folder(folder, one) for one in self.replicas.values()])
+            paths = [data_folder(folder, replica) for replica in self.replicas.values()]
+            wait_for_old_replicas([path for path in paths if os.path.exists(f"{path}/member")])
             for replica in self.replicas.values():
                 self._command_of(replica)  # only at the start is a port that is in use fatal
             current_file = follow_cluster_file(self._cluster)
@@ -114,6 +118,8 @@ class HostSupervisor(ChildSupervisor):
         return running + (f"; down: {names}" if down else "")
 
     def _spawn(self, number: int, child: SupervisedReplica) -> subprocess.Popen[bytes]:
+        import subprocess
+
         return subprocess.Popen(
             self._command_of(self.replicas[number]),
             stdin=subprocess.DEVNULL,

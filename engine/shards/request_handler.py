@@ -132,6 +132,8 @@ class ShardRequestHandler(KvRequestHandler):
         """Changes of the registry that the next iteration proposes."""
         self._expected_stores: dict[Link, str] = {}
         """Store that each client expects, until it is certain to be this one."""
+        self.listed_controllers: Callable[[], Iterable[str]] = tuple
+        """Returns the endpoints of the controller in the cluster file, if there is one."""
         self.redis_address = ""
         """Address for Redis clients, if the replica has one; its gateway sets it."""
 
@@ -495,6 +497,7 @@ class ShardRequestHandler(KvRequestHandler):
             identity = state.identity or new_identity(self._random_bytes)
             self._mover_term, self._move_log = raft.term, MoveLog(state)
             self._mover = ShardMover(state, raft.term, self.send, self.part_bytes, identity)
+            self._mover.follower.listed_controllers = self.listed_controllers
         proposed = self._mover.step(now)
         if now >= self._old_locks.due_at:
             proposed += self._old_locks.step(now)

@@ -143,7 +143,7 @@ function groupCells(one, shown) {
   if (!one.group) return [["none", "not served"], ["–", ""], ["–", ""], shards];
   const state = one.leader ? "replica " + one.leader + " leads" : "no leader";
   return [
-    [String(one.group), one.member ? state : "has left"], [number(one.keys), ""],
+    [String(one.group), one.member ? state : "not a member"], [number(one.keys), ""],
     [bytes(one.bytes), ""], shards,
   ];
 }

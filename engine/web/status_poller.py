@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from time import monotonic
 from typing import Any
 
@@ -22,6 +22,10 @@ POLL_TIMEOUT: Nanos = SECOND * 4 // 5
 """Time limit for all replies. A stopped replica accepts connections but does not reply."""
 CONNECT_TIMEOUT: Nanos = 3 * SECOND
 """Time limit for the first poll over a network, which includes name lookups and handshakes."""
+
+Cluster = str | Callable[[], ClusterEndpoints]
+"""Location of a cluster as for `resolve_cluster`, or a function that finds it or raises
+EngineError."""
 
 
 class ProcessStats(Record):
@@ -108,9 +112,9 @@ class StatusPoller(Closeable):
         self._refusal = ""
         self._number = 0
 
-    def poll(self, clusters: Mapping[str, str]) -> dict[str, ClusterStatus]:
-        """Return the status of clusters by the same names; `resolve_cluster` says how a cluster is
-        given. This takes milliseconds, or `POLL_TIMEOUT` if a replica is silent.
+    def poll(self, clusters: Mapping[str, Cluster]) -> dict[str, ClusterStatus]:
+        """Return the status of clusters by the same names. This takes milliseconds, or
+        `POLL_TIMEOUT` if a replica is silent.
 
         Errors are not raised but reported in the result.
         """
@@ -119,7 +123,10 @@ class StatusPoller(Closeable):
         result: dict[str, ClusterStatus] = {}
         for name, cluster in clusters.items():
             try:
-                resolved[name] = resolve_cluster(cluster, self._token, self._via)
+                if isinstance(cluster, str):
+                    resolved[name] = resolve_cluster(cluster, self._token, self._via)
+                else:
+                    resolved[name] = cluster()
             except EngineError as error:
                 result[name] = ClusterStatus(now, (), {}, {}, str(error))
         addresses = {replica.admin for one in resolved.values() for replica in one.replicas}

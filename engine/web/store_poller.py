@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
+from functools import partial
 from time import monotonic
 
 from engine.closeable import Closeable
 from engine.errors import EngineError
+from engine.kv import store_parts
 from engine.kv.messages import GetConfiguration
 from engine.kv.sharding import ShardConfiguration
 from engine.record import Record
-from engine.shards import local_store
+from engine.shards.lookup import find_deployment
 from engine.shards.messages import GetShards
 from engine.shards.shard_map import ShardPlace, locate_shards
-from engine.web.status_poller import ClusterStatus, StatusPoller
+from engine.web.status_poller import Cluster, ClusterStatus, StatusPoller
 
 CONTROLLER = "controller"
 NEWEST = -1
@@ -26,8 +28,8 @@ thousands of shards."""
 class MonitoredStore(Record):
     """Location of a store. `cluster`, `token` and `via` are the arguments of `resolve_cluster`.
 
-    The folder of a sharded store stands for all of its groups. A sharded store on several hosts
-    has its shard controller as `cluster`, and its groups by number in `groups`.
+    The folder or the cluster file of a sharded store stands for all of its groups. One that was
+    connected by hand has its shard controller as `cluster`, and its groups by number in `groups`.
     """
 
     cluster: str
@@ -42,20 +44,19 @@ class MonitoredStore(Record):
             return ", ".join(one.partition("://")[2] for one in self.cluster.split(","))
         return os.path.basename(os.path.abspath(self.cluster))
 
-    def clusters(self) -> dict[str, str]:
+    def clusters(self) -> Mapping[str, Cluster]:
         """Return all clusters of the store by their names in `StoreStatus`."""
         cluster = self.cluster
         if self.groups:
             groups = {str(group): one for group, one in sorted(self.groups.items())}
             return {**groups, CONTROLLER: cluster}
         try:
-            if not local_store.is_sharded(cluster):
+            if (store := find_deployment(cluster, self.token, self.via)) is None:
                 return {"": cluster}
-            numbers = local_store.group_numbers(cluster)
+            parts = [*store.group_numbers(), store_parts.CONTROLLER]
         except EngineError:
             return {"": cluster}  # the problem is reported for it
-        groups = {str(group): local_store.group_folder(cluster, group) for group in numbers}
-        return {**groups, CONTROLLER: local_store.controllers_folder(cluster)}
+        return {str(part or CONTROLLER): partial(store.admin, part) for part in parts}
 
 
 class StoreStatus(Record):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from browser.chrome import Tab, browser
 from browser.layout import check_layout
 from harness import programs
 from shards.memory_groups import keys_of
+from shards.running_hosts import free_host, sharded_hosts
 from shards.running_store import connect_controller, sharded_store
 from support import eventually
 
@@ -127,3 +129,23 @@ def test_shard_map_is_accessible(stage: Stage) -> None:
     ]  # fmt: skip
     assert [role for role, _ in tree].count("listitem") == SHARDS
     assert stage.tab.errors == []
+
+
+def test_page_of_a_cluster_file_follows_the_file(stage: Stage, tmp_path: Path) -> None:
+    with sharded_hosts(tmp_path, 2, "--replicas", "1") as hosts, programs(tmp_path) as start:
+        page = start("kv", "page", "--cluster", hosts.folder, "--json")
+        eventually(lambda: page.stdout().endswith("\n"), description="the page")
+        local = stage.tab.run("location.href")
+        try:
+            stage.tab.open(page.json()["address"])
+            stage.wait_for("2 groups serve all 4 shards.")
+            assert [len(shards) for shards in stage.map().values()] == [2, 2]
+            assert "controller, replica 3" in stage.tab.text("#rows")
+            hosts.json("shards", "join", "--hosts", free_host())
+            eventually(lambda: "not a member" in stage.tab.text("#group-rows"))
+            hosts.stop(2)
+            stage.wait_for("2 of 4 shards are not served.")
+            stage.wait_for("Group 2: ")
+            assert stage.tab.errors == []
+        finally:
+            stage.tab.open(local)

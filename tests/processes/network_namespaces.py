@@ -100,7 +100,8 @@ class Hosts:
                    "peer", "name", port, "netns", switch)  # fmt: skip
                 ip("-n", switch, "link", "set", port, "master", "br0", "up")
                 ip("-n", name, "addr", "add", f"{self.address(host)}/24", "dev", "eth0")
-                ip("-n", name, "link", "set", "eth0", "up")
+                for device in ("eth0", "lo"):
+                    ip("-n", name, "link", "set", device, "up")
         except BaseException:
             self.__exit__()
             raise

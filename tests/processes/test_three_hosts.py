@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of
@@ -63,8 +64,9 @@ class Site:
             pid = int(path.read_text())
             path.unlink()
             if is_running(pid):
+                processes = [pid, *psutil.Process(pid).children()]
                 os.kill(pid, signal.SIGKILL)
-                eventually(lambda: not is_running(pid))
+                eventually(lambda: not any(map(is_running, processes)))
 
     def serve(self, name: str) -> None:
         ran = self.shell(f"ssh -f {name} 'engine kv serve --dir store >store/log 2>&1'")
@@ -153,3 +155,22 @@ def test_replica_moves_to_another_host(started: tuple[Site, CommandResult]) -> N
     eventually(site.all_have_applied_a_write)
     site.stop("db1")  # the majority needs the replica that has moved
     assert site.shell("engine kv get greeting --cluster cluster --timeout 25").out == "hello\n"
+
+
+def test_five_documented_commands_start_a_sharded_store(tmp_path: Path) -> None:
+    need_namespaces()
+    blocks = [text for _, text in blocks_of(ROOT / "docs/operations.md")]
+    (commands,) = [text for text in blocks if text.startswith("engine shards init")]
+    assert len(commands.splitlines()) == 5
+    with Hosts(tmp_path, SPARE) as hosts:
+        site = Site(hosts)
+        try:
+            ran = site.shell(commands)
+            assert (ran.code, ran.err) == (0, ""), ran
+            assert ran.out.count("owns 8 shards, serves 8") == 2
+            site.stop("db1")
+            ran = hosts.run(SPARE, sys.executable, "-c", APPLICATION, cwd=site.folder)
+            assert ran == (0, "b'hello'\n", "")
+        finally:
+            for name in NAMES:
+                site.stop(name)

@@ -53,7 +53,8 @@ class GroupUpgrade:
     """Upgrade of the replicas of one group.
 
     `command` restarts a replica; without it the replicas restart themselves. `timeout` limits each
-    wait, and `report` receives lines of progress.
+    wait, and `report` receives lines of progress. `neighbours` are other groups, by name, whose
+    replicas the command may restart too: they must be as complete as this one before each step.
     """
 
     def __init__(
@@ -62,15 +63,22 @@ class GroupUpgrade:
         command: Sequence[str],
         timeout: float | None,
         report: Callable[[str], None],
+        neighbours: Mapping[str, ClusterEndpoints] = {},
     ) -> None:
         self._endpoints, self._command = endpoints, command
-        self._timeout, self._report = timeout, report
+        self._timeout, self._report, self._neighbours = timeout, report, neighbours
 
-    def run(self) -> Iterator[Restarted]:
-        """Restart all replicas, and yield each one when it has caught up. Raises RefusedError if a
-        step would be unsafe, and another EngineError if a replica may be down."""
-        statuses = self._wait_until_ready()
-        pending = list(self._endpoints.replicas)
+    def run(self, earlier: Mapping[int, Status] = {}) -> Iterator[Restarted]:
+        """Restart all replicas but those that have started again since their `earlier` status, and
+        yield each one when it has caught up. Raises RefusedError if a step would be unsafe, and
+        another EngineError if a replica may be down."""
+        statuses, pending = self._wait_until_ready(), []
+        for replica in self._endpoints.replicas:
+            before, after = earlier.get(replica.id), statuses[replica.id]
+            if before is not None and has_restarted(before, after):
+                yield Restarted(replica.id, after.pid, version_of(before), version_of(after), 0.0)
+            else:
+                pending.append(replica)
         for replica in pending:  # refuse before the first restart if a later one is impossible
             with _about(replica):
                 self._method(replica, statuses)
@@ -171,15 +179,23 @@ class GroupUpgrade:
         and the problem if the time is up."""
         began = reported_at = monotonic()
         catch_up = CatchUpCheck(self._endpoints.replicas)
+        others = {name: CatchUpCheck(one.replicas) for name, one in self._neighbours.items()}
         while True:
             statuses = self._endpoints.statuses(STATUS_SECONDS)
-            problem, now = condition(statuses) or catch_up.problem(statuses), monotonic()
+            problem = condition(statuses) or catch_up.problem(statuses)
+            problem, now = problem or self._neighbour_problem(others), monotonic()
             if not problem or (self._timeout is not None and now > began + self._timeout):
                 return statuses, problem
             if now > reported_at + MESSAGE_SECONDS:
                 reported_at = now
                 self._report(f"waiting: {problem}")
             select.poll().poll(POLL_MS)
+
+    def _neighbour_problem(self, checks: Mapping[str, CatchUpCheck]) -> str:
+        for name, check in checks.items():
+            if problem := check.problem(self._neighbours[name].statuses(STATUS_SECONDS)):
+                return f"in {name}, {problem}"
+        return ""
 
 
 class CatchUpCheck:

@@ -1,0 +1,70 @@
+"""Output of the `engine kv` verbs that inspect replicas, for one group or a whole sharded store."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Callable, Collection, Mapping
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import EngineError
+from engine.kv.store_parts import CONTROLLER, part_label, part_name
+from engine.record import Record
+from engine_cmd.flags import print_json
+
+if TYPE_CHECKING:
+    from engine.kv.admin.endpoints import ClusterEndpoints
+    from engine.shards.deployment import Deployment
+
+
+class Report(Record):
+    """Result of a verb as JSON and as lines, and the sentence with which it fails, if any."""
+
+    json: dict[str, Any]
+    lines: list[str]
+    error: str | None
+
+
+def report_parts(store: Deployment, ask: Callable[[ClusterEndpoints], Report]) -> dict[int, Report]:
+    """Return the report of each group and then of the controller, which are asked at the same
+    time. Raises EngineError."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    def ask_part(part: int) -> Report:
+        try:
+            endpoints = store.admin(part)
+        except EngineError as error:
+            return Report({"replicas": []}, [], store.known_problem(part) or str(error))
+        return ask(endpoints)
+
+    parts = [*store.group_numbers(), CONTROLLER]
+    with ThreadPoolExecutor(len(parts)) as threads:
+        return dict(zip(parts, threads.map(ask_part, parts), strict=True))
+
+
+def merge_reports(reports: Mapping[int, Report], unused: Collection[int] = ()) -> Report:
+    """Return the report of a sharded store, which ignores the errors of `unused` groups. Its JSON
+    is that of the first group, with that of each part in `groups`."""
+    groups = [
+        {"group": part or "controller", **report.json, "error": report.error}
+        for part, report in reports.items()
+    ]
+    lines = [f"{part_label(part)}: {line}" for part, one in reports.items() for line in one.lines]
+    errors = [
+        f"{part_name(part).capitalize()}: {report.error}"
+        for part, report in reports.items()
+        if report.error and part not in unused
+    ]
+    first = next(iter(reports.values()))
+    return Report({**first.json, "groups": groups}, lines, " ".join(errors) or None)
+
+
+def print_report(flags: Namespace, report: Report, error_class: type[EngineError]) -> int:
+    """Print a report and return the exit code; without `--json`, raise its error."""
+    if flags.json:
+        print_json({**report.json, "error": report.error})
+        return error_class.exit_code if report.error else 0
+    for line in report.lines:
+        print(line)
+    if report.error:
+        raise error_class(report.error)
+    return 0

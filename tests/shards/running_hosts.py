@@ -1,0 +1,171 @@
+"""Sharded store of a cluster file for tests: its hosts are folders and ports of this machine."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+from network_namespaces import PROGRAM
+from support import CommandResult, engine, eventually, is_running, scaled_timeout
+
+from engine.kv.client import Store
+from engine.kv.cluster_file import ClusterFile, read_cluster_file
+from engine.kv.hosts.folders import host_folders
+from engine.shards.deployment import Deployment
+from engine.shards.lookup import open_deployment
+
+SHARDS = 4
+TIMEOUT = scaled_timeout(60)
+HOST_PORTS = 20
+CANDIDATE_PORTS = iter(random.SystemRandom().sample(range(2000, 10_000, HOST_PORTS), 400))
+"""First ports of hosts, below those of other tests and those that the system assigns."""
+
+
+def free_host() -> str:
+    """Return localhost with free ports for several replicas."""
+    while True:
+        port = next(CANDIDATE_PORTS)
+        with suppress(OSError), ExitStack() as sockets:
+            for offset in range(HOST_PORTS):
+                sockets.enter_context(socket.create_server(("127.0.0.1", port + offset)))
+            return f"localhost:{port}"
+
+
+class ShardedHosts:
+    """An operator's folder, and hosts that serve copies of the folders in it. A host has the number
+    of its first replica."""
+
+    def __init__(self, root: Path, *serve_flags: str) -> None:
+        self.root, self.folder, self.serve_flags = root, str(root / "cluster"), serve_flags
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def init(self, host_count: int, *flags: str) -> None:
+        hosts = ",".join(free_host() for _ in range(host_count))
+        flags = ("--hosts", hosts, "--shards", str(SHARDS), *flags)
+        ran = engine("shards", "init", self.folder, *flags)
+        assert ran.code == 0, ran
+
+    @property
+    def file(self) -> ClusterFile:
+        return read_cluster_file(self.folder)
+
+    @property
+    def deployment(self) -> Deployment:
+        return open_deployment(self.folder)
+
+    def client(self, folder: str = "client", timeout: float = TIMEOUT) -> Store:
+        return Store(f"{self.folder}/{folder}", timeout=timeout)
+
+    def run(self, *words: str) -> CommandResult:
+        """Run a command of the operator."""
+        return engine(*words, "--cluster", self.folder)
+
+    def json(self, *words: str) -> dict[str, Any]:
+        ran = self.run(*words, "--json")
+        assert ran.code == 0, ran
+        result: dict[str, Any] = json.loads(ran.out)
+        return result
+
+    def host(self, number: int) -> Path:
+        return self.root / f"host{number}"
+
+    def copy(self, number: int) -> None:
+        """Give a host an empty disk with its folder."""
+        shutil.rmtree(self.host(number), ignore_errors=True)
+        shutil.copytree(host_folders(self.file)[number], self.host(number))
+
+    def merge(self, replica: int, host: int) -> None:
+        """Copy the files of a new replica into the folder of a host."""
+
+        def copy_if_missing(source: str, target: str) -> None:
+            if not Path(target).exists():
+                shutil.copy2(source, target)
+
+        source, target = host_folders(self.file)[replica], self.host(host)
+        shutil.copytree(source, target, copy_function=copy_if_missing, dirs_exist_ok=True)
+
+    def copy_cluster_file(self) -> None:
+        for folder in self.root.glob("host*/"):
+            shutil.copy(self.file.path, folder)
+
+    def start(self, *numbers: int, **options: Any) -> None:
+        for number in numbers:
+            command = [*PROGRAM, "shards", "serve", "--dir", str(self.host(number)), "--json"]
+            command += ["--segment-bytes", "65536", *self.serve_flags]
+            with (
+                open(self.root / f"{number}.out", "wb") as out,
+                open(self.root / f"{number}.log", "wb") as log,
+            ):
+                self.processes[number] = subprocess.Popen(
+                    command, stdout=out, stderr=log, **options
+                )
+
+    def start_copies(self, *numbers: int) -> None:
+        for number in numbers:
+            self.copy(number)
+            self.start(number)
+
+    def announced(self, number: int) -> dict[str, Any]:
+        """Return what `serve` has printed on a host."""
+        path = self.root / f"{number}.out"
+        eventually(lambda: path.read_text().endswith("\n"), description=f"host {number}")
+        result: dict[str, Any] = json.loads(path.read_text())
+        return result
+
+    def log(self, number: int) -> str:
+        return (self.root / f"{number}.log").read_text()
+
+    def wait_for_log(self, number: int, text: str) -> None:
+        try:
+            eventually(lambda: text in self.log(number), description=text)
+        except AssertionError as error:
+            error.add_note(self.log(number))
+            raise
+
+    def wait_until_complete(self) -> None:
+        """Wait until all replicas answer, and each part has a leader."""
+        store = self.deployment
+        for part in (0, *store.group_numbers()):
+            admin = store.admin(part).with_timeout(TIMEOUT)
+            eventually(lambda admin=admin: len(admin.statuses()) == len(admin.replicas))
+            admin.wait_for_leader()
+
+    def stop(self, *numbers: int) -> None:
+        """Kill the supervisors and the replicas of these hosts."""
+        for number in numbers:
+            process, replicas = self.processes.pop(number), []
+            with suppress(psutil.NoSuchProcess):
+                (supervisor := psutil.Process(process.pid)).suspend()
+                replicas = supervisor.children(recursive=True)
+            for replica in replicas:
+                with suppress(psutil.NoSuchProcess):
+                    replica.kill()
+            process.kill()
+            process.wait()
+            eventually(lambda replicas=replicas: not any(map(is_running, replicas)))
+
+    def close(self) -> None:
+        self.stop(*self.processes)
+
+
+@contextmanager
+def sharded_hosts(
+    root: Path, host_count: int, *flags: str, serve_flags: tuple[str, ...] = ()
+) -> Iterator[ShardedHosts]:
+    """Run a new store during the block; `flags` are those of `engine shards init`."""
+    hosts = ShardedHosts(root, *serve_flags)
+    try:
+        hosts.init(host_count, *flags)
+        hosts.start_copies(*range(1, host_count + 1))
+        hosts.wait_until_complete()
+        yield hosts
+    finally:
+        hosts.close()

@@ -1,0 +1,139 @@
+"""A sharded store whose parts have one host each: first start, parts that are down, lost or moved,
+and groups that come and go. Host 1 has group 1, host 2 group 2, and host 3 the controller."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from shards.memory_groups import keys_of
+from shards.running_hosts import SHARDS, TIMEOUT, ShardedHosts, free_host
+from support import engine, eventually
+
+from engine.errors import ConnectionFailed
+
+pytestmark = pytest.mark.processes
+
+KEYS = [keys_of(shard, SHARDS, 1)[0] for shard in range(SHARDS)]
+
+
+@pytest.fixture(scope="module")
+def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShardedHosts]:
+    """Start a store whose first start is killed while it waits, and again when it has passed the
+    check on one host."""
+    with closing(ShardedHosts(tmp_path_factory.mktemp("groups"))) as hosts:
+        hosts.init(3, "--replicas", "1")
+        hosts.start_copies(1, 2)
+        hosts.wait_for_log(1, "first start: waiting for all other replicas")
+        hosts.stop(2)
+        hosts.start_copies(3)
+        eventually((hosts.host(1) / "data/1/first-start").exists)
+        hosts.stop(1, 3)
+        hosts.start(1, 2, 3)
+        with hosts.client() as store:
+            for key in KEYS:
+                store.put(key, "first")
+        hosts.wait_until_complete()
+        yield hosts
+
+
+def assert_has_all_keys(hosts: ShardedHosts) -> None:
+    with hosts.client() as store:
+        assert [row.value for row in store.prefix("key ")] == [b"first"] * SHARDS
+
+
+def holders(hosts: ShardedHosts) -> set[int]:
+    """Return the groups that serve shards; 0 while one moves."""
+    answers = hosts.deployment.group_shards().items()
+    rows = [(group, row) for group, answer in answers if answer for row in answer.shards]
+    return {group if row.state == "serving" else 0 for group, row in rows}
+
+
+def assert_copy_is_refused(hosts: ShardedHosts, number: int, name: str) -> None:
+    """Serve the folder of a host as it was before its first start, then its real one again."""
+    hosts.stop(number)
+    kept = hosts.host(number).rename(hosts.root / "kept")
+    hosts.start_copies(number)
+    process = hosts.processes[number]
+    eventually(lambda: process.poll() is not None or " serves " in hosts.log(number))
+    assert process.poll() == 6, hosts.log(number)
+    assert f"Replica {number} of {name} has already run" in hosts.log(number)
+    hosts.stop(number)
+    shutil.rmtree(hosts.host(number))
+    kept.rename(hosts.host(number))
+    hosts.start(number)
+
+
+def test_interrupted_first_start_is_continued(hosts: ShardedHosts) -> None:
+    assert_has_all_keys(hosts)
+    assert holders(hosts) == {1, 2}
+    assert not list(hosts.root.glob("host*/initial/*"))
+
+
+def test_upgrade_restarts_the_controller_and_each_group_in_place(hosts: ShardedHosts) -> None:
+    ran = engine("shards", "upgrade", "--dir", hosts.folder, "--json")
+    restarted = [(one["group"], one["pid"]) for one in json.loads(ran.out)["replicas"]]
+    pids = [hosts.announced(number)["replicas"][0]["pid"] for number in (3, 1, 2)]
+    assert restarted == list(zip(("controller", "group 1", "group 2"), pids, strict=True))
+    assert "[group 2] restarting with the installed code" in hosts.log(2)
+    assert_has_all_keys(hosts)
+
+
+def test_group_starts_and_serves_alone(hosts: ShardedHosts) -> None:
+    hosts.stop(1, 2, 3)
+    hosts.start(2)
+    for folder in ("client", "reader"):
+        with hosts.client(folder) as store:
+            assert store.get(KEYS[-1]).value == b"first"
+    with hosts.client(timeout=0.5) as store, pytest.raises(ConnectionFailed):
+        store.get(KEYS[0])
+    hosts.start(1, 3)
+    hosts.wait_until_complete()
+
+
+@pytest.mark.parametrize(("number", "name"), [(2, "group 2"), (3, "the shard controller")])
+def test_part_that_is_copied_again_is_refused(hosts: ShardedHosts, number: int, name: str) -> None:
+    assert_copy_is_refused(hosts, number, name)
+    hosts.wait_until_complete()
+
+
+def test_data_of_another_store_is_refused(hosts: ShardedHosts, tmp_path: Path) -> None:
+    with closing(ShardedHosts(tmp_path)) as other:
+        other.init(3, "--replicas", "1")
+        other.copy(1)
+        shutil.copytree(hosts.host(1) / "data", other.host(1) / "data")
+        other.start(1)
+        assert other.processes[1].wait(TIMEOUT) == 6
+        assert "data/1 has the data of a replica that was removed or belongs to" in other.log(1)
+
+
+def test_group_joins_leaves_and_is_removed(hosts: ShardedHosts) -> None:
+    ran = hosts.run("shards", "join", "--hosts", free_host())
+    assert "Start replica 4 of group 3" in ran.out
+    assert "`engine shards join 3 --cluster" in ran.out
+    assert hosts.run("kv", "status").code == 0
+    hosts.copy_cluster_file()
+    hosts.start_copies(4)
+    assert hosts.json("shards", "join", "3")["moves"]
+    eventually(lambda: holders(hosts) == {1, 2, 3})
+    assert_copy_is_refused(hosts, 4, "group 3")
+    assert_has_all_keys(hosts)
+    hosts.json("shards", "leave", "3")
+    eventually(lambda: holders(hosts) == {1, 2})
+    hosts.stop(4)
+    assert_has_all_keys(hosts)
+
+
+def test_all_parts_move_to_other_addresses_at_once(hosts: ShardedHosts) -> None:
+    hosts.stop(1, 2, 3)
+    for number in "123":
+        assert hosts.run("kv", "member", "move", number, free_host()).code == 0
+    hosts.copy_cluster_file()
+    hosts.start(1, 2, 3)
+    assert_has_all_keys(hosts)
+    with hosts.deployment.connect_controller(TIMEOUT) as controller:
+        eventually(lambda: controller.query().controllers == hosts.deployment.endpoints(0).peers)
