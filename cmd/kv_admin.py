@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from collections.abc import Mapping
 from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed, EngineError
-from engine.kv.store_parts import CONTROLLER
 from engine_cmd import health_flags, kv_redis
 from engine_cmd.flags import (
     Parser,
@@ -145,8 +143,7 @@ def status(argv: list[str]) -> int:
     if (store := whole_sharded_store(flags)) is None:
         report = ask(resolve_endpoints(flags))
     else:
-        reports = report_parts(store, ask)
-        report = merge_reports(reports, _unused(store, reports))
+        report = merge_reports(report_parts(store, ask))._replace(error=_store_problem(store))
     code: int = print_report(flags, report, ConnectionFailed)
     return code
 
@@ -168,21 +165,14 @@ def _group_status(endpoints: ClusterEndpoints, seconds: float) -> Report:
     return Report({"leader": leader, "term": term, "replicas": replicas}, lines, error)
 
 
-def _unused(store: Deployment, reports: Mapping[int, Report]) -> set[int]:
-    """Return the groups that may be down: they have left or not joined yet, and the others serve
-    all shards."""
-    if not any(report.error for report in reports.values()):
-        return set()
-    if (configuration := store.adopted_configuration()) is None:
-        return set()
-    served = sum(
-        replica["figures"].get("shards", 0)
-        for report in reports.values()
-        for replica in report.json["replicas"]
-        if replica["id"] == report.json.get("leader")
-    )
-    others = reports.keys() - configuration.groups.keys() - {CONTROLLER}
-    return others if served >= len(configuration.owners) else set()
+def _store_problem(store: Deployment) -> str | None:
+    """Return the sentences about the parts that a sharded store needs and that fail."""
+    from engine.shards.overview import survey
+
+    try:
+        return " ".join(survey(store).problems()) or None
+    except ConnectionFailed as error:
+        return str(error)
 
 
 def _differing_versions(statuses: dict[int, Status]) -> dict[int, str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import EngineError
@@ -41,9 +41,9 @@ def report_parts(store: Deployment, ask: Callable[[ClusterEndpoints], Report]) -
         return dict(zip(parts, threads.map(ask_part, parts), strict=True))
 
 
-def merge_reports(reports: Mapping[int, Report], unused: Collection[int] = ()) -> Report:
-    """Return the report of a sharded store, which ignores the errors of `unused` groups. Its JSON
-    is that of the first group, with that of each part in `groups`."""
+def merge_reports(reports: Mapping[int, Report]) -> Report:
+    """Return the report of a sharded store. Its JSON is that of the first group, with that of each
+    part in `groups`."""
     groups = [
         {"group": part or "controller", **report.json, "error": report.error}
         for part, report in reports.items()
@@ -52,7 +52,7 @@ def merge_reports(reports: Mapping[int, Report], unused: Collection[int] = ()) -
     errors = [
         f"{part_name(part).capitalize()}: {report.error}"
         for part, report in reports.items()
-        if report.error and part not in unused
+        if report.error
     ]
     first = next(iter(reports.values()))
     return Report({**first.json, "groups": groups}, lines, " ".join(errors) or None)

@@ -84,10 +84,10 @@ def create_group(flags: Namespace, store: Deployment) -> bool:
         raise UsageError("--hosts creates a group with a new number: give it without GROUP.")
     if flags.group:
         return False
-    if flags.hosts is None or flags.redis is not None or flags.health is not None:
+    if flags.hosts is None or flags.redis or flags.health or flags.quota:
         raise UsageError(
-            f"A new group of {flags.dir} needs --hosts, one for each replica; --redis and --health "
-            "are flags of `serve` there."
+            f"A new group of {flags.dir} needs --hosts, one for each replica; --redis, --health "
+            "and --quota are flags of `serve` there."
         )
     before, group = store.file, store.add_group(parse_hosts(flags.hosts))
     last = f"Run `engine shards join {group} --cluster {shlex.quote(flags.dir)}`: it gets shards."

@@ -62,7 +62,7 @@ def accepted_request(
         return None if state.identity_of(message.group) else message
     if isinstance(message, GetTakeovers):
         return None if state.registry and all(map(state.identity_of, state.endpoints)) else message
-    is_sender = state.identity_of(message.sender) in ("", message.sender_identity)
+    is_sender = state.identity_of(message.group) in ("", message.sender_identity)
     is_known = isinstance(message.request, FetchShard | GetTakeovers)
     return (
         message.request if is_known and is_sender and message.receiver == state.identity else None

@@ -52,11 +52,11 @@ class Admission(Record):
 
 @register_message(222)
 class Addressed(Record):
-    """`FetchShard` or `GetTakeovers` of group `sender`, which only the group with the identity
+    """`FetchShard` or `GetTakeovers` of group `group`, which only the group with the identity
     `receiver` answers. Requests to a group whose identity is unknown are sent without it."""
 
     receiver: str
-    sender: int
+    group: int  # not `sender`: between hosts, that field must be the member ID of the key
     sender_identity: str
     request: AnyMessage
 

@@ -118,13 +118,19 @@ def test_group_joins_leaves_and_is_removed(hosts: ShardedHosts) -> None:
     assert hosts.run("kv", "status").code == 0
     hosts.copy_cluster_file()
     hosts.start_copies(4)
-    assert hosts.json("shards", "join", "3")["moves"]
-    eventually(lambda: holders(hosts) == {1, 2, 3})
+    assert hosts.json("shards", "join", "3", "--wait")["moves"]
+    assert holders(hosts) == {1, 2, 3}
     assert_copy_is_refused(hosts, 4, "group 3")
     assert_has_all_keys(hosts)
-    hosts.json("shards", "leave", "3")
-    eventually(lambda: holders(hosts) == {1, 2})
+    assert hosts.run("shards", "remove", "3").code == 6
+    hosts.json("shards", "leave", "3", "--wait")
+    hosts.json("shards", "move", "0", "2", "--wait")
+    hosts.json("shards", "rebalance", "--wait")
+    assert "stops the replicas 4" in hosts.json("shards", "remove", "3")["note"]
+    hosts.copy_cluster_file()
+    hosts.wait_for_log(4, "[group 3] stopping")
     hosts.stop(4)
+    assert (hosts.file.groups, hosts.file.next_group, holders(hosts)) == ([1, 2], 4, {1, 2})
     assert_has_all_keys(hosts)
 
 

@@ -217,8 +217,8 @@ def test_group_without_data_on_all_hosts_stops_only_itself(hosts: ShardedHosts) 
     assert not list(lost[2].iterdir())
     with hosts.client() as store:
         assert store.get(KEYS[0]).value == b"first"
-    eventually(lambda: hosts.run("kv", "status").err.startswith("engine: Group 2: No leader: 0 of"))
-    assert hosts.run("kv", "status").code == 4
+    ran = hosts.run("kv", "status")
+    assert (ran.code, "Down with group 2: shards 2-3." in ran.err) == (4, True), ran
     lost[2].rmdir()
     for number, path in lost.items():
         (hosts.root / f"data{number}").rename(path)
