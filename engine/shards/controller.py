@@ -70,7 +70,7 @@ class CalledOff(Record):
 
 
 class ShardController(Closeable):
-    """Client of the shard controller, for one thread. It is a context manager.
+    """Client of the shard controller, for threads and forks like a `Store`. A context manager.
 
     `cluster` and the options are those of `engine.kv.client.Store`. Changes raise OutcomeUnknown if
     they may have been made; repeating them is safe, since a group joins or leaves only once. They

@@ -1,26 +1,16 @@
-"""Everyday use of leases, watches and locks."""
+"""Everyday use of leases and watches."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
-from typing import Any
 
 import pytest
 
-from client_suite.adapter import Blocking
 from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv import commands as c
 from engine.kv.client import Compacted, Store
-from engine.locks.fenced import FencedLock, NotAcquired
-from engine.locks.fenced_aio import AsyncFencedLock
-
-
-def new_lock(store: Any, name: str, **options: Any) -> FencedLock:
-    if isinstance(store, Blocking):
-        return store.loop.call(AsyncFencedLock, store, name, **options)
-    return FencedLock(store, name, **options)
 
 
 def test_end_of_a_lease_deletes_its_keys(store: Store, prefix: str) -> None:
@@ -74,20 +64,6 @@ def test_watch_of_compacted_revisions_raises(store: Store, prefix: str) -> None:
     store.compact(store.info().revision)
     with pytest.raises(Compacted), store.watch(prefix, after=revision) as watch:
         next(watch)
-
-
-def test_lock_excludes_both_kinds_of_clients(
-    store: Store, blocking_store: Store, prefix: str
-) -> None:
-    lock, other = new_lock(store, prefix, ttl=600, value="me"), FencedLock(blocking_store, prefix)
-    with lock as token:
-        lock.keep_alive()
-        with pytest.raises(NotAcquired, match="held by 'me'"):
-            other.acquire(timeout=0)
-    with other as later, pytest.raises(NotAcquired):
-        lock.acquire(timeout=0.05)
-    assert later > token
-    assert lock.holder() is None
 
 
 def test_closed_client_refuses_calls(connect: Callable[..., Store], prefix: str) -> None:

@@ -6,13 +6,15 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from pathlib import Path
 
 import pytest
+from client_suite.test_forks import in_children
 from shards.memory_groups import keys_of
 from shards.running_store import connect_controller, move_shard, start
-from support import engine, scaled_timeout
+from support import engine, eventually, scaled_timeout
 
 from engine.errors import RefusedError
 from engine.kv.admin.cluster_control import stop_cluster
@@ -20,7 +22,7 @@ from engine.kv.aio import AsyncStore
 from engine.kv.client.store import Store
 from engine.kv.sharding import shard_of
 from engine.locks.fenced import FencedLock, tagged_prefix
-from engine.shards.local_store import controllers_folder, group_folder, stop_stores
+from engine.shards.local_store import controllers_folder, endpoints_of, group_folder, stop_stores
 
 pytestmark = pytest.mark.processes
 
@@ -127,6 +129,19 @@ def test_group_serves_without_the_controller_and_the_first_group(folder: str) ->
         start(Path(folder))
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_further_connections_of_a_client_need_not_reach_its_first_endpoints(folder: str) -> None:
+    move_shard(folder, 0, 2)
+    with Store(list(endpoints_of(folder).clients), timeout=SECONDS) as client:
+        eventually(lambda: client.put(KEYS[0], "") and client._configuration().owners[0] == 2)
+        try:
+            stop_cluster(folder)
+            with client.watch(KEYS[0]) as watch:
+                assert in_children(lambda _: client.put(KEYS[0], ""), 1) == [next(watch).revision]
+        finally:
+            start(Path(folder))
+
+
 def test_replicas_are_replaced(folder: str, client: Store) -> None:
     """A connected client finds the new replica, and a new group finds the new controller."""
     move_shard(folder, 0, 2)
@@ -140,3 +155,11 @@ def test_replicas_are_replaced(folder: str, client: Store) -> None:
     assert engine("shards", "join", "--replicas", "1", "--dir", folder).code == 0
     move_shard(folder, 0, 3)
     assert [client.get(key).value for key in KEYS] == KEYS
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_threads_and_children_share_a_client_of_the_controller(folder: str) -> None:
+    with connect_controller(folder) as controller, ThreadPoolExecutor(4) as pool:
+        numbers = list(pool.map(lambda _: controller.next_group_number(), range(4)))
+        numbers += in_children(lambda _: controller.next_group_number())
+    assert sorted(numbers) == list(range(min(numbers), min(numbers) + 7))

@@ -275,6 +275,8 @@ class ClientCore:
             self._retry(self._in_flight.pop(number), maybe_executed=True)
 
     def _check_timeouts(self, now: Nanos) -> None:
+        if not self._in_flight and not self._unsent:
+            return  # the usual case after a response
         for number, frame in list(self._in_flight.items()):
             all_done = all(request.done for request in frame.requests)
             if all_done or (frame.stale and now >= frame.sent_at + FORGET_RESPONSE_AFTER):
