@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -111,7 +111,9 @@ def _print_started(flags: Namespace, folder: str, supervisor: ReplicaSupervisor)
         if replica["id"] in supervisor.health_addresses:
             replica["health"] = supervisor.health_addresses[replica["id"]]
     if flags.json:
-        print_json({"dir": folder, "replicas": replicas})
+        # A part of a sharded store outlives an `engine shards up` that was killed meanwhile.
+        with suppress(BrokenPipeError) if flags.only else nullcontext():
+            print_json({"dir": folder, "replicas": replicas})
         return
     for replica in replicas:
         redis = f", Redis clients at {replica['redis']}" if "redis" in replica else ""

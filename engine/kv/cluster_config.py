@@ -282,13 +282,14 @@ def client_endpoints(folder: str) -> list[str]:
     folders are lost or foreign. Raises EngineError."""
     # Until a group is marked, it would answer as an empty store of its own.
     groups = {n: path for n, path in further_groups(folder).items() if is_marked_as_sharded(path)}
+    if is_marked_as_sharded(folder) and os.path.isdir(os.path.join(folder, "shards")):
+        groups = {1: folder, **groups}
     if not groups:
         return [replica.client for replica in load_cluster(folder)]
     from engine.kv.part_list import read_part_list
+    from engine.kv.sharding import ShardedEndpoints
 
-    if is_marked_as_sharded(folder):
-        groups = {1: folder, **groups}
-    parts, endpoints, errors = read_part_list(folder).parts, [], []
+    parts, endpoints, errors = read_part_list(folder).parts, ShardedEndpoints(), []
     for group, path in groups.items():
         try:
             replicas = load_cluster(path)

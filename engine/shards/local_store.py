@@ -269,7 +269,8 @@ def _prepare_group(folder: str, group: int, shard_count: int) -> None:
     _record_new_folder(folder, group)
     if group == 1:
         check_release(path)
-    enable_sharding(resolve_cluster(path), group, shard_count, controllers, holds_all=group == 1)
+    replicas = resolve_cluster(path)._replace(leader_timeout=WAIT_SECONDS)
+    enable_sharding(replicas, group, shard_count, controllers, holds_all=group == 1)
     mark_as_sharded(path)
 
 

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import sys
 from collections.abc import Mapping, Sequence
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed
-from engine.kv.admin.cluster_control import stop_cluster, supervisor_pid
+from engine.kv.admin.cluster_control import is_listening, stop_cluster, supervisor_pid
+from engine.kv.admin.endpoints import POLL_MS
 from engine.kv.admin.supervisor import replica_environment
-from engine.kv.cluster_config import check_copy, create_directory
+from engine.kv.cluster_config import SHUTDOWN_SECONDS, check_copy, create_directory, read_cluster
 from engine.shards.store_folders import has_cluster
 
 if TYPE_CHECKING:
@@ -21,6 +24,22 @@ if TYPE_CHECKING:
 def is_running(path: str) -> bool:
     """Return whether a supervisor runs in a folder, which may be missing."""
     return os.path.exists(os.path.join(path, "lock")) and bool(supervisor_pid(path))
+
+
+def _is_up(folder: str) -> bool:
+    """Return whether a store is up. An interrupted command may have left it while it starts or
+    stops, which is waited for. Raises ConnectionFailed if only its supervisor runs."""
+    deadline = monotonic() + SHUTDOWN_SECONDS
+    while is_running(folder):
+        if has_cluster(folder) and any(map(is_listening, read_cluster(folder)[0])):
+            return True
+        if monotonic() > deadline:
+            raise ConnectionFailed(
+                f"The supervisor of {folder} runs, but none of its replicas: see the logs there, "
+                f"and stop it with `engine kv down --dir {folder}`."
+            )
+        select.poll().poll(POLL_MS)
+    return False
 
 
 class StoreProcess:
@@ -35,7 +54,7 @@ class StoreProcess:
         self.replicas: list[dict[str, Any]] = []
         """Replicas as `engine kv up --json` prints them, once the store serves."""
         create_directory(folder)
-        if supervisor_pid(folder):
+        if _is_up(folder):
             return
         command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", "up", "--json", "--only"]
         command += ["--dir", folder, *flags]
@@ -59,6 +78,10 @@ class StoreProcess:
         line = self._process.stdout.readline()
         result: dict[str, Any] = json.loads(line) if line.strip() else {}
         if "replicas" not in result:
+            self._process.wait()
+            if _is_up(self.folder):  # an interrupted command has started it at the same time
+                self._process = None
+                return
             reason = result.get("error") or f"see {self.folder}/up.log"
             raise ConnectionFailed(f"{name} in {self.folder} did not start: {reason}")
         self.replicas = result["replicas"]

@@ -139,3 +139,19 @@ def test_removed_group_stays_down_and_its_number_stays_used(commands: Commands) 
             Path(folder, "shards", "parts.json").unlink()
             commands.json("up", "--detach")
             commands.json("remove", "3")
+
+
+def test_store_goes_on_without_the_files_of_a_removed_first_group(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with sharded_store(tmp_path / "store", "--replicas", "1", "--shards", str(SHARDS)) as path:
+        commands = Commands(path, capfd)
+        with Store(path, timeout=scaled_timeout(30)) as client:
+            client.put(KEYS[0], KEYS[0])
+        commands.json("leave", "1", *WAIT)
+        commands.json("remove", "1")
+        shutil.rmtree(Path(path, "1"))
+        Path(path, "cluster.json").unlink()
+        assert [*commands.json("up", "--detach")["groups"]] == ["2"]
+        assert commands.run("status").code == 0
+        check_keys(path, 1)

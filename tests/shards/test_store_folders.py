@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -19,6 +21,7 @@ from engine.errors import EngineError
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import client_endpoints
 from engine.kv.part_list import READY, part_list_path, read_part_list
+from engine.kv.sharding import ShardedEndpoints
 from engine.kv.store_parts import CONTROLLER
 from engine.shards import local_store
 from engine.shards.controller import ShardController
@@ -192,7 +195,8 @@ def test_other_parts_serve_until_the_folder_is_back(
     assert str(disks.path(part)) in ran.err
     assert running_parts(disks) == [one for one in PARTS if one != part]
     read_keys(disks.store, [[0, 1, 2, 3], [0, 1], [2, 3]][part])
-    assert len(client_endpoints(str(disks.store))) == (2 if part == CONTROLLER else 1)
+    endpoints = client_endpoints(str(disks.store))
+    assert (type(endpoints), len(endpoints)) == (ShardedEndpoints, 2 if part == CONTROLLER else 1)
     status = commands.run("status")
     assert (status.code, NAMES[part] in status.err.lower()) == (4, True), status
     disks.undo(but_part_list=not has_list)
@@ -327,3 +331,19 @@ def test_up_continues_after_a_crash_at_any_step(
         assert sorted(row["owner"] for row in status["shards"]) == [1, 1, 2, 3]
         assert len(client_endpoints(str(folder))) == 3
         read_keys(folder)
+
+
+def test_up_adopts_a_part_that_a_killed_command_has_started(
+    disks: Disks, commands: Commands
+) -> None:
+    """The supervisor finds its output closed when it has a leader."""
+    words = "kv", "up", "--only", "--json", "--dir", str(disks.path(2))
+    command = [sys.executable, "-m", "engine_cmd.main", *words]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as orphan:
+        try:
+            orphan.stdout.close()
+            assert any(b"started: supervisor" in line for line in orphan.stderr)
+            assert commands.run("up", "--detach").code == 0
+            read_keys(disks.store)
+        finally:
+            orphan.terminate()
