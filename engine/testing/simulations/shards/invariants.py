@@ -9,20 +9,25 @@ watchers receive every change once, and the changes of a shard in order · 7 a l
 TTL after the last keep-alive request, and its id is unique · 8 the operations on each key are
 linearizable (`engine.verify`) · 9 keys that are only written together are equal in every read · 10
 once all faults have ended, every group serves the shards that it owns and keeps no others, and
-every client gets its responses.
+every client gets its responses · 11 a new group with the number of another one adopts no
+configuration and serves no shard · 12 groups adopt only the configurations of their own controller
+· 13 while the target of a move is down, a new client reaches the shard, and the move can be called
+off or replaced by another.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from engine.kv.client.watch import Event
-from engine.kv.sharding import shard_of
+from engine.kv.sharding import ShardConfiguration, shard_of
 from engine.kv.state.event_history import DELETE, HistoryEvent
 from engine.kv.state.key_table import unpack_head, unpack_value
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Nanos
 from engine.shards.group_state import GroupState
+from engine.shards.registry import Registry
 from engine.testing.simulations.kv.invariants import ExpectedLease, token_of
 from engine.testing.simulator.cluster import Cluster
 from engine.testing.simulator.runner import InvariantViolation
@@ -36,14 +41,22 @@ class ShardRecord:
 
     def __init__(self) -> None:
         self.group = self.revision = 0
+        self.holder = 0
+        """Last group that has served the shard."""
         self.events: list[Event] = []
 
 
 class ShardInvariantChecker:
     """Invariant checker of a sharded store."""
 
-    def __init__(self, cluster: Cluster, shard_count: int) -> None:
-        self.cluster = cluster
+    def __init__(
+        self, cluster: Cluster, shard_count: int, configurations: Sequence[ShardConfiguration]
+    ) -> None:
+        """Create the checker. `configurations` are those of the store's controller."""
+        self.cluster, self._configurations = cluster, configurations
+        self.adopted: dict[int, int] = {}
+        self.registries: dict[int, Registry] = {}
+        """Number of the last configuration of each group, and its copy of the registry."""
         self.shards = [ShardRecord() for _ in range(shard_count)]
         self.leases: dict[int, ExpectedLease] = {}
         self.fastest_clock_rate = (1, 1)
@@ -69,18 +82,32 @@ class ShardInvariantChecker:
         assert index == len(known), (index, len(known))
         known.append(actual)
         if state is not None:
+            self._check_place(group, state)
             self._on_group_changed(group, state)
         elif store.revision:
             for event in _events_after(store, self.shards[0].revision):
                 self._on_event(shard_of(event[2], len(self.shards)), event)
             for record in self.shards:
-                record.revision, record.group = store.revision, group
+                record.revision, record.group, record.holder = store.revision, group, group
 
     def check_fingerprint(self, name: str, group: int, index: int, actual: tuple[Any, ...]) -> None:
         """Check invariant 1."""
         expected = self._fingerprints[group][index]
         if actual != expected:
             raise InvariantViolation(f"1: {name} has {actual} at entry {index}, others {expected}")
+
+    def _check_place(self, group: int, state: GroupState) -> None:
+        """Check invariants 11 and 12; the `group` of an impostor is negative."""
+        number = state.configuration.number
+        if group < 0:
+            if not state.is_empty:
+                raise InvariantViolation(f"11: a new group acts as group {state.group}")
+            return
+        if number >= 0 and state.configuration not in self._configurations[number : number + 1]:
+            raise InvariantViolation(f"12: group {group} has adopted {state.configuration}")
+        self.adopted[group] = number
+        if state.registry is not None:
+            self.registries[group] = state.registry
 
     def _on_group_changed(self, group: int, state: GroupState) -> None:
         """Check invariants 2 and 3, and record the changes."""
@@ -96,7 +123,7 @@ class ShardInvariantChecker:
                     f"2: groups {record.group} and {group} both serve shard {shard}"
                 )
             if record.group == 0:
-                record.group = group
+                record.group = record.holder = group
                 self.cluster.counters["shards taken over"] += 1
             if served.machine.revision < record.revision:
                 raise InvariantViolation(
@@ -201,6 +228,8 @@ def fingerprint(store: KvStateMachine, state: GroupState | None) -> tuple[Any, .
         arriving,
         sorted(state.received.items()),
         tuple(state.owner_history),
+        state.identity,
+        state.registry,
     )
 
 

@@ -6,13 +6,17 @@ from collections.abc import Iterator
 from typing import Any
 
 from engine.kernels.request_frames import group_by_shard, shard_of_frame
+from engine.kv.client.group_directory import GroupDirectory
 from engine.kv.client.shard_core import ShardCore
 from engine.kv.client.store_watch import StoreWatch
 from engine.kv.sharding import ShardConfiguration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX
 from engine.sansio import SECOND, Nanos
+from engine.shards import group_answers
 from engine.shards.admission import ControllerStore
+from engine.shards.conversion import Conversion
+from engine.shards.follower import ControllerFollower
 from engine.shards.group_state import (
     FrozenShard,
     GroupState,
@@ -20,8 +24,16 @@ from engine.shards.group_state import (
     apply_to_shard,
 )
 from engine.shards.log_commands import LoadShard
-from engine.shards.messages import ABANDONED, PENDING, TAKEN_OVER, WAIT, FetchShard
-from engine.shards.mover import ShardMover
+from engine.shards.messages import (
+    ABANDONED,
+    PENDING,
+    TAKEN_OVER,
+    WAIT,
+    Addressed,
+    Admission,
+    FetchShard,
+)
+from engine.shards.mover import ShardFetch, ShardMover
 from engine.shards.request_handler import ShardRequestHandler
 from engine.shards.shard_copy import ShardCopy
 from engine.shards.shard_watchers import ShardWatchers
@@ -117,6 +129,72 @@ def _accept_later(original: Any, self: GroupState, following: ShardConfiguration
 def _send_later(original: Any, self: ControllerStore, wanted: int) -> Any:
     """Send the configuration after the wanted one, if there is one."""
     return original(self, wanted + 1) or original(self, wanted)
+
+
+# --- identities ----------------------------------------------------------------------------------
+
+
+@MUTANTS.patch(ControllerStore, "_may_have_number")
+def number_used_twice(original: Any, *arguments: Any) -> bool:
+    """Admit a new group under the number of another one."""
+    return True
+
+
+@MUTANTS.patch(Conversion, "on_request")
+def first_group_without_consent(original: Any, self: Conversion, *arguments: Any) -> None:
+    """Let any store take all shards, as the first group, without asking the controller."""
+    original(self, *arguments)
+    self.on_message(Admission(""))
+
+
+@MUTANTS.patch(ControllerStore, "_has_configuration_of")
+def old_controller_followed(original: Any, *arguments: Any) -> bool:
+    """Send a group the next configuration without comparing its current one."""
+    return True
+
+
+@MUTANTS.patch(ControllerFollower, "_request")
+def foreign_controller_followed(original: Any, self: ControllerFollower) -> Any:
+    """Ask for admission without naming the store."""
+    return original(self)._replace(store="")
+
+
+@MUTANTS.patch(group_answers, "accepted_request")
+def foreign_group_answers(original: Any, state: GroupState, message: Any) -> Any:
+    """Answer requests that are meant for another group."""
+    return message.request if isinstance(message, Addressed) else message
+
+
+@MUTANTS.patch(ShardRequestHandler, "read_snapshot")
+def snapshot_without_identities(original: Any, *arguments: Any) -> Any:
+    """Forget the identities when a snapshot is loaded."""
+    state = original(*arguments)
+    state.identity, state.registry = "", None
+    return state
+
+
+# --- groups that are down ------------------------------------------------------------------------
+
+
+@MUTANTS.patch(GroupState, "_gain")
+def called_off_after_handover(original: Any, self: GroupState, shard: int, since: int) -> None:
+    """Serve the frozen copy of a shard as soon as its move is called off."""
+    if shard in self.frozen:
+        self._serve(shard, self.frozen[shard].machine, since)
+    else:
+        original(self, shard, since)
+
+
+@MUTANTS.patch(GroupDirectory, "search")
+def client_asks_only_the_owner(original: Any, *arguments: Any) -> None:
+    """Wait for the owner of a shard, though another group serves it."""
+
+
+@MUTANTS.patch(ShardFetch, "try_next_server")
+def fetch_waits_for_stopped_group(original: Any, self: ShardFetch) -> None:
+    """Ask the last owner of a shard for ever, though it is down and never got the shard."""
+    original(self)
+    self.failures = 0
 
 
 # --- copies --------------------------------------------------------------------------------------

@@ -49,7 +49,7 @@ class CheckedShardHandler(ShardRequestHandler):
         node.cluster.checker.on_applied(node, index, entry)
         responses = super().apply_entry(index, entry)
         node.cluster.host.invariants.on_applied(
-            node.name, node.cluster.number, index, self.state_machine, self.group_state
+            node.name, node.cluster.label, index, self.state_machine, self.group_state
         )
         return responses
 
@@ -72,7 +72,7 @@ class ShardNode(KvNode):
         checker.on_snapshot_loaded(self, previous, index, digest)
         actual = fingerprint(handler.state_machine, handler.group_state)
         invariants = self.cluster.host.invariants
-        invariants.check_fingerprint(self.name, self.cluster.number, index, actual)
+        invariants.check_fingerprint(self.name, self.cluster.label, index, actual)
         self.cluster.counters["loaded"] += 1
 
 
@@ -84,8 +84,13 @@ class ShardGroup(StoreGroup):
     faults: Mapping[str, Sequence[Any]] = {"term_length": (0, SECOND // 2, SECOND)}
     """Faults that a group draws for itself; it has the others from its host's plan."""
 
-    def __init__(self, host: ShardHost, number: int) -> None:
+    def __init__(self, host: ShardHost, number: int, *, is_impostor: bool = False) -> None:
+        """Create a group. An impostor is a new one with the number of another."""
         self.host, self.number = host, number
+        self.label = -number if is_impostor else number
+        """Number by which the invariant checker tells the group from all others."""
+        self.is_stopped = False
+        """Set while an operator keeps the replicas down."""
         options: dict[str, Any] = {"keep": False, "trace": False, "checked": host.checked}
         options["unsupported_fault"] = host.unsupported_fault
         super().__init__(host.queue.seed, host=host, **options)
@@ -98,10 +103,22 @@ class ShardGroup(StoreGroup):
         return GroupEndpoints(names, names)
 
     def create_disks(self) -> None:
-        names = [f"{self.number}.{n}" for n in range(1, self.plan["members"] + 1)]
+        names = [f"{self.label}.{n}" for n in range(1, self.plan["members"] + 1)]
         initial = encode_configuration(initial_configuration(dict(enumerate(names, 1))))
         for name in names:
             self._create_disk(name, initial)
+
+    def start_node(self, name: str) -> None:
+        if not self.is_stopped:
+            super().start_node(name)
+
+    def set_stopped(self, is_stopped: bool) -> None:
+        """Stop all replicas and keep them down, or start them again."""
+        self.is_stopped = is_stopped
+        for node in self.nodes() if is_stopped else ():
+            self.kill(node)
+        for name in self.member_ids:
+            self.start_node(name)
 
     def start_clients(self) -> None:
         """Start no clients: they belong to the host."""

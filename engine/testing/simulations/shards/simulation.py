@@ -3,11 +3,12 @@ fail.
 
 Each group consists of simulated replicas with the production node, request handler and mover, and
 has its own faults, those of `engine.testing.simulations.raft.simulation`. Configurations change at
-random times: groups join and leave, and single shards are moved. In half of the seeds the store
-exists before it is sharded, and clients use it meanwhile. `invariants` lists the checks.
+random times: groups join and leave, single shards are moved, and moves are called off. In half of
+the seeds the store exists before it is sharded, and clients use it meanwhile. `misplaced_parts` has
+the faults of operators, and `invariants` lists the checks.
 
 After the fault period the groups must settle on the last configuration, and clients and watchers
-must receive everything that they wait for.
+must receive everything that they wait for. Some seeds then move a shard to a group that is down.
 """
 
 from __future__ import annotations
@@ -15,14 +16,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from engine.kv.sharding import ShardConfiguration, initial_sharding
+from engine.kv.sharding import ShardConfiguration, initial_sharding, shard_of
 from engine.sansio import SECOND, Link, Nanos, Received
-from engine.shards.configurations import assign_shard, join_groups, leave_groups
+from engine.shards.configurations import assign_shard, join_groups, leave_groups, return_shards
 from engine.shards.messages import RequestSharding
 from engine.testing.simulations.kv.model import KeyModel
 from engine.testing.simulations.kv.simulation import FAULTS as KV_FAULTS
 from engine.testing.simulations.kv.simulation import SHAPE as KV_SHAPE
 from engine.testing.simulations.shards.invariants import ShardInvariantChecker
+from engine.testing.simulations.shards.misplaced_parts import OperatedStore
 from engine.testing.simulations.shards.mutants import MUTANTS
 from engine.testing.simulations.shards.simulated_controller import (
     ControllerLog,
@@ -30,7 +32,6 @@ from engine.testing.simulations.shards.simulated_controller import (
 )
 from engine.testing.simulations.shards.simulated_group import ShardGroup
 from engine.testing.simulations.shards.workload import (
-    ClientHost,
     ShardClient,
     ShardWatcher,
 )
@@ -59,6 +60,7 @@ SHAPE: Mapping[str, Sequence[Any]] = {
     "controllers": (1, 2),
     "keys": (2, 4),
     "grown": (False, True),
+    "target_down": ("", "", "call off", "move on"),
     "changes": (10, 25, 40),
     "watchers": (0, 1),
     "snapshot_every": (0, 3, 10, 40),
@@ -75,10 +77,13 @@ FAULTS: Mapping[str, Sequence[Any]] = {
     "change": (0, 0),
     "wipe": (0, 0),
     "controllers_down": (0, 1, 3),
+    "empty_group": (0, 1),
+    "foreign_group": (0, 2, 4),
+    "lost_controller": (0, 1, 3),
 }
 
 
-class ShardedCluster(ClientHost):
+class ShardedCluster(OperatedStore):
     """Groups, controllers and clients of one seed."""
 
     fault_probability = 0.2
@@ -92,10 +97,11 @@ class ShardedCluster(ClientHost):
             self.network.faults = pipe_faults(plan)
         self.faults_ended = False
         self.history = History()
-        self.invariants = ShardInvariantChecker(self, plan["shards"])
+        self.controller_log = log = ControllerLog(queue.rng.randbytes)
+        self.invariants = ShardInvariantChecker(self, plan["shards"], log.configurations)
         self.groups = {number: ShardGroup(self, number) for number in range(1, plan["groups"] + 1)}
         self.faults_end_at = max(group.faults_end_at for group in self.groups.values())
-        self.controller_log = log = ControllerLog(queue.rng.randbytes)
+        self._deadline = self.faults_end_at + LIVENESS_TIMEOUT
         self.controllers = [
             SimulatedController(log, leads=not n) for n in range(plan["controllers"])
         ]
@@ -113,6 +119,7 @@ class ShardedCluster(ClientHost):
         for _ in range(plan["changes"]):
             queue.schedule_within(self.faults_end_at, self._change_configuration)
         self.schedule_faults({"controllers_down": self._stop_controllers}, self.faults_end_at)
+        self.schedule_misplaced_parts()
         queue.schedule(self.faults_end_at, self._end_faults)
 
     # --- groups ----------------------------------------------------------------------------------
@@ -120,30 +127,31 @@ class ShardedCluster(ClientHost):
     def _create_store(self) -> None:
         """Create the first configuration, and turn the groups' stores into parts of one."""
         first = {1: self.groups[1].endpoints} if self.plan["grown"] else None
-        self._publish(initial_sharding(self.plan["shards"], self.controller_names, first))
+        self.publish(initial_sharding(self.plan["shards"], self.controller_names, first))
         if first is None:
-            self._publish(join_groups(self.configurations[-1], {1: self.groups[1].endpoints}))
+            self.publish(join_groups(self.newest, {1: self.groups[1].endpoints}))
         self._enable_sharding()
+
+    def request_sharding(self, group: ShardGroup) -> bool:
+        leader = group.shard_leader()
+        if leader is not None and leader.handler.group_state is None:
+            holds_all = self.plan["grown"] and group.number == 1
+            names = tuple(self.controller_names)
+            request = RequestSharding(1, group.number, self.plan["shards"], names, holds_all)
+            leader.deliver(Received(Link("admin"), request))
+        return leader is not None and leader.handler.group_state is not None
 
     def _enable_sharding(self) -> None:
         """Request the change of each group until it is done."""
-        remaining = False
-        for number, group in self.groups.items():
-            leader = group.shard_leader()
-            if leader is not None and leader.handler.group_state is None:
-                holds_all = self.plan["grown"] and number == 1
-                names = tuple(self.controller_names)
-                request = RequestSharding(1, number, self.plan["shards"], names, holds_all)
-                leader.deliver(Received(Link("admin"), request))
-            remaining = remaining or leader is None or leader.handler.group_state is None
-        leader = self.groups[1].shard_leader()
-        if not self.clients and leader is not None and leader.handler.group_state is not None:
+        are_done = [self.request_sharding(group) for group in self.groups.values()]
+        if not self.clients and are_done[0]:
             self._start_clients()
-        if remaining:
+        if not all(are_done):
             self.queue.schedule(POLL_INTERVAL, self._enable_sharding)
 
-    def _publish(self, configuration: ShardConfiguration) -> None:
-        """Add a configuration, which each controller learns after a while."""
+    def publish(self, configuration: ShardConfiguration) -> None:
+        if self.configurations and configuration is self.newest:
+            return
         self.controller_log.publish(configuration)
         self.counters["configurations"] += 1
         self.queue.log("operator", "publishes", configuration.number, configuration.owners)
@@ -154,9 +162,9 @@ class ShardedCluster(ClientHost):
         """Let groups join or leave, or move a shard."""
         if not self.configurations:
             return
-        now, rng = self.configurations[-1], self.queue.rng
+        now, rng = self.newest, self.queue.rng
         absent = sorted(self.groups.keys() - now.groups.keys())
-        kind = rng.choice(("join", "join", "leave", "move", "move", "swap"))
+        kind = rng.choice(("join", "join", "leave", "move", "move", "swap", "call off"))
         if kind == "join" and absent:
             joining = rng.sample(absent, rng.randint(1, len(absent)))
             following = join_groups(now, {n: self.groups[n].endpoints for n in joining})
@@ -164,18 +172,26 @@ class ShardedCluster(ClientHost):
             most = len(now.groups) - (rng.random() < 0.8)
             leaving = rng.sample(sorted(now.groups), rng.randint(0, most))
             following = leave_groups(now, leaving)
+        elif kind == "call off":
+            following = self._call_off()
         elif len(now.groups) > 1:
             shard = rng.randrange(len(now.owners))
             owner = now.owners[shard]
             other = rng.choice(sorted(now.groups.keys() - {owner}))
             following = assign_shard(now, shard, other)
             if kind == "swap" and other in now.owners:
-                self._publish(following)
+                self.publish(following)
                 following = assign_shard(following, now.owners.index(other), owner)
         else:
             return
-        if following is not now:
-            self._publish(following)
+        self.publish(following)
+
+    def _call_off(self) -> ShardConfiguration:
+        """Return the configuration that leaves each shard where it was last served. It may have
+        been handed over since, as between an operator's look at the groups and the change."""
+        holders = {n: one.holder for n, one in enumerate(self.invariants.shards) if one.holder}
+        endpoints = {number: group.endpoints for number, group in self.groups.items()}
+        return return_shards(self.newest, holders, endpoints)
 
     def _stop_controllers(self) -> None:
         """Pause all controllers for a while; the groups keep serving."""
@@ -194,9 +210,9 @@ class ShardedCluster(ClientHost):
     def _end_faults(self) -> None:
         self.faults_ended = True
         self.end_faults()
-        if self.configurations and not self.configurations[-1].groups:
+        if self.configurations and not self.newest.groups:
             groups = {number: group.endpoints for number, group in self.groups.items()}
-            self._publish(join_groups(self.configurations[-1], groups))
+            self.publish(join_groups(self.newest, groups))
 
     def run(self) -> None:
         """Run until the fault period is over and everything has settled; then check what the
@@ -221,15 +237,51 @@ class ShardedCluster(ClientHost):
             self._wait_until("the last gets have responses", self._all_idle)
             first.submit(first.make_request("put", key))
             self._wait_until("the last puts have responses", self._all_idle)
+        if self.plan["target_down"]:
+            self._check_move_to_stopped_group()
         self._wait_until("leases have expired", lambda: not self.invariants.leased_keys())
         self._wait_until(
             "watchers have received all events", lambda: not any(w.is_behind for w in self.watchers)
         )
         self.counters["liveness checked"] += 1
 
+    def _check_move_to_stopped_group(self) -> None:
+        """Check invariant 13."""
+        self._deadline = self.queue.now + LIVENESS_TIMEOUT
+        rng, key = self.queue.rng, b"key 0"
+        shard = shard_of(key, self.plan["shards"])
+        record = self.invariants.shards[shard]
+        holder = record.group
+        target, *others = rng.sample(sorted(self.groups.keys() - {holder}), len(self.groups) - 1)
+        self.groups[target].set_stopped(True)
+        joined = self.newest._replace(groups={n: one.endpoints for n, one in self.groups.items()})
+        if rng.random() < 0.5:
+            self.publish(assign_shard(joined, shard, target))
+        else:
+            self.publish(leave_groups(joined, self.groups.keys() - {target}))
+        adopted = self.invariants.adopted
+        self._wait_until(
+            "the groups follow the move",
+            lambda: all(adopted[group] == self.newest.number for group in (holder, *others)),
+        )
+        seeds = [*self.groups[target].member_ids, *self.groups[(*others, holder)[0]].member_ids]
+        self.clients.append(client := ShardClient(self, len(self.clients), seeds))
+        client.submit(client.make_request("append", key))
+        self._wait_until("a new client reaches the shard", self._all_idle)
+        if others and self.plan["target_down"] == "move on":
+            self.publish(assign_shard(self.newest._replace(groups=joined.groups), shard, others[0]))
+            self._wait_until("a third group gets the shard", lambda: record.group == others[0])
+        else:
+            self.publish(self._call_off())
+        self.groups[target].set_stopped(False)
+        self._wait_until("the target has caught up", self._has_settled)
+        client.submit(client.make_request("get", key))
+        self._wait_until("the shard is served", self._all_idle)
+        self.counters["targets down"] += 1
+
     def _has_settled(self) -> bool:
         """Return whether each group serves exactly the shards of the last configuration."""
-        newest = self.configurations[-1]
+        newest = self.newest
         for number, group in self.groups.items():
             leader = group.shard_leader()
             state = leader.handler.group_state if leader is not None else None
@@ -241,10 +293,10 @@ class ShardedCluster(ClientHost):
         return True
 
     def _wait_until(self, description: str, condition: Callable[[], bool]) -> None:
-        deadline = self.faults_end_at + LIVENESS_TIMEOUT
+        invariant = 13 if any(group.is_stopped for group in self.groups.values()) else 10
         while not condition():
-            if self.queue.now > deadline:
-                raise InvariantViolation(f"10: {description}: not by {deadline} ns")
+            if self.queue.now > self._deadline:
+                raise InvariantViolation(f"{invariant}: {description}: not by {self._deadline} ns")
             self.queue.run_until(self.queue.now + POLL_INTERVAL)
 
     def _all_idle(self) -> bool:

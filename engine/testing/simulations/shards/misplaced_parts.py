@@ -1,0 +1,162 @@
+"""Faults of operators in a simulated sharded store: parts that run in the place of others.
+
+Each lasts for a while, and then the right part is back. A group is only replaced once it is in the
+registry, since nothing tells a wrong one from it before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from engine.kv.format_level import CURRENT_LEVEL
+from engine.kv.sharding import GroupEndpoints, ShardConfiguration
+from engine.sansio import SECOND, Event, Nanos, Ready, Received, Send
+from engine.shards import group_answers
+from engine.shards.configurations import assign_shard, join_groups
+from engine.shards.controller import registry_write
+from engine.shards.group_state import GroupState
+from engine.shards.messages import Addressed, GetTakeovers
+from engine.shards.registry import Registry
+from engine.testing.simulations.raft.simulated_node import GROUP
+from engine.testing.simulations.shards.simulated_controller import (
+    ControllerLog,
+    SimulatedController,
+)
+from engine.testing.simulations.shards.simulated_group import ShardGroup
+from engine.testing.simulations.shards.workload import ClientHost
+
+DURATION_MAX: Nanos = SECOND
+FOREIGN = "foreign"
+FORKED_GROUP = 99
+"""Group that only the configurations of a wrong controller have."""
+
+
+class ForeignGroup:
+    """Core of a group of another store, which has adopted more configurations than ours and so
+    reports each move to it as abandoned."""
+
+    def __init__(self) -> None:
+        self._state = state = GroupState(GROUP, 1, 1)
+        state.format_level, state.identity = CURRENT_LEVEL, FOREIGN
+        state.registry = Registry(FOREIGN, {1: FOREIGN})
+        state.configuration = state.configuration._replace(number=1 << 30)
+        self._sends: list[Send] = []
+
+    def step(self, now: Nanos, events: Sequence[Event]) -> None:
+        for event in events:
+            if isinstance(event, Received) and isinstance(event.message, Addressed | GetTakeovers):
+                request = group_answers.accepted_request(self._state, event.message)
+                if isinstance(request, GetTakeovers):
+                    answer = group_answers.takeover_states(self._state, request)
+                    self._sends.append(Send(event.link, answer))
+
+    def ready(self) -> Ready:
+        sends, self._sends = self._sends, []
+        return Ready(sends=tuple(sends))
+
+    def check(self) -> None:
+        """Check invariants, as every `Core` does: here there are none."""
+
+
+class OperatedStore(ClientHost):
+    """Base class of the simulation, with the parts of the store and the faults that misplace
+    them."""
+
+    groups: dict[int, ShardGroup]
+    controllers: list[SimulatedController]
+    controller_log: ControllerLog
+    faults_end_at: Nanos
+
+    def publish(self, configuration: ShardConfiguration) -> None:
+        """Add a configuration unless it is the newest."""
+        raise NotImplementedError
+
+    def request_sharding(self, group: ShardGroup) -> bool:
+        """Request that a store becomes its group; return whether it is."""
+        raise NotImplementedError
+
+    @property
+    def newest(self) -> ShardConfiguration:
+        return self.controller_log.configurations[-1]
+
+    def schedule_misplaced_parts(self) -> None:
+        """Schedule the faults that the plan has."""
+        if self.plan["empty_group"]:
+            empty = ShardGroup(self, self.queue.rng.choice(sorted(self.groups)), is_impostor=True)
+            self.queue.schedule_within(self.faults_end_at, self._start_empty_group, empty)
+        if self.plan["foreign_group"]:
+            self.start(FOREIGN, "replica", ForeignGroup())
+        faults = {
+            "foreign_group": self._use_foreign_group,
+            "lost_controller": self._lose_controller,
+        }
+        self.schedule_faults(faults, self.faults_end_at)
+
+    def _may_misplace(self) -> bool:
+        """Return whether faults go on, and each group has recorded the identities of all."""
+        registries = [self.invariants.registries.get(number) for number in self.groups]
+        return not self.faults_ended and all(
+            registry and all(map(registry.identity_of, self.groups)) for registry in registries
+        )
+
+    # --- groups ----------------------------------------------------------------------------------
+
+    def _start_empty_group(self, empty: ShardGroup) -> None:
+        """Start a new group under the number of one that runs or has left, as after the loss of all
+        its disks, and let it join."""
+        if self._may_misplace():
+            self.counters["empty groups"] += 1
+            self._use_endpoints(empty.number, empty.endpoints)
+            self._convert(empty)
+
+    def _convert(self, empty: ShardGroup) -> None:
+        if not self.faults_ended and not self.request_sharding(empty):
+            self.queue.schedule(DURATION_MAX // 10, self._convert, empty)
+
+    def _use_foreign_group(self) -> None:
+        """Let a group of another store answer other groups in the place of one that gets a
+        shard."""
+        if self._may_misplace():
+            self.counters["foreign groups"] += 1
+            rng = self.queue.rng
+            number = rng.choice(sorted(self.groups))
+            self._use_endpoints(number, self.groups[number].endpoints._replace(peers=(FOREIGN,)))
+            self.publish(assign_shard(self.newest, rng.randrange(self.plan["shards"]), number))
+
+    def _use_endpoints(self, number: int, endpoints: GroupEndpoints) -> None:
+        self.publish(join_groups(self.newest, {number: endpoints}))
+        self.queue.schedule(self._duration(), self._correct_endpoints, number)
+
+    def _correct_endpoints(self, number: int) -> None:
+        self.publish(join_groups(self.newest, {number: self.groups[number].endpoints}))
+
+    def _duration(self) -> Nanos:
+        """Return the duration of a fault, which ends with the fault period at the latest."""
+        return min(self.queue.rng.randrange(DURATION_MAX), self.faults_end_at - self.queue.now)
+
+    # --- the controller --------------------------------------------------------------------------
+
+    def _lose_controller(self) -> None:
+        """Replace the controller by an empty one, by that of another store with the same
+        configurations, or by an old copy. The last two go on with other configurations."""
+        if not self._may_misplace():
+            return
+        rng, true = self.queue.rng, self.controller_log.configurations
+        kind, wrong = rng.choice(("empty", "foreign", "old")), ControllerLog(rng.randbytes)
+        # An old copy cannot be told from the controller before a group is ahead of it.
+        shared = len(true) if kind == "foreign" else min(self.invariants.adopted.values())
+        if kind != "empty" and shared > 0:
+            for configuration in true[:shared]:
+                wrong.publish(configuration)
+            forked = true[shared - 1]._replace(groups={FORKED_GROUP: GroupEndpoints((), ())})
+            for number in range(shared, len(true) + 2):
+                wrong.publish(forked._replace(number=number))
+            if kind == "old":
+                wrong.append(registry_write(self.invariants.registries[1]))
+        self.counters["lost controllers"] += 1
+        self._use_controller(wrong)
+        self.queue.schedule(self._duration(), self._use_controller, self.controller_log)
+
+    def _use_controller(self, log: ControllerLog) -> None:
+        for controller in self.controllers:
+            controller.replace_log(log)
