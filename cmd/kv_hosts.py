@@ -102,6 +102,7 @@ def print_steps(
     copy = f"Copy {cluster.path} into the folders on {hosts}, and into those of applications."
     steps = [_move_step(old[replica.id], replica) for replica in moved]
     if cluster.is_sharded:
+        copy += " Restart the applications." if added or moved else ""
         steps += [copy, *[_removal_step(old[number]) for number in sorted(removed)]]
     else:
         steps += [*[_removal_step(old[number]) for number in removed], copy]

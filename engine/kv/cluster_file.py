@@ -223,9 +223,10 @@ def check_replicas(replicas: Sequence[HostReplica]) -> None:
 def free_address(first: HostAddress, replicas: Iterable[HostReplica]) -> HostAddress:
     """Return the first address from this one on whose ports none of the replicas uses. Raises
     UsageError."""
-    used, address = [replica.address for replica in replicas], first
-    while any(_share_a_port(address, other) for other in used):
-        address = _checked_address(address.host, address.port + 1)
+    address = first
+    for used in sorted([replica.address for replica in replicas]):
+        if _share_a_port(address, used):
+            address = _checked_address(address.host, used.port + PORTS)
     return address
 
 

@@ -59,6 +59,7 @@ class HostSupervisor(ChildSupervisor):
             raise errors[0]
         super().__init__(self.replicas)
         self._cluster, self._command_of = cluster, command_of
+        self._first_replicas = set(self.replicas)
         self._reported: set[str] = set()
 
     def run(self, on_started: Callable[[], None]) -> None:
@@ -108,8 +109,9 @@ class HostSupervisor(ChildSupervisor):
         """Return a line about the replicas. Raises RefusedError if all have refused to run."""
         down = {number: child for number, child in self.children.items() if not child.pid}
         names = ", ".join(map(self._name, down))
-        refusals = [child for child in down.values() if child.exit_code == RefusedError.exit_code]
-        if refusals and len(refusals) == len(self.children):
+        refused = {n for n, child in down.items() if child.exit_code == RefusedError.exit_code}
+        # The files of a replica that was added since the start may still be on their way.
+        if refused and refused == self.children.keys() and refused <= self._first_replicas:
             raise RefusedError(
                 f"No replica in {self._cluster.folder} can run: see the messages above about "
                 f"{names}."

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Protocol
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
+from engine.kv.cluster_config import REPLICAS_MAX
 from engine.kv.cluster_file import ClusterFile, HostReplica
 from engine.kv.hosts.first_start import CHECKED, NEW, RUNNING, FirstStart, GetStartState, StartState
 from engine.kv.hosts.folders import data_folder, initial_folder
@@ -257,7 +258,8 @@ class _Starter:
             if check.stage == RUNNING:
                 return True
             if (now := environment.now()) >= request_at:
-                request_at, request = now + REQUEST_INTERVAL, GetStartState(self._replica.member)
+                request_at = now + REQUEST_INTERVAL * (1 + len(self._others) // REPLICAS_MAX)
+                request = GetStartState(self._replica.member)
                 environment.send([Send(peer(one.peers), request) for one in self._others.values()])
                 report(self._waiting_text())
             if now >= log_at:
