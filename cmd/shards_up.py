@@ -61,6 +61,7 @@ def up(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     from engine.shards.store_folders import has_cluster, locate_part
 
+    _check_local(flags.dir, "run `engine shards serve --dir FOLDER` on each host")
     folder = os.path.abspath(flags.dir)
     store, part = locate_part(folder) or ("", 1)
     if part != 1:
@@ -68,6 +69,14 @@ def up(argv: list[str]) -> int:
     if not store and has_cluster(folder) and not flags.yes:
         raise RefusedError(REFUSED_AFTERWARDS.format(folder=folder))
     return _run_store(flags, flags.groups, flags.shards)
+
+
+def _check_local(folder: str, advice: str) -> None:
+    """Raise RefusedError if a folder has a cluster file."""
+    from engine.kv.cluster_config import has_cluster_file
+
+    if os.path.isdir(folder) and has_cluster_file(folder):
+        raise RefusedError(f"{folder} belongs to a store on several hosts: {advice}.")
 
 
 def up_instead_of_kv(flags: Namespace, options: Sequence[str]) -> int | None:
@@ -192,6 +201,7 @@ def down(argv: list[str]) -> int:
     flags = folder_parser("down", description).parse_args(argv)
     from engine.shards.local_store import stop_stores
 
+    _check_local(flags.dir, "stop `serve` on each host")
     pids = stop_stores(flags.dir)
     print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pids}, "")
     return 0

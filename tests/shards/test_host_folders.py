@@ -112,6 +112,15 @@ def test_flag_that_does_not_fit_a_host_is_refused(
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("command", ["shards up", "shards down", "kv up"])
+def test_command_for_a_local_store_starts_nothing(
+    cluster: ClusterFile, capsys: pytest.CaptureFixture[str], command: str
+) -> None:
+    assert program.run([*command.split(), "--dir", cluster.folder]) == 6
+    assert "belongs to a store on several hosts" in capsys.readouterr().err
+    assert not Path(cluster.folder, "shards").exists()
+
+
 def test_foreign_key_is_named_and_the_others_run(cluster: ClusterFile, tmp_path: Path) -> None:
     other = create_store(str(tmp_path / "other"), parse_hosts("db1,db2,db3"), 2, 0, 4)
     for path in Path(other.folder, "db1/keys").glob("replica-4.*"):
