@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed
 from engine_cmd.flags import print_json
+from engine_cmd.kv_quota import group_leaders, quota_json, quota_suffix
 from engine_cmd.shards_flags import error_json, open_store, store_parser, wait_flags
 
 if TYPE_CHECKING:
+    from engine.replica.client_messages import Status
     from engine.shards.overview import Overview
 
 DESCRIPTION = """\
@@ -33,22 +35,25 @@ def status(argv: list[str]) -> int:
     overview = survey(store)
     problems = overview.problems()
     code = ConnectionFailed.exit_code if problems else 0
+    leaders = group_leaders(store, [group for group, answer in overview.groups.items() if answer])
+    leading = {group: leader for group, leader in leaders.items() if leader is not None}
     if flags.json:
-        print_json(_status_json(overview) | error_json(problems, code))
+        print_json(_status_json(overview, leading) | error_json(problems, code))
         return code
-    _print_status(overview)
+    _print_status(overview, leading)
     sys.stdout.flush()
     for problem in problems:
         log_line(problem)
     return code
 
 
-def _status_json(overview: Overview) -> dict[str, Any]:
+def _status_json(overview: Overview, leaders: dict[int, Status]) -> dict[str, Any]:
     groups = [
         {
             "group": group,
             "answers": answer is not None,
             "member": group in overview.configuration.groups,
+            "quota": quota_json(leaders[group]) if group in leaders else None,
             "problem": overview.reasons.get(group),
             "shards_down": overview.faults[group].shards if group in overview.faults else (),
         }
@@ -62,7 +67,7 @@ def _status_json(overview: Overview) -> dict[str, Any]:
     }
 
 
-def _print_status(overview: Overview) -> None:
+def _print_status(overview: Overview, leaders: dict[int, Status]) -> None:
     from engine.shards.shard_map import format_shards
 
     configuration, places = overview.configuration, overview.places
@@ -82,6 +87,7 @@ def _print_status(overview: Overview) -> None:
         keys, size = sum(one.keys for one in served), sum(one.size for one in served)
         text = f"group {group}: owns {owned[group]} shards, serves {len(served)}, {keys:,} keys, "
         text += f"{size:,} bytes" + (f", {moving} moving" if moving else "")
+        text += quota_suffix(leaders[group]) if group in leaders else ""
         print(text + suffix)
     print(f"{'shard':>5}  {'slots':<11}  {'group':>5}  {'keys':>10}  {'bytes':>13}  state")
     for place in places:

@@ -10,7 +10,9 @@ from engine.runtime.limits import UNLIMITED, available_memory, own_memory_figure
 _RLIMITS = {resource.RLIMIT_DATA: "VmData:", resource.RLIMIT_AS: "VmSize:"}
 """Limits of memory, each with the figure of the process that it applies to."""
 THREAD_STACK_BYTES = 1 << 20
-_M_ARENA_MAX = -8
+MAPPED_BYTES = 1 << 18
+"""Size from which a block is mapped by itself, so that it leaves no hole in the heap."""
+_M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8
 
 
 class ProcessMemory(Record):
@@ -52,5 +54,6 @@ def economize_under_rlimit() -> None:
         libc.pthread_attr_setstacksize(attributes, ctypes.c_size_t(THREAD_STACK_BYTES))
         libc.pthread_setattr_default_np(attributes)
         libc.mallopt(_M_ARENA_MAX, 1)
+        libc.mallopt(_M_MMAP_THRESHOLD, MAPPED_BYTES)
     except (ImportError, OSError, AttributeError):
         pass  # a Python without ctypes, or another C library

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -35,6 +36,9 @@ def test_full_store_serves_reads_and_deletes(
     for n in range(16):
         store.put(f"{prefix}{n}", bytes(1000))
     assert {(one["bytes"], one["state"]) for one in quota(deployment, "0.5K")} == {(512, "full")}
+    verb = "shards" if deployment.is_sharded else "kv"
+    status = engine(verb, "status", "--cluster", deployment.cluster.removesuffix("/client"))
+    assert re.search(r"quota .* of 512 B \(\d+ %, full\)", status.out)
     for options in ({}, {"ttl": 60}):
         with pytest.raises(RefusedError, match="the store is full"):
             store.put(f"{prefix}more", "", **options)

@@ -46,7 +46,8 @@ def figures(store: SimulatedStore, group: int = 1) -> QuotaFigures:
 
 def limit_memory(store: SimulatedStore, node: Any, capacity: int, quota: int = 0) -> None:
     """Give a replica the memory for this much data."""
-    memory = ProcessMemory(0, RESERVED_BYTES + int(capacity / DATA_SHARE))
+    spare = int(capacity / DATA_SHARE)
+    memory = ProcessMemory(0, min(8 * spare, RESERVED_BYTES + spare))
     node.handler.admission.memory = MemoryWatch(lambda: memory, quota)
     idle(store)
 

@@ -19,7 +19,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
 from engine.kv.quota import WARNING_PERCENT, QuotaFigures, format_size
-from engine.kv.server.memory_watch import DATA_SHARE, SET_QUOTA_SHARE, MemoryReport, MemoryWatch
+from engine.kv.server.memory_watch import DATA_SHARE, MemoryReport, MemoryWatch
 from engine.kv.sharding import UNSHARDED, number_for
 from engine.kv.state.limits import LIMITS_MAX, Limits, by_position
 from engine.kv.state.state_machine import KvStateMachine
@@ -112,9 +112,8 @@ class Admission:
         limits = {machine.limits.state_bytes for machine in served} - {DEFAULT_QUOTA}
         stored = min(limits, default=DEFAULT_QUOTA)
         wanted = stored if limits else smallest.quota or DEFAULT_QUOTA
-        share = SET_QUOTA_SHARE if limits or smallest.quota else DATA_SHARE
         usage = usage_of(served, handler.moving_machines())
-        return Budget(usage, stored, wanted, smallest, int(share * smallest.memory))
+        return Budget(usage, stored, wanted, smallest, int(DATA_SHARE * smallest.memory))
 
     # --- writes -----------------------------------------------------------------------------------
 

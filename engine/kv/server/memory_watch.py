@@ -15,13 +15,12 @@ from engine.runtime.process_memory import ProcessMemory
 from engine.sansio import SECOND, Nanos
 from engine.wire.codec import register_message
 
-RESERVED_BYTES = 40 << 20
-"""Memory for the program itself, and for requests and entries on their way."""
+RESERVED_BYTES = 56 << 20
+"""Memory for the program itself, and for requests and entries on their way. A replica with
+less than that still gets an eighth of its memory, so that it can hold a little data."""
 DATA_SHARE = 2 / 5
 """Share of the other memory that data may take. There are two copies while a replica installs a
 snapshot or becomes sharded, and up to two while it writes a snapshot."""
-SET_QUOTA_SHARE = 2 / 3
-"""Replaces `DATA_SHARE` if an operator has set a quota."""
 AVAILABLE_MIN = 6 << 20
 """Available memory below which a replica takes no more data."""
 STEP_BYTES = 1 << 20
@@ -59,8 +58,8 @@ class MemoryWatch:
 
     @property
     def has_room(self) -> bool:
-        """Return whether the memory was measured, and a leader may admit as much data as this."""
-        return self.data <= SET_QUOTA_SHARE * self.own.memory and self._measure_at > 0
+        """Return whether the memory was measured, and has room for two copies of the data."""
+        return 2 * self.data <= self.own.memory and self._measure_at > 0
 
     def check(self, usage: Usage, now: Nanos) -> None:
         """Measure the memory if that is due. Raises MemoryError if the data grows although hardly
@@ -71,7 +70,7 @@ class MemoryWatch:
             return
         memory = self._measure()
         self._measure_at, self.data = now + MEASURE_INTERVAL, usage.data
-        self.own = self.own._replace(memory=max(0, memory.total - RESERVED_BYTES))
+        self.own = self.own._replace(memory=max(memory.total // 8, memory.total - RESERVED_BYTES))
         has_grown = usage.data > self._greatest_data + STEP_BYTES
         self._greatest_data = max(self._greatest_data, usage.data)
         if has_grown and not self.has_room and memory.available < AVAILABLE_MIN:
