@@ -82,6 +82,8 @@ class ShardCore(ClientCore):
         self._refusals += 1
         if holder is not None:
             self.use_group(holder)
+        elif server == self.leader_cache.server:  # it may run with the folder of another group
+            self._try_next_server()
         if self._refusals > 1 or holder is None:
             delay = REFUSAL_BACKOFF << min(self._refusals, DOUBLINGS_MAX)
             self._backoff_until = self.now + delay

@@ -327,6 +327,20 @@ def test_refused_request_is_sent_to_the_holder_at_once() -> None:
     assert [address for address, _, _ in client.frames()] == ["c"]
 
 
+@pytest.mark.parametrize("holder", [1, NO_GROUP])
+def test_replica_with_a_foreign_or_empty_folder_does_not_block_its_group(holder: int) -> None:
+    client = RoutingHarness()
+    client.learn()
+    request = client.submit(put(0))
+    client.step()
+    ((misplaced, _, _),) = client.frames()
+    client.refuse(holder)
+    client.wake()
+    assert [address for address, _, _ in client.frames()] == [*set(FIRST) - {misplaced}]
+    client.answer_all()
+    assert request.answer == OK
+
+
 def test_burst_of_refusals_counts_once() -> None:
     """Many frames are refused one after the other; none of them delays the others."""
     client = RoutingHarness()
