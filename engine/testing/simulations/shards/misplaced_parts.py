@@ -25,6 +25,8 @@ from engine.testing.simulations.shards.simulated_controller import (
 from engine.testing.simulations.shards.simulated_group import ShardGroup
 from engine.testing.simulations.shards.workload import ClientHost
 
+FAULTS = {"empty_group": (0, 0, 1), "foreign_group": (0, 0, 4), "lost_controller": (0, 0, 3)}
+"""Possible numbers of each fault in a seed."""
 DURATION_MAX: Nanos = SECOND
 FOREIGN = "foreign"
 FORKED_GROUP = 99
@@ -80,11 +82,14 @@ class OperatedStore(ClientHost):
         return self.controller_log.configurations[-1]
 
     def schedule_misplaced_parts(self) -> None:
-        """Schedule the faults that the plan has."""
-        if self.plan["empty_group"]:
-            empty = ShardGroup(self, self.queue.rng.choice(sorted(self.groups)), is_impostor=True)
+        """Add these faults to the plan, unless it has no faults at all, and schedule them."""
+        rng, plan = self.queue.rng, self.plan
+        for name, counts in FAULTS.items():
+            plan[name] = 0 if self.counters["no faults"] else rng.choice(counts)
+        if plan["empty_group"]:
+            empty = ShardGroup(self, rng.choice((1, *self.groups)), is_impostor=True)
             self.queue.schedule_within(self.faults_end_at, self._start_empty_group, empty)
-        if self.plan["foreign_group"]:
+        if plan["foreign_group"]:
             self.start(FOREIGN, "replica", ForeignGroup())
         faults = {
             "foreign_group": self._use_foreign_group,
@@ -108,6 +113,8 @@ class OperatedStore(ClientHost):
             self.counters["empty groups"] += 1
             self._use_endpoints(empty.number, empty.endpoints)
             self._convert(empty)
+        elif not self.faults_ended:
+            self.queue.schedule(DURATION_MAX // 10, self._start_empty_group, empty)
 
     def _convert(self, empty: ShardGroup) -> None:
         if not self.faults_ended and not self.request_sharding(empty):

@@ -77,9 +77,6 @@ FAULTS: Mapping[str, Sequence[Any]] = {
     "change": (0, 0),
     "wipe": (0, 0),
     "controllers_down": (0, 1, 3),
-    "empty_group": (0, 1),
-    "foreign_group": (0, 2, 4),
-    "lost_controller": (0, 1, 3),
 }
 
 
