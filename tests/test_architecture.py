@@ -56,6 +56,7 @@ CORES = (
     "engine.mapreduce.scheduling.scheduler",
     "engine.raft.node",
     "engine.rpc",
+    "engine.shards.admission",
     "engine.shards.configurations",
     "engine.shards.group_state",
     "engine.shards.mover",

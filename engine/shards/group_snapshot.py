@@ -27,7 +27,8 @@ from engine.kv.state.snapshot_codec import HEAD, restore_snapshot
 from engine.kv.state.state_machine import KvStateMachine
 from engine.record import Record
 from engine.sansio import Nanos
-from engine.shards.group_state import ArrivingShard, FrozenShard, GroupState
+from engine.shards.group_state import GroupState
+from engine.shards.held_shards import ArrivingShard, FrozenShard
 from engine.shards.log_commands import RecordIdentities, RecordOldLocks
 from engine.wire.codec import DecodeError, decode, encode, register_message
 

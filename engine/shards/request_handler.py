@@ -1,13 +1,11 @@
 """Request handling of a replica whose store may be one group of a sharded one.
 
 Until the store is sharded, everything is as in `KvRequestHandler`. A client learns from the first
-rejected request that the store is sharded; from then on its requests name their shards. Replicas
-of the shard controller, which is an unsharded store, serve the configurations.
+rejected request that the store is sharded; from then on its requests name their shards.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -28,17 +26,18 @@ from engine.kv.messages import (
     Watch,
     WrongShard,
 )
-from engine.kv.server.request_handler import NO_LEADER, Frames, KvRequestHandler, frame_number
-from engine.kv.sharding import NO_GROUP, UNSHARDED, shard_in
+from engine.kv.server.request_handler import NO_LEADER, Frames, frame_number
+from engine.kv.sharding import NO_GROUP, UNSHARDED, ShardConfiguration, shard_in
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.messages import Appended, RequestRefused
 from engine.raft.node import NO_NODE
 from engine.raft.role import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
-from engine.runtime.stderr_log import log_error, log_info
+from engine.runtime.stderr_log import log_info
 from engine.sansio import PEER, Link, Nanos, earliest
 from engine.shards import group_answers
 from engine.shards.admission import ControllerStore
+from engine.shards.controller_handler import ControllerRequestHandler
 from engine.shards.conversion import Conversion, GroupIdentity, sharding_refusal
 from engine.shards.group_snapshot import encode_group, read_snapshot
 from engine.shards.group_state import REFUSED, GroupState, split_store
@@ -52,11 +51,9 @@ from engine.shards.log_commands import (
 )
 from engine.shards.messages import (
     NOT_LEADER,
-    WITHOUT_ADMISSION,
     Addressed,
     Admission,
     FetchShard,
-    GetAdmission,
     GetGroupDetails,
     GetRedisAddress,
     GetShards,
@@ -78,26 +75,23 @@ from engine.storage.entries import COMMAND, Entry
 __all__ = ["NO_CONTROLLER", "GroupIdentity", "ShardRequestHandler"]
 
 NO_CONTROLLER = "this group has not found a shard controller yet"
-LOGGED_REFUSALS_MAX = 64
 _FRAMES_ENTRY = bytes((commands.ENTRY_VERSION,))
 
 
-class ShardRequestHandler(KvRequestHandler):
+class ShardRequestHandler(ControllerRequestHandler):
     """Client requests of a store that may be sharded, and the messages between its groups."""
 
-    peer_message_classes = KvRequestHandler.peer_message_classes | {
+    peer_message_classes = ControllerRequestHandler.peer_message_classes | {
         Addressed,
         Admission,
         Configuration,
         FetchShard,
-        GetAdmission,
-        GetConfiguration,
         GetTakeovers,
         OldLocks,
         ShardPart,
         TakeoverStates,
     }
-    reader_message_classes = KvRequestHandler.reader_message_classes | {
+    reader_message_classes = ControllerRequestHandler.reader_message_classes | {
         GetConfiguration,
         GetGroupDetails,
         GetGroups,
@@ -107,7 +101,7 @@ class ShardRequestHandler(KvRequestHandler):
     _old_locks: OldLockSearch
     part_bytes = PART_BYTES
     """Size of the parts in which shards are copied."""
-    log_info, log_error = staticmethod(log_info), staticmethod(log_error)
+    log_info = staticmethod(log_info)
 
     def __init__(
         self,
@@ -120,16 +114,12 @@ class ShardRequestHandler(KvRequestHandler):
         super().__init__(state_machine, quarantine)
         self._identity = identity
         self._conversion = Conversion(identity, self.send)
-        self._controller_store = ControllerStore(state_machine, self._random_bytes)
         self.group_state: GroupState | None = None
         """State of the group once the store is sharded."""
         self._shard_watchers: ShardWatchers | None = None
         self._mover: ShardMover | None = None
         self._mover_term = 0
         self._move_log: MoveLog | None = None
-        self._logged_refusals: deque[str] = deque(maxlen=LOGGED_REFUSALS_MAX)
-        self._own_proposals: list[Any] = []
-        """Changes of the registry that the next iteration proposes."""
         self._expected_stores: dict[Link, str] = {}
         """Store that each client expects, until it is certain to be this one."""
         self.listed_controllers: Callable[[], Iterable[str]] = tuple
@@ -167,15 +157,6 @@ class ShardRequestHandler(KvRequestHandler):
             return FOREIGN_STORE
         del self._expected_stores[link]
         return ""
-
-    @property
-    def _is_up_to_date(self) -> bool:
-        """Return whether this replica has applied all entries of earlier terms."""
-        raft = self.replica.raft
-        return raft.leader != NO_NODE and raft.log.term(self.replica.applied_index) == raft.term
-
-    def _random_bytes(self, count: int) -> bytes:
-        return self.replica.raft.rng.randbytes(count)
 
     def handle_request(self, link: Link, request: Any) -> list[Any]:
         state, kind, node_id = self.group_state, type(request), self.replica.raft.node_id
@@ -289,37 +270,11 @@ class ShardRequestHandler(KvRequestHandler):
         figures = group_answers.shard_figures(state)
         return GroupShards(*head, state.group, state.configuration.number, figures)
 
-    # --- configurations ---------------------------------------------------------------------------
-
-    def _send_configuration(self, link: Link, request: GetConfiguration) -> None:
-        """Send a configuration that this replica knows: a group knows the current one, a controller
-        all."""
+    def _find_configuration(self, wanted: int) -> ShardConfiguration | None:
         if self.group_state is None:
-            found = self._controller_store.configuration(request.wanted)
-        else:
-            current = self.group_state.configuration
-            is_wanted = request.wanted in (-1, current.number) and current.number >= 0
-            found = current if is_wanted else None
-        self.send(link, Configuration(self.replica.raft.node_id, request.number, found))
-
-    def _admit(self, link: Link, request: GetAdmission) -> None:
-        """Answer a group as a replica of the controller."""
-        leads = self._is_leader and self._is_up_to_date and not self.replica.has_backlog
-        answer = self._controller_store.admit(request, leads=leads)
-        if isinstance(answer, Admission):
-            self.send(link, answer)
-            self._log_refusal(answer.refusal, f"group {request.group} is not admitted")
-        elif answer is not None:
-            frame = commands.pack_frame(0, commands.request(b"", 1, answer))
-            time = self.replicated_time(self.replica.environment.now())
-            body = commands.pack_entry(self.replica.group, time, [(0, frame)])
-            self._own_proposals.append(self.make_proposal(body, self._on_command_result, None))
-
-    def _log_refusal(self, reason: str, event: str) -> None:
-        """Log a refusal once, though it is repeated at every poll."""
-        if reason and (line := f"{event}: {reason}") not in self._logged_refusals:
-            self._logged_refusals.append(line)
-            self.log_error(line)
+            return super()._find_configuration(wanted)
+        current = self.group_state.configuration
+        return current if wanted in (-1, current.number) and current.number >= 0 else None
 
     # --- growth -----------------------------------------------------------------------------------
 
@@ -429,16 +384,8 @@ class ShardRequestHandler(KvRequestHandler):
 
     def on_peer_message(self, link: Link, message: Any) -> None:
         kind, state = type(message), self.group_state
-        if kind in KvRequestHandler.peer_message_classes:
+        if kind in ControllerRequestHandler.peer_message_classes:
             super().on_peer_message(link, message)
-        elif kind is GetConfiguration:
-            # A replica that has not applied its log yet may not know that it admits groups.
-            if message.number != WITHOUT_ADMISSION or (
-                state is None and self._is_up_to_date and not self._controller_store.admits_groups
-            ):
-                self._send_configuration(link, message)
-        elif kind is GetAdmission:
-            self._admit(link, message)
         elif state is None:
             if kind in (Admission, Configuration) and self._is_leader:
                 self._conversion.on_message(message)
@@ -448,7 +395,7 @@ class ShardRequestHandler(KvRequestHandler):
             self._on_group_request(state, link, group_answers.accepted_request(state, message))
         elif self._mover is not None and (kind is not ShardPart or self._has_room_for(message)):
             self._mover.on_message(self.replica.environment.now(), link, message)
-            self._log_refusal(self._mover.follower.refusal, f"group {state.group} is not admitted")
+            self._log_refusal(state.group, self._mover.follower.refusal)
 
     def _on_group_request(
         self, state: GroupState, link: Link, request: FetchShard | GetTakeovers | None
@@ -476,13 +423,13 @@ class ShardRequestHandler(KvRequestHandler):
         events = super().periodic_events(now)
         if self.group_state is not None:
             events += self._move_shards(self.group_state, now)
+        elif self._registry_proposals:
+            events += self._registry_proposals
+            self._registry_proposals.clear()
         elif self._conversion.is_active and self._is_leader:
             events += map(self._propose_command, self._conversion.step(now))
         elif self._conversion.is_active:
             self._conversion.fail(NOT_LEADER_REASON, self.replica.raft.leader)
-        if self._own_proposals:
-            events += self._own_proposals
-            self._own_proposals.clear()
         return events
 
     def _move_shards(self, state: GroupState, now: Nanos) -> Iterable[Any]:
@@ -513,12 +460,8 @@ class ShardRequestHandler(KvRequestHandler):
         body = encode_command(command._replace(time=time))
         return self.make_proposal(body, self._on_command_result, command)
 
-    def _on_command_result(
-        self, answer: Appended | RequestRefused, command: LogCommand | None
-    ) -> None:
-        """Handle the result of a proposal; `command` is None for a change of the registry, which
-        its group requests again."""
-        if isinstance(answer, RequestRefused) and command is not None:
+    def _on_command_result(self, answer: Appended | RequestRefused, command: LogCommand) -> None:
+        if isinstance(answer, RequestRefused):
             if self._mover is not None:
                 self._mover.on_refused(command)
             self._conversion.fail(answer.reason, answer.leader)

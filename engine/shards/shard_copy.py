@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Link, Nanos
-from engine.shards.group_state import Tap
+from engine.shards.held_shards import Tap
 from engine.shards.log_commands import SNAPSHOT_CHUNK, ShardItem
 from engine.shards.messages import FetchShard, ShardPart
 

@@ -100,7 +100,10 @@ class HandStartedStore:
         machine: Machine,
         value: bytes = b"ours",
         places: tuple[str, ...] = PLACES[:3],
+        *,
+        has_identities: bool = True,
     ) -> None:
+        self.has_identities = has_identities
         self.controller_part, *groups = map(machine.new_part, places)
         self.groups = dict(enumerate(groups, 1))
         controller = ShardController(self.controller_part.endpoints.clients, timeout=SECONDS)
@@ -138,10 +141,14 @@ class HandStartedStore:
 
             def has_settled(part: Part = part, owned: list[tuple[int, str]] = owned) -> bool:
                 report = part.report()
-                if report is None or report.registry is None or not report.is_admitted:
+                if report is None or not report.is_admitted:
                     return False
-                knows_all = all(map(report.registry.identity_of, self.groups))
-                return knows_all and [one[:2] for one in report.shards.shards] == owned
+                registry = report.registry
+                if self.has_identities and not (
+                    registry and all(map(registry.identity_of, self.groups))
+                ):
+                    return False
+                return [one[:2] for one in report.shards.shards] == owned
 
             eventually(has_settled, description=f"group {number} to have {owned}")
 

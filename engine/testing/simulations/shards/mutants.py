@@ -17,12 +17,8 @@ from engine.shards import group_answers
 from engine.shards.admission import ControllerStore
 from engine.shards.conversion import Conversion
 from engine.shards.follower import ControllerFollower
-from engine.shards.group_state import (
-    FrozenShard,
-    GroupState,
-    ServedShard,
-    apply_to_shard,
-)
+from engine.shards.group_state import GroupState
+from engine.shards.held_shards import FrozenShard, ServedShard, apply_to_shard
 from engine.shards.log_commands import LoadShard
 from engine.shards.messages import (
     ABANDONED,

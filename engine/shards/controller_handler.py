@@ -1,0 +1,92 @@
+"""Request handling of a replica whose store may be that of the shard controller: an unsharded store
+that admits groups and serves the configurations among its keys."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from engine.kv import commands
+from engine.kv.messages import Configuration, GetConfiguration
+from engine.kv.server.request_handler import KvRequestHandler
+from engine.kv.sharding import ShardConfiguration
+from engine.kv.state.state_machine import KvStateMachine
+from engine.raft.messages import Propose
+from engine.raft.node import NO_NODE
+from engine.runtime.stderr_log import log_error
+from engine.sansio import SECOND, Link, Nanos
+from engine.shards.admission import ControllerStore
+from engine.shards.messages import WITHOUT_ADMISSION, Admission, GetAdmission
+
+REFUSAL_LOG_INTERVAL: Nanos = 600 * SECOND
+"""Interval at which the same refusal is logged again."""
+LOGGED_REFUSALS_MAX = 64
+
+
+class ControllerRequestHandler(KvRequestHandler):
+    """Base class of `ShardRequestHandler`, with the answers of a controller to groups."""
+
+    peer_message_classes = KvRequestHandler.peer_message_classes | {GetAdmission, GetConfiguration}
+    log_error = staticmethod(log_error)
+
+    def __init__(self, state_machine: KvStateMachine, quarantine: Callable[[str], None]) -> None:
+        super().__init__(state_machine, quarantine)
+        self._controller_store = ControllerStore(state_machine, self._random_bytes)
+        self._registry_proposals: list[Propose] = []
+        """Changes of the registry that the next iteration proposes."""
+        self._logged_refusals: deque[tuple[str, int]] = deque(maxlen=LOGGED_REFUSALS_MAX)
+
+    @property
+    def _is_up_to_date(self) -> bool:
+        """Return whether this replica has applied all entries of earlier terms."""
+        raft = self.replica.raft
+        return raft.leader != NO_NODE and raft.log.term(self.replica.applied_index) == raft.term
+
+    def _random_bytes(self, count: int) -> bytes:
+        return self.replica.raft.rng.randbytes(count)
+
+    def on_peer_message(self, link: Link, message: Any) -> None:
+        if type(message) is GetAdmission:
+            self._admit(link, message)
+        elif type(message) is not GetConfiguration:
+            super().on_peer_message(link, message)
+        elif message.number != WITHOUT_ADMISSION or self._needs_no_admission:
+            self._send_configuration(link, message)
+
+    @property
+    def _needs_no_admission(self) -> bool:
+        """Return whether any group may have configurations. A replica that has not applied its log
+        yet cannot know."""
+        may_be_controller = self._is_up_to_date and not self.is_sharded
+        return may_be_controller and not self._controller_store.admits_groups
+
+    def _send_configuration(self, link: Link, request: GetConfiguration) -> None:
+        found = self._find_configuration(request.wanted)
+        self.send(link, Configuration(self.replica.raft.node_id, request.number, found))
+
+    def _find_configuration(self, wanted: int) -> ShardConfiguration | None:
+        """Return a configuration that this replica knows: a controller knows all, a group the
+        current one. With -1 it is the newest."""
+        return self._controller_store.configuration(wanted)
+
+    def _admit(self, link: Link, request: GetAdmission) -> None:
+        leads = self._is_leader and self._is_up_to_date and not self.replica.has_backlog
+        answer = self._controller_store.admit(request, leads=leads)
+        if isinstance(answer, Admission):
+            self.send(link, answer)
+            self._log_refusal(request.group, answer.refusal)
+        elif answer is not None:  # the group repeats its request, whatever the result is
+            frame = commands.pack_frame(0, commands.request(b"", 1, answer))
+            time = self.replicated_time(self.replica.environment.now())
+            body = commands.pack_entry(self.replica.group, time, [(0, frame)])
+            self._registry_proposals.append(self.make_proposal(body, lambda *_: None, None))
+
+    def _log_refusal(self, group: int, reason: str) -> None:
+        """Log the refusal of a group, if there is one, but not at every poll."""
+        if reason:
+            line = f"group {group} is not admitted: {reason}"
+            logged = line, self.replica.environment.now() // REFUSAL_LOG_INTERVAL
+            if logged not in self._logged_refusals:
+                self._logged_refusals.append(logged)
+                self.log_error(line)
