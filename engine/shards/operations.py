@@ -64,6 +64,8 @@ def remove_group(store: Deployment, group: int) -> str:
             f"Group {group} may still be needed for {format_shards(needed)}: start all groups, and "
             "run `engine shards status --wait`."
         )
+    if overview.faults:  # such a group may have a frozen copy about which it must ask this one
+        raise ConnectionFailed(f"{' '.join(overview.problems())} Group {group} was not removed.")
     return store.remove_group(group)
 
 

@@ -78,7 +78,8 @@ def test_status_names_the_group_and_its_shards(commands: Commands) -> None:
     stop_cluster(group_folder(commands.folder, 2))
     ran = commands.run("status")
     assert "group 2: down, with shards 2-3\n" in ran.out
-    assert (ran.code, ran.err.endswith("Down with group 2: shards 2-3.\n")) == (4, True)
+    for one in (ran, engine("kv", "status", "--cluster", commands.folder)):
+        assert (one.code, one.err.endswith("Down with group 2: shards 2-3.\n")) == (4, True), one
     stop_cluster(controllers_folder(commands.folder))
     ran = commands.run("status", "--json")
     status = json.loads(ran.out)
@@ -122,7 +123,11 @@ def test_removed_group_stays_down_and_its_number_stays_used(commands: Commands) 
         moves = commands.json("join", "--replicas", "1", *WAIT)["moves"]
         assert {move["to"] for move in moves} == {group}
         commands.json("leave", str(group), *WAIT)
-        if group == 4:
+        if group == 3:
+            stop_cluster(group_folder(folder, 2))
+            assert commands.run("remove", "3").err.endswith("Group 3 was not removed.\n")
+            commands.json("up", "--detach")
+        else:
             stop_cluster(group_folder(folder, 4))
             shutil.rmtree(group_folder(folder, 4))
             ran = commands.run("up", "--detach")
