@@ -55,13 +55,15 @@ def up(argv: list[str]) -> int:
         argv = [word for word in argv if word != "--force-new-cluster"]
     options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
     options += quota_arguments(flags)
-    code = up_instead_of_kv(flags, [*options, "--no-restart"] if flags.no_restart else options)
+    restart = ["--no-restart"] if flags.no_restart else []
+    code: int | None = up_instead_of_kv(flags, [*options, *restart])
     if code is not None:
         return code
     if flags.detach:
         from engine_cmd.kv_detach import start_detached
 
-        return start_detached(argv, flags.dir, flags.json)
+        exit_code: int = start_detached(argv, flags.dir, flags.json)
+        return exit_code
     from engine.kv.admin.lifecycle import run_until_signal
     from engine.kv.admin.supervisor import ReplicaSupervisor
 

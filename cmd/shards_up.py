@@ -137,7 +137,7 @@ def port_flags(flags: Namespace, group: int) -> list[str]:
     """Return the flags of `engine kv up` for the ports and the quota of a group. Raises
     EngineError."""
     ports = [*kv_redis.flags_of_group(flags, group), *health_flags.flags_of_group(flags, group)]
-    return ports + quota_arguments(flags)
+    return [*ports, *quota_arguments(flags)]
 
 
 class _TerminationSignals:

@@ -51,8 +51,8 @@ def survey(store: Deployment) -> Overview:
     if configuration is None:
         adopted = [one.configuration for one in reports.values() if one and one.configuration]
         if not adopted:
-            reasons = [controller_problem, *map(store.known_problem, reports)]
-            raise ConnectionFailed(" ".join(dict.fromkeys(filter(None, reasons))))
+            known = [controller_problem, *map(store.known_problem, reports)]
+            raise ConnectionFailed(" ".join(dict.fromkeys(filter(None, known))))
         configuration = max(adopted, key=lambda one: one.number)
     reports = dict(sorted((dict.fromkeys(configuration.groups) | reports).items()))
     reasons = group_problems(store, reports, registry)
