@@ -201,7 +201,7 @@ class CommandGroup:
 
     def __init__(self, name: str, examples: str, verbs: Iterable[Verb]) -> None:
         self.name, self.examples = name, examples
-        self.verbs = {verb.__name__.removesuffix("_"): verb for verb in verbs}
+        self.verbs = {verb.__name__.removesuffix("_").replace("_", "-"): verb for verb in verbs}
 
     def main(self, argv: list[str]) -> int:
         """Run a subcommand and return its exit code. Operational errors are raised."""
@@ -215,7 +215,8 @@ class CommandGroup:
         return self.verbs[verb](rest)
 
     def usage(self) -> str:
-        verbs = "".join(f"  {name:<13}{call.__doc__}\n" for name, call in self.verbs.items())
+        width = max(11, *map(len, self.verbs)) + 2
+        verbs = "".join(f"  {name:<{width}}{call.__doc__}\n" for name, call in self.verbs.items())
         return f"usage: engine {self.name} VERB …\n\nverbs:\n{verbs}\n{self.examples}"
 
     def parser(self, verb: str, description: str) -> Parser:

@@ -2,15 +2,16 @@
 
 The snapshot of a group contains the shards that the group serves at one moment. Snapshots are taken
 until each shard was found in one of them, so shards may move meanwhile. Each shard has all writes
-that were acknowledged before the backup began.
+that were acknowledged before the backup began. The shard controller is not needed.
 
 Grammar: a file of `engine.storage.snapshots` with these chunks, each of which is one byte for its
 kind, and a msgpack array::
 
-    backup = head (shard store)* end
+    backup = head (shard store)* origin? end
     head   = 32 [version, configuration]     the newest one: the body of its message
     shard  = 33 [number]
     store  = head leases* … end              a snapshot of `engine.kv.state.snapshot_codec`
+    origin = 35 [store, time]                see `BackupOrigin`; release 0.2 skips it
     end    = 34 [shards]                     their number
 
 Shards are in any order. `engine.shards.restore` creates a new store from the file.
@@ -21,10 +22,10 @@ from __future__ import annotations
 import os
 import secrets
 import select
-from collections.abc import Callable, Container, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from math import inf
-from time import monotonic
+from time import monotonic, time_ns
 
 from engine.errors import (
     ConnectionFailed,
@@ -35,32 +36,32 @@ from engine.errors import (
     UsageError,
 )
 from engine.kv.admin.backup import existing_file_error, fetch_snapshot, open_backup, publish_file
-from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.client.shard_operations import unpack_revisions
 from engine.kv.client.store import Store
+from engine.kv.cluster_config import has_cluster_file
 from engine.kv.sharding import ShardConfiguration, decode_sharding, encode_sharding
 from engine.kv.state.snapshot_codec import HEAD as STORE_HEAD
 from engine.kv.state.snapshot_codec import pack_chunk, unpack_chunk
 from engine.record import Record
 from engine.replica.config import GROUP
-from engine.shards.controller import ShardController
-from engine.shards.group_client import GroupClient
-from engine.shards.group_snapshot import read_served_shards, store_chunks
-from engine.shards.local_store import (
-    controllers_folder,
-    endpoints_of,
-    group_folder,
-    group_numbers,
-    is_sharded,
+from engine.sansio import Nanos
+from engine.shards.deployment import Deployment
+from engine.shards.group_records import (
+    WAIT_SECONDS,
+    GroupRecords,
+    collect_records,
+    shards_in_state,
 )
-from engine.storage.files import remove_tree
+from engine.shards.group_snapshot import read_served_shards, store_chunks
+from engine.shards.lookup import find_deployment, open_deployment
+from engine.shards.shard_map import format_shards
+from engine.shards.store_folders import has_cluster
+from engine.storage.files import remove_tree, sync_directory
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks
 
 VERSION = 1
-HEAD, SHARD, END = 32, 33, 34
-WAIT_SECONDS = 60.0
-"""Time limit for shards that no group serves, because they are being moved."""
+HEAD, SHARD, END, ORIGIN = 32, 33, 34, 35
 POLL_MS = 50
 
 
@@ -71,38 +72,81 @@ class SavedBackup(Record):
     size: int
 
 
+class BackupOrigin(Record):
+    """Identity of the store of a backup, "" if it had none, and the time at which the backup began,
+    in nanoseconds since 1970."""
+
+    store: str
+    time: Nanos
+
+
 # --- saving ---------------------------------------------------------------------------------------
 
 
-def save(folder: str, path: str, *, timeout: float | None = 60.0) -> SavedBackup:
-    """Write a backup of the sharded store in a folder to a new file. `timeout` is that of a group's
-    snapshot. Raises EngineError."""
-    if os.path.lexists(path):
+def save(
+    folder: str | Deployment, path: str, *, timeout: float | None = 60.0, replace: bool = False
+) -> SavedBackup:
+    """Write a backup of a sharded store, given by its folder or cluster file, to a new file. With
+    `replace` the file may exist, and stays as it is unless the backup is complete. `timeout` is
+    that of a group's snapshot. Raises EngineError."""
+    if os.path.lexists(path) and not (replace and os.path.isfile(path)):
         raise existing_file_error(path)
-    group_numbers(folder)  # raises NotFoundError without a store
-    if not is_sharded(folder):
-        raise RefusedError(
-            f"The store in {folder} is not sharded: back it up with `engine kv snapshot`."
-        )
-    with ShardController(endpoints_of(controllers_folder(folder)).clients) as controller:
-        configuration = controller.query()
-    count = len(configuration.owners)
-    with Store(folder) as store:
-        revision = store.info().revision
-    revisions = unpack_revisions(revision, count) if count > 1 else [revision]
-    with _scratch_folder(path) as scratch, closing(LocalDirectory(scratch)) as directory:
+    store = open_for_backup(folder) if isinstance(folder, str) else folder
+    began, records = time_ns(), collect_records(store)
+    origin = BackupOrigin(records.registry.store if records.registry else "", began)
+    count = len(records.configuration.owners)
+    with scratch_folder(path) as scratch, closing(LocalDirectory(scratch)) as directory:
         writer = SnapshotStore(directory, GROUP).writer(0, 0, b"")
-        writer.write(pack_chunk(HEAD, (VERSION, encode_sharding(configuration))))
-        collector = ShardCollector(writer.write, dict(enumerate(revisions)))
-        _collect_shards(folder, collector, scratch, timeout)
+        writer.write(pack_chunk(HEAD, (VERSION, encode_sharding(records.configuration))))
+        collector = ShardCollector(writer.write, dict(enumerate(_revisions(store, records))))
+        _collect_shards(store, records, collector, scratch, timeout)
+        writer.write(pack_chunk(ORIGIN, tuple(origin)))
         writer.write(pack_chunk(END, (count,)))
         written = writer.finish()  # reads the file back and verifies it
-        publish_file(os.path.join(scratch, written.name), path)
+        if replace:
+            os.replace(os.path.join(scratch, written.name), path)
+            sync_directory(os.path.dirname(os.path.abspath(path)))
+        else:
+            publish_file(os.path.join(scratch, written.name), path)
     return SavedBackup(count, written.size)
 
 
+def open_for_backup(
+    location: str, token: str | None = None, via: Mapping[str, str] | None = None
+) -> Deployment:
+    """Return the sharded store in a folder or a cluster file. Raises EngineError."""
+    store = find_deployment(location, token, via)
+    if store is None and (has_cluster_file(location) or has_cluster(location)):
+        raise RefusedError(
+            f"The store in {location} is not sharded: back it up with `engine kv snapshot`."
+        )
+    return store or open_deployment(location, token, via)
+
+
+def _revisions(store: Deployment, records: GroupRecords) -> list[int]:
+    """Return the current revision of each shard. Raises ConnectionFailed."""
+    count = len(records.configuration.owners)
+    servers = [server for group in records.reports for server in store.endpoints(group).clients]
+    try:
+        with Store(servers, **store.connection_options) as client:
+            return unpack_revisions(client.info().revision, count)
+    except ConnectionFailed:
+        reports = collect_records(store).reports
+        leading = {group: one for group, one in reports.items() if one.shards.leads}
+        if missing := set(range(count)) - shards_in_state(leading, "serving").keys():
+            raise _unserved_error(store, missing) from None
+        raise
+
+
+def _unserved_error(store: Deployment, shards: Iterable[int]) -> ConnectionFailed:
+    return ConnectionFailed(
+        f"No group serves {format_shards(shards)}, so there is no backup: see `engine shards "
+        f"status --dir {store.location}`."
+    )
+
+
 @contextmanager
-def _scratch_folder(path: str) -> Iterator[str]:
+def scratch_folder(path: str) -> Iterator[str]:
     """Create a folder beside a new file while the block runs."""
     scratch = f"{path}.{secrets.token_hex(4)}"
     try:
@@ -118,47 +162,41 @@ def _scratch_folder(path: str) -> Iterator[str]:
 
 
 def _collect_shards(
-    folder: str, collector: ShardCollector, scratch: str, timeout: float | None
+    store: Deployment,
+    records: GroupRecords,
+    collector: ShardCollector,
+    scratch: str,
+    timeout: float | None,
 ) -> None:
     """Take snapshots of the groups until no shard is missing. Raises EngineError."""
-    deadline = monotonic() + WAIT_SECONDS
-    while collector.missing:
+    deadline, reports = monotonic() + WAIT_SECONDS, records.reports
+    while True:
         count = len(collector.missing)
-        for group in group_numbers(folder):
-            path = group_folder(folder, group)
-            try:
-                if _serves_any(path, collector.missing):
-                    _add_group(path, collector, os.path.join(scratch, f"group-{group}"), timeout)
-            except (ConnectionFailed, OutcomeUnknown):
-                pass  # its leader has stopped: the next round asks the new one
+        for group, report in reports.items():
+            if collector.missing.keys() & shards_in_state({group: report}, "serving").keys():
+                path = os.path.join(scratch, f"group-{group}")
+                # If its leader stops, the next round asks the new one.
+                with suppress(ConnectionFailed, OutcomeUnknown):
+                    fetch_snapshot(store.admin(group), path, 0, timeout)
+                    with open_snapshot(path, group) as chunks:
+                        collector.add_group(chunks)
+                    os.unlink(path)
+        if not collector.missing:
+            return
         if len(collector.missing) < count:
             deadline = monotonic() + WAIT_SECONDS
         elif monotonic() > deadline:
-            raise ConnectionFailed(
-                f"No group serves {count} of the shards, so there is no backup: see `engine shards "
-                "status`."
-            )
-        else:
-            select.poll().poll(POLL_MS)
+            raise _unserved_error(store, collector.missing)
+        select.poll().poll(POLL_MS)
+        reports = collect_records(store).reports
 
 
-def _serves_any(folder: str, shards: Container[int]) -> bool:
-    """Return whether the group in a folder serves one of these shards."""
-    with GroupClient(endpoints_of(folder).clients, timeout=2.0) as client:
-        answer = client.shards()
-    found = () if answer is None else answer.shards
-    return any(one.state == "serving" and one.shard in shards for one in found)
-
-
-def _add_group(
-    folder: str, collector: ShardCollector, snapshot: str, timeout: float | None
-) -> None:
-    """Take a snapshot of the group in a folder, and copy the missing shards."""
-    fetch_snapshot(resolve_cluster(folder), snapshot, 0, timeout)
-    file, header = open_backup(snapshot)
+@contextmanager
+def open_snapshot(path: str, group: int) -> Iterator[Iterator[bytes]]:
+    """Provide the chunks of a group's snapshot in a file. Raises EngineError."""
+    file, header = open_backup(path)
     with closing(file):
-        collector.add_group(read_file_chunks(file, header._replace(name=f"snapshot of {folder}")))
-    os.unlink(snapshot)
+        yield read_file_chunks(file, header._replace(name=f"snapshot of group {group}"))
 
 
 class ShardCollector:
@@ -200,6 +238,12 @@ def read_configuration(file: LocalFile, backup: Snapshot) -> ShardConfiguration:
     except (ValueError, TypeError):  # DecodeError is a ValueError
         pass
     raise DamagedData(backup.name, 0, "it is not a backup of a sharded store")
+
+
+def read_origin(file: LocalFile, backup: Snapshot) -> BackupOrigin | None:
+    """Return the origin of a backup; None if release 0.2 has written it. Raises DamagedData."""
+    found = [chunk for chunk in read_file_chunks(file, backup) if chunk[0] == ORIGIN]
+    return BackupOrigin(*unpack_chunk(found[0])) if found else None
 
 
 def read_shards(file: LocalFile, backup: Snapshot) -> Iterator[tuple[int, Iterator[bytes]]]:

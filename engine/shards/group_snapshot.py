@@ -70,6 +70,20 @@ class ShardHead(Record):
     position: int
     last_kind: int
 
+    @property
+    def is_served(self) -> bool:
+        return self.state == _SERVING
+
+    @property
+    def is_complete(self) -> bool:
+        """Return whether the copy has all keys that the shard had at some moment."""
+        return self.state != _ARRIVING or self.last_kind == STORE_END
+
+
+def served_shard_head(shard: int) -> bytes:
+    """Return the chunk before the snapshot of a served shard that has the time of its group."""
+    return bytes((SHARD,)) + encode(ShardHead(shard, _SERVING, 0, 0, 0, 0, 0, 0))[1]
+
 
 def encode_group(state: GroupState) -> Iterator[bytes]:
     """Return the chunks of a snapshot. Changes after this call do not affect them."""
@@ -198,16 +212,25 @@ def _read_shard(state: GroupState, fields: ShardHead, chunks: Iterator[bytes]) -
 def read_served_shards(chunks: Iterator[bytes]) -> Iterator[tuple[int, Nanos, Iterator[bytes]]]:
     """Yield the number of each shard that a group serves in its snapshot, with the shard's time and
     the chunks of its own snapshot. Raises DamagedData."""
+    for fields, time, store in read_stored_shards(chunks):
+        if fields.is_served:
+            yield fields.shard, time + fields.offset, store
+
+
+def read_stored_shards(
+    chunks: Iterator[bytes],
+) -> Iterator[tuple[ShardHead, Nanos, Iterator[bytes]]]:
+    """Yield each shard in the snapshot of a group, with the group's time and the chunks of the
+    shard's own snapshot. Raises DamagedData."""
     try:
         head = _read_head(next(chunks, b""))
         for chunk in chunks:
             if chunk[:1] == bytes((SHARD,)):
                 fields: ShardHead = decode(_SHARD_KIND, chunk[1:])
                 store = store_chunks(chunks)
-                if fields.state == _SERVING:
-                    yield fields.shard, head.time + fields.offset, store
+                yield fields, head.time, store
                 for _ in store:
-                    pass  # a shard that is not served, or that the caller has left out
+                    pass  # the rest of a shard that the caller has left out
     except DecodeError as error:
         raise DamagedData("snapshot", 0, f"a chunk is invalid: {error}") from None
 

@@ -22,7 +22,9 @@ from engine.kv.cluster_config import (
     is_marked_as_sharded,
     lock_directory,
     open_or_create,
+    read_cluster,
     unusable_directory_error,
+    wait_for_old_replicas,
     write_cluster,
 )
 from engine.kv.format_level import is_level_entry
@@ -72,6 +74,14 @@ def force_new_local_store(folder: str) -> None:
                 raise unusable_directory_error(folder, error) from None
 
 
+def has_intact_majority(folder: str) -> bool:
+    """Return whether most replicas of the stopped cluster in a folder have an intact log. Raises
+    EngineError."""
+    replicas = read_cluster(folder)[0]
+    wait_for_old_replicas([replica.folder for replica in replicas])
+    return 2 * sum(_rank(replica) is not None for replica in replicas) > len(replicas)
+
+
 def _rank(replica: ReplicaInfo) -> tuple[bool, LogEnd] | None:
     """Return the rank of a replica among the survivors, or None if it is lost. A replica that was
     forced before a crash kept `cluster.json` from being written comes first."""
@@ -112,6 +122,6 @@ def sharded_store_error() -> RefusedError:
     then two groups would serve it."""
     return RefusedError(
         "--force-new-cluster is only for a store with a single group, since a part of a sharded "
-        "store could forget that a shard has moved: restore the whole store with `engine shards "
-        "restore`."
+        "store could forget that a shard has moved: use `engine shards rebuild-controller`, or "
+        "for a group `engine shards restore --group`."
     )
