@@ -50,6 +50,9 @@ __all__ = ["controllers_folder", "group_folder", "group_numbers", "is_sharded", 
 
 STATUS_SECONDS = 10.0
 
+FlagsOf = Callable[[int], Sequence[str]]
+"""Returns further flags of `engine kv up` for a part, or raises EngineError."""
+
 
 class LocalDeployment(Deployment):
     """Sharded store in a folder of this machine."""
@@ -191,7 +194,7 @@ def verify_folders(folder: str) -> None:
         )
 
 
-def reserve_group(folder: str, replica_count: int) -> int:
+def reserve_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
     """Enter a new group in the part list, and return its number, which was never used before. The
     controller must be up, unless it is new as well. Raises EngineError."""
     with edit_parts(folder) as parts:
@@ -200,18 +203,17 @@ def reserve_group(folder: str, replica_count: int) -> int:
         if listed[CONTROLLER].state == READY:
             with LocalDeployment(folder).connect_controller() as controller:
                 group = controller.next_group_number(at_least=group)
+        flags_of(group)  # raises for invalid flags, so that no later `up` creates the group
         parts[group] = Part(NEW, replicas=replica_count)
     return group
 
 
-def add_group(
-    folder: str, replica_count: int, flags_of: Callable[[int], Sequence[str]] = lambda _: ()
-) -> int:
-    """Start another group, or one whose creation was interrupted, and return its number. `flags_of`
-    returns further flags of `engine kv up` for a number. Raises EngineError."""
+def add_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
+    """Start another group, or one whose creation was interrupted, and return its number. Raises
+    EngineError."""
     verify_folders(folder)
     unfinished = [group for group in unfinished_groups(folder) if not folder_problem(folder, group)]
-    group = unfinished[0] if unfinished else reserve_group(folder, replica_count)
+    group = unfinished[0] if unfinished else reserve_group(folder, replica_count, flags_of)
     path = group_folder(folder, group)
     start_stores({path: replica_count}, {path: flags_of(group)})
     return group

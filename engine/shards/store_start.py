@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable
 
 from engine.errors import (
     ConnectionFailed,
@@ -39,7 +39,7 @@ class StoreStart:
     exits."""
 
     def __init__(
-        self, folder: str, replica_count: int, flags_of: Callable[[int], Sequence[str]], parent: int
+        self, folder: str, replica_count: int, flags_of: local_store.FlagsOf, parent: int
     ) -> None:
         self._folder, self._replica_count = folder, replica_count
         self._flags_of, self._parent = flags_of, parent
@@ -116,7 +116,7 @@ class StoreStart:
         folder, new = self._folder, Part(NEW, replicas=self._replica_count)
         exists = has_cluster(folder)
         groups = range(1, (group_count or (1 if exists else GROUPS)) + 1)
-        for part in (CONTROLLER, *groups):
+        for part in (*groups, CONTROLLER):
             self._flags_of(part)  # refuses invalid flags before anything is written
         replicas = read_cluster(folder)[0] if exists else []
         first = Part(JOINING, replicas[0].sockets) if any(map(has_log, replicas)) else new
@@ -181,7 +181,7 @@ class StoreStart:
         folder = self._folder
         try:
             for _ in range(group_count - len(group_numbers(folder))):
-                local_store.reserve_group(folder, self._replica_count)
+                local_store.reserve_group(folder, self._replica_count, self._flags_of)
             self._start(local_store.unfinished_groups(folder))
             return local_store.set_up_sharding(folder, shard_count, default_shards)
         except (ConnectionFailed, OutcomeUnknown, NotFoundError) as error:

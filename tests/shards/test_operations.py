@@ -160,3 +160,8 @@ def test_store_goes_on_without_the_files_of_a_removed_first_group(
         assert [*commands.json("up", "--detach")["groups"]] == ["2"]
         assert commands.run("status").code == 0
         check_keys(path, 1)
+
+
+def test_join_with_invalid_flags_leaves_no_group_behind(commands: Commands) -> None:
+    assert "There is no port" in commands.run("join", "--health", "65535").err
+    assert [*commands.json("up", "--detach")["groups"]] == ["1", "2"]
