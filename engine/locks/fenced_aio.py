@@ -70,18 +70,20 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
     async def renewing(self) -> AsyncIterator[None]:
         """Keep the held lock alive during a block. If that fails, the block is cancelled before the
         lease ends, and LockLost is raised."""
-        claim = self._held_claim()
+        claim, ended = self._held_claim(), asyncio.get_running_loop().create_future()
         try:
             async with asyncio.timeout(None) as block:
-                renewer = asyncio.create_task(self._renew_until_lost(claim, block))
+                renewer = asyncio.create_task(self._renew_until(ended, claim, block))
                 try:
                     yield
                 finally:
-                    renewer.cancel()
+                    ended.set_result(None)
         except TimeoutError:
             if not block.expired():
                 raise
-            raise renewer.result() from None
+            error = renewer.result()
+            why = f"The lock {self.name} could not be kept: {error}"
+            raise (error if isinstance(error, LockLost) else LockLost(why)) from None
 
     async def release(self) -> None:
         """Release the lock, even if the task is cancelled meanwhile. Raises LockLost if the lease
@@ -102,17 +104,22 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
     async def __aexit__(self, kind: Any, error: Any, trace: Any) -> None:
         await self._run(self._leave_block(error is not None))
 
-    async def _renew_until_lost(self, claim: Claim, block: asyncio.Timeout) -> LockLost:
-        """Renew the lease until that fails; then end the block, unless it has released the lock."""
-        try:
-            while True:
-                await asyncio.sleep(claim.expires_at - self.ttl * RENEW_BELOW_SHARE - monotonic())
+    async def _renew_until(
+        self, ended: asyncio.Future[None], claim: Claim, block: asyncio.Timeout
+    ) -> EngineError | None:
+        """Renew the lease until the block has ended or has released the lock. After a failure,
+        cancel the block and return the error."""
+        while True:
+            seconds = claim.expires_at - self.ttl * RENEW_BELOW_SHARE - monotonic()
+            await asyncio.wait([ended], timeout=seconds)
+            if ended.done():
+                return None
+            try:
                 await self._run(self._keep_alive(claim, self.ttl * CANCEL_SHARE))
-        except EngineError as error:
-            if self._own_claim() is claim:
-                block.reschedule(0)
-            why = f"The lock {self.name} could not be kept: {error}"
-            return error if isinstance(error, LockLost) else LockLost(why)
+            except EngineError as error:
+                if not ended.done() and self._own_claim() is claim:
+                    block.reschedule(0)
+                return error
 
     async def _run(self, steps: Steps[T]) -> T:
         try:
