@@ -43,6 +43,9 @@ def test_groups_list_the_old_keys_until_they_are_deleted() -> None:
     for key in keys:
         listed = client.run(operations.in_shard_of(key, operations.old_lock_keys()))
         assert listed == tuple(sorted(keys))
+    limits = client.submit(operations.limits())
+    store.wait_until(lambda: limits.done)
+    assert len(limits.answer) == 3, "the Redis port of 0.2 accepts no further field"
     state = store.group_state(2)
     restored = read_snapshot(state.raft_group, encode_group(state))
     assert {served.machine.old_lock_keys for served in restored.serving.values()} == {listed}
@@ -58,7 +61,7 @@ def test_list_that_is_too_long_is_not_recorded(monkeypatch: pytest.MonkeyPatch) 
     keys = [take_lock(client, name) for name in (b"a", b"b", b"c")]
     store.grow()
     store.queue.run_until(store.queue.now + SECOND)
-    assert client.run(operations.old_lock_keys()) is None
+    assert client.run(operations.in_shard_of("a", operations.old_lock_keys())) is None
     client.run(operations.delete(keys.pop()))
     wait_for_lists(store, keys)
 

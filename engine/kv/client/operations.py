@@ -316,10 +316,10 @@ def old_lock_keys() -> PreparedRequest:
     still exist. The result is None if its replica does not know them."""
 
     def decode(answer: tuple[Any, ...], attempts: int) -> tuple[bytes, ...] | None:
-        _, _, *keys = unwrap(answer, attempts)
+        _, _, _, *keys = unwrap(answer, attempts)
         return keys[0] if keys else None
 
-    return _read(commands.get_limits(), decode)
+    return _read(commands.leases(0), decode)
 
 
 def configure(values: Mapping[str, int] | Sequence[int | None]) -> PreparedRequest:

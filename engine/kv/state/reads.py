@@ -116,6 +116,8 @@ def leases(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> A
     if arguments[0] >= commands.AFTER_ID:
         return _leases_after(state, budget, arguments[0] - commands.AFTER_ID)
     by_id = state.leases.by_id
+    if not arguments[0] and state.old_lock_keys is not None:
+        return commands.OK, state.revision, bool(by_id), (), state.old_lock_keys
     count = min(arguments[0], budget.rows_left)
     rows = [_lease_row(state, lease) for lease in islice(by_id.values(), count)]
     budget.rows_left -= len(rows)
@@ -138,8 +140,7 @@ def _lease_row(state: StoreState, lease: LeaseEntry) -> Answer:
 
 
 def limits(state: StoreState, _: ResponseBudget, __: Arguments) -> Answer:
-    listed = () if state.old_lock_keys is None else (state.old_lock_keys,)
-    return commands.OK, state.revision, tuple(state.limits), *listed
+    return commands.OK, state.revision, tuple(state.limits)
 
 
 def info(state: StoreState, _: ResponseBudget, __: Arguments) -> Answer:
