@@ -6,7 +6,7 @@ from argparse import ArgumentTypeError, Namespace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import NotFoundError
+from engine.errors import NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER
 from engine_cmd.flags import (
     Parser,
@@ -47,6 +47,8 @@ def resolve_endpoints(flags: Namespace) -> ClusterEndpoints:
     cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
     if getattr(flags, "group", None) is None:
         return resolve_cluster(cluster, flags.token, dict(flags.via))
+    if "://" in cluster:
+        raise UsageError("--group needs a folder or a cluster file: endpoints name one group.")
     from engine.shards.lookup import open_deployment
 
     store = open_deployment(cluster, flags.token, dict(flags.via))

@@ -42,7 +42,7 @@ def folder_parser(
 
 def store_parser(verb: str, description: str) -> Parser:
     """Return the parser of a verb that connects to a store with `open_store`."""
-    parser = folder_parser(verb, description, "folder of the store, or its cluster file")
+    parser = folder_parser(verb, description, "folder, cluster file or --clients endpoints")
     connection_flags(parser, "")
     return parser
 

@@ -75,6 +75,8 @@ def create_group(flags: Namespace, store: Deployment) -> bool:
     from engine.shards.host_deployment import HostDeployment
 
     if not isinstance(store, HostDeployment):
+        if "://" in store.location and (flags.hosts or not flags.group):
+            raise UsageError("A new group needs the folder of the store or its cluster file.")
         if flags.hosts is not None:
             raise UsageError(
                 f"The groups of {flags.dir} run on this machine: hosts need `engine shards init`."

@@ -264,3 +264,12 @@ def test_program_of_release_0_2_connects_groups_on_several_hosts(tmp_path: Path)
             answer = group.shards()
         assert answer is not None
         assert (answer.group, len(answer.shards)) == (1, 16)
+        controllers = clients.replace(f"{tmp_path}/a", f"{tmp_path}/c")
+        for number, part in enumerate((clients, controllers)):
+            ran = engine("shards", "status", "--cluster", part)
+            assert (ran.code, "group 1: owns 16 shards, serves 16, 1 key" in ran.out) == (0, True)
+            ran = engine("shards", "backup", f"{tmp_path}/backup{number}", "--cluster", part)
+            assert ran.out.startswith("16 shards"), ran
+        for verb in ("join", "rebuild-controller"):
+            ran = engine("shards", verb, "--cluster", clients, cwd=tmp_path)
+            assert (ran.code, "the folder of the store or its cluster" in ran.err) == (2, True)

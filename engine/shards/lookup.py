@@ -1,10 +1,10 @@
-"""Lookup of a sharded store by the name that an operator gives: its folder or its cluster file."""
+"""Lookup of a sharded store by the name that an operator gives: a folder, a file or endpoints."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from engine.errors import RefusedError, UsageError
+from engine.errors import RefusedError
 from engine.kv.cluster_config import has_cluster_file
 from engine.shards import local_store
 from engine.shards.deployment import Deployment
@@ -29,14 +29,14 @@ def find_deployment(
 def open_deployment(
     location: str, token: str | None = None, via: Mapping[str, str] | None = None
 ) -> Deployment:
-    """Return the sharded store in a folder or a cluster file. Raises EngineError if there is
-    none."""
+    """Return the sharded store in a folder or a cluster file, or that of which a part has these
+    client endpoints: A,B,C. Raises EngineError if there is none."""
     if deployment := find_deployment(location, token, via):
         return deployment
     if "://" in location:
-        raise UsageError(
-            "Name a sharded store by its folder or its cluster file, not by endpoints."
-        )
+        from engine.shards.endpoint_deployment import EndpointDeployment
+
+        return EndpointDeployment(location, {"token": token, "via": via})
     if has_cluster_file(location):
         raise RefusedError(f"{location} describes a store of one group, which is not sharded.")
     local_store.group_numbers(location)  # raises NotFoundError without a store

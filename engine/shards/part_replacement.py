@@ -61,6 +61,11 @@ class Replacement:
     ) -> None:
         self._store, self._lost = store, lost
         self._addresses, self._replica_count = addresses, replica_count
+        if "://" in store.location:
+            raise UsageError(
+                "New replicas need the folder of the store or its cluster file: without one, use "
+                "`engine shards backup` and `engine shards restore --hosts`."
+            )
         self.is_local = not isinstance(store, HostDeployment)
         if addresses and self.is_local:
             raise UsageError(f"The store in {store.location} runs on this machine: omit --hosts.")

@@ -143,3 +143,31 @@ def test_all_parts_move_to_other_addresses_at_once(hosts: ShardedHosts) -> None:
     assert_has_all_keys(hosts)
     with hosts.deployment.connect_controller(TIMEOUT) as controller:
         eventually(lambda: controller.query().controllers == hosts.deployment.endpoints(0).peers)
+
+
+def replace_host(hosts: ShardedHosts, old: int, *words: str) -> int:
+    """Lose a host, run the command that creates its part again, and return the new host."""
+    hosts.stop(old)
+    shutil.rmtree(hosts.host(old))
+    (new,) = [one["id"] for one in hosts.json("shards", *words)["replicas"] if "dir" in one]
+    hosts.copy_cluster_file()
+    hosts.start_copies(new)
+    hosts.wait_until_complete()
+    return int(new)
+
+
+def test_lost_controller_and_lost_group_are_replaced(hosts: ShardedHosts, tmp_path: Path) -> None:
+    """The new folders must not be served twice either."""
+    hosts.json("shards", "backup", backup := str(tmp_path / "backup"))
+    controller = replace_host(hosts, 3, "rebuild-controller", "--hosts", free_host())
+    eventually(lambda: hosts.run("shards", "status").code == 0)
+    group = replace_host(hosts, 2, "restore", backup, "--group", "2")
+    assert_has_all_keys(hosts)
+    assert hosts.json("shards", "leave", "1", "--wait")["moves"]
+    assert_copy_is_refused(hosts, controller, "the shard controller")
+    assert_copy_is_refused(hosts, group, "group 2")
+    assert_has_all_keys(hosts)
+    with closing(ShardedHosts(tmp_path)) as restored:
+        restored.json("shards", "restore", backup, "--hosts", free_host(), "--groups", "1")
+        restored.start_copies(1)
+        assert_has_all_keys(restored)
