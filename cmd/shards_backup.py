@@ -141,14 +141,14 @@ def rebuild_controller(argv: list[str]) -> int:
     lines = [f"the shard controller {action} {groups}: configuration {done.configuration}"]
     if done.silent:
         lines.append(
-            f"{format_groups(done.silent)} did not answer: after the next start, repeat this "
-            "command if `engine shards status` shows a problem; if lost, use `engine shards "
-            "restore --group`"
+            f"no answer from {format_groups(done.silent)}: repeat this command when a group is "
+            "back, or use `engine shards restore --group`"
         )
     result = {"configuration": done.configuration, "groups": done.groups, "silent": done.silent}
-    _print_recovery(
-        flags, store, before, lines, {**result, "former": done.former}, is_up=done.is_up
-    )
+    result["former"] = done.former
+    again = "Repeat this command once it runs, for groups that have changed their leader meanwhile."
+    last_step = again if flags.hosts else ""
+    _print_recovery(flags, store, before, lines, result, is_up=done.is_up, last_step=last_step)
     return 0
 
 
@@ -177,13 +177,15 @@ def _print_recovery(
     result: dict[str, Any],
     *,
     is_up: bool,
+    last_step: str = "",
 ) -> None:
-    """Print the result of a recovery, and the steps that remain for the operator."""
+    """Print the result of a recovery, and the steps that remain for the operator. `last_step` is
+    one for hosts."""
     after = _cluster_file(store)
     if before is not None and after is not None and after != before:
         if not flags.json:
             print("\n".join(lines), "It starts after these steps:", sep="\n")
-        print_steps(flags, before, after, **result)
+        print_steps(flags, before, after, last_step, **result)
         return
     lines += [f"the old files are kept in {folder}" for folder in result["former"]]
     if not is_up:
