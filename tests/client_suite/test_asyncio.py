@@ -4,7 +4,6 @@ watches."""
 from __future__ import annotations
 
 import asyncio
-import multiprocessing
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +14,7 @@ import pytest
 from client_suite.adapter import LoopThread
 from client_suite.conftest import TIMEOUT
 from client_suite.deployments import Deployment
+from client_suite.test_forks import in_children
 from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError, UsageError
 from engine.kv.aio import AsyncStore, AsyncWatchStream
 from engine.locks.fenced_aio import AsyncFencedLock
@@ -76,6 +76,14 @@ def test_other_loop_is_refused_a_watch_but_may_close_the_store(store: AsyncStore
             waiting.result()
 
 
+def test_children_do_not_take_over_an_idle_connection(store: AsyncStore, tag: str) -> None:
+    for _ in range(2):
+        asyncio.run(store.put(tag, ""))
+    in_children(lambda number: asyncio.run(store.append(tag, str(number))))
+    asyncio.run(store.append(tag, "3"))
+    assert sorted(asyncio.run(store.get(tag)).value) == sorted(b"0123")
+
+
 def test_forked_children_write_and_leave_the_parent_alone(store: AsyncStore, tag: str) -> None:
     lock = AsyncFencedLock(store, tag, ttl=3600)
 
@@ -91,19 +99,8 @@ def test_forked_children_write_and_leave_the_parent_alone(store: AsyncStore, tag
 
     async def parent() -> None:
         async with await store.lease(3600) as lease, lock as token, store.watch(tag) as watch:
-            await store.put(tag, "")  # the children inherit an idle session
-            children = [
-                multiprocessing.get_context("fork").Process(
-                    target=lambda n=number: asyncio.run(child(n, watch, lease))
-                )
-                for number in range(3)
-            ]
-            for process in children:
-                process.start()
-            for process in children:
-                process.join(TIMEOUT)
-                process.kill()
-            assert [process.exitcode for process in children] == [0, 0, 0]
+            await store.put(tag, "")
+            assert in_children(lambda n: asyncio.run(child(n, watch, lease))) == [None] * 3
             events = [await watch.wait(TIMEOUT) for _ in range(4)]
             assert sorted(events[-1].value) == sorted(b"012")
             assert await lease.keep_alive()

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support import ci_or_full
 
 from engine.kv import commands as c
 from engine.kv.client.core import ClientCore
@@ -163,6 +164,21 @@ def test_gap_that_may_hide_a_change_ends_the_watch(watched: Any, gap: str) -> No
         pair.read(watch)
 
 
+def test_no_report_covers_a_watch_that_has_missed_events() -> None:
+    """The watches of another client take the whole first iteration after the burst."""
+    pair = Pair()
+    watch = pair.watch(b"config")
+    pair.settle()
+    for number in range(watchers.STEPS_MAX):
+        pair.watchers.handle_request(Link("client", 2), Watch(number, b"idle", None, 1, 16))
+    pair.settle()
+    pair.apply(c.put(b"config", b"missed"))
+    pair.write_others(4 * HISTORY)
+    pair.step_server()
+    pair.step_client()
+    assert watch.position == 1
+
+
 def test_last_report_has_the_last_revision() -> None:
     pair = Pair()
     watch = pair.watch(b"missing")
@@ -199,7 +215,7 @@ def test_client_of_an_earlier_release_gets_no_reports() -> None:
     assert not [*pair.watchers.last_reports()]
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(ci_or_full(15, 300)))
 def test_random_watches_skip_no_event(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Messages are lost, the replica lags and restarts, and some watches are rarely read."""
     monkeypatch.setattr(watchers, "STEPS_MAX", 800)
