@@ -1,0 +1,193 @@
+"""Stores, host folders and backups that release 0.2 has made, and rolling upgrades from it."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+from harness import programs
+from kv.running_cluster import cluster
+from raw_redis_client import RawRedisClient
+from releases.installation import CURRENT
+from service_manager import free_ports
+from shards.running_store import sharded_store
+from support import engine, eventually, scaled_timeout
+
+from engine import __version__
+from engine.kv.admin.cluster_control import get_statuses
+from engine.kv.client.store import Store
+from engine.kv.cluster_config import load_cluster
+from engine.kv.format_level import FORMAT_LEVEL
+
+PATIENT = scaled_timeout(120)
+KEYS = {f"key {number}".encode(): f"value {number}".encode() for number in range(100)}
+OLD_CLIENT = """
+import os, select, sys
+from engine.kv.client import Store
+
+with Store(sys.argv[1], timeout=None) as store, store.watch("end") as end:
+    count = 0
+    while not count or not os.path.exists("end"):
+        store.append("old client", f"{count},")
+        count += 1
+        select.select([], [], [], 0.01)  # limits the rate
+    print(count, next(end).value.decode())
+"""
+
+
+def succeed(*arguments):
+    ran = engine(*map(str, arguments), seconds=300)
+    assert ran.code == 0, ran
+    return ran.out
+
+
+def fill(store_folder):
+    """Write `KEYS` and a key with a lease, and return the lease."""
+    with Store(store_folder, timeout=PATIENT) as store:
+        for key, value in KEYS.items():
+            store.put(key, value)
+        lease = store.lease(3600).id
+        store.put("leased", "1", lease=lease)
+        return lease
+
+
+def assert_whole(store_folder, lease):
+    with Store(store_folder, timeout=PATIENT) as store:
+        assert {row.key: row.value for row in store.prefix("key ")} == KEYS
+        assert store.get("leased").lease == lease
+    succeed("kv", "lease", "revoke", lease, "--cluster", store_folder)
+    assert engine("kv", "get", "leased", "--cluster", store_folder).code == 3
+
+
+def numbers(count):
+    return "".join(f"{number}," for number in range(count)).encode()
+
+
+@contextmanager
+def load(store_folder, tmp_path):
+    """Append numbers during the block, with clients of both releases; 0.2 must be installed when it
+    begins. Afterwards each number must be there once, and an old client's watch still work."""
+    done, keys = threading.Event(), [f"log {number}" for number in range(8)]
+
+    def append():
+        count = 0
+        while not done.wait(0.005):
+            for key in keys:
+                store.append(key, f"{count},")
+            count += 1
+        return count
+
+    (tmp_path / "load").mkdir()
+    with (
+        programs(tmp_path / "load") as start,
+        Store(store_folder, timeout=PATIENT) as store,
+        ThreadPoolExecutor() as pool,
+    ):
+        old_client = start(store_folder, code=OLD_CLIENT)
+        eventually(lambda: store.get("old client") or not old_client.running)
+        writer = pool.submit(append)
+        try:
+            yield
+        finally:
+            done.set()
+        assert {store.get(key).value for key in keys} == {numbers(writer.result())}
+        store.put("end", "seen")
+        (tmp_path / "end").touch()
+        count, event = old_client.succeed().stdout().split()
+        assert (store.get("old client").value, event) == (numbers(int(count)), "seen")
+
+
+def upgrade(installation, store_folder, replicas):
+    installation.install(CURRENT)
+    upgraded = json.loads(succeed("kv", "upgrade", "--cluster", store_folder, "--json"))
+    versions = [(one["previous_version"], one["version"]) for one in upgraded["replicas"]]
+    assert versions == [("0.1.0", __version__)] * replicas
+
+
+def test_plain_store_and_its_backup(installation, tmp_path):
+    with cluster(tmp_path) as group:
+        lease = fill(group.dir)
+        succeed("kv", "snapshot", "backup", "--cluster", group.dir)
+        with load(group.dir, tmp_path):
+            upgrade(installation, group.dir, 3)
+        group.down()
+        group.up()
+        assert_whole(group.dir, lease)
+    (tmp_path / "restored").mkdir()
+    succeed("kv", "restore", "backup", "--dir", "restored/store")
+    with cluster(tmp_path / "restored") as restored:
+        assert_whole(restored.dir, lease)
+
+
+def test_host_folders(installation, tmp_path):
+    port = free_ports(9)
+    hosts = [f"localhost:{port + 3 * number}" for number in range(3)]
+    succeed("kv", "init", "prod", "--hosts", ",".join(hosts))
+    with programs(tmp_path) as start:
+        for host in hosts:
+            start("kv", "serve", "--dir", f"prod/{host.replace(':', '-')}")
+        lease = fill("prod/client")
+        with load("prod/client", tmp_path):
+            upgrade(installation, "prod", 3)
+        assert_whole("prod/client", lease)
+
+
+@pytest.mark.parametrize("rolling", [True, False])
+def test_sharded_store_and_its_backup(installation, tmp_path, rolling):
+    """The store has a group that has left, and shards that have moved."""
+    replicas = 3 if rolling else 1
+    with sharded_store(tmp_path / "store", "--groups=3", f"--replicas={replicas}") as folder:
+        lease = fill(folder)
+        succeed("shards", "leave", 3, "--dir", folder)
+        succeed("shards", "backup", "backup", "--dir", folder)
+        if rolling:
+            with load(folder, tmp_path):
+                upgrade(installation, folder, 4 * replicas)
+                succeed("shards", "leave", 1, "--dir", folder, "--wait")
+        succeed("shards", "down", "--dir", folder)
+    installation.install(CURRENT)
+    with sharded_store(tmp_path / "store") as folder:
+        assert json.loads(succeed("shards", "join", "--dir", folder, "--wait", "--json"))
+        assert (tmp_path / "store" / "shards" / "4").is_dir()
+        succeed("shards", "status", "--dir", folder)
+        assert_whole(folder, lease)
+    refused = installation.run("0.1", "kv", "serve", "--dir", f"{folder}/1")
+    assert refused.code != 0
+    assert "is of version 2" in refused.err
+    if not rolling:
+        succeed("shards", "restore", "backup", "--dir", "restored", "--groups=2", "--replicas=1")
+        with sharded_store(tmp_path / "restored") as restored:
+            assert_whole(restored, lease)
+
+
+def test_groups_of_different_releases_serve_together(installation, tmp_path):
+    """Shards move both ways, and the Redis port of each group reaches the keys of the other."""
+    flags = "--groups=2", "--replicas=1", "--redis=0"
+    with sharded_store(tmp_path / "store", *flags) as folder:
+        lease = fill(folder)
+        installation.install(CURRENT)
+        groups = [load_cluster(path) for path in (folder, f"{folder}/shards/2")]
+        os.kill(get_statuses(groups[1])[1].pid, signal.SIGKILL)
+
+        def is_upgraded():
+            return any(
+                dict(one.figures).get(FORMAT_LEVEL) == 2 for one in get_statuses(groups[1]).values()
+            )
+
+        eventually(is_upgraded)
+        for moved_to, group in zip((2, 1), groups, strict=True):
+            host, _, port = get_statuses(group)[1].redis.rpartition(":")
+            with RawRedisClient((host, int(port))) as client:
+                for key, value in KEYS.items():
+                    assert client.call("set", key, value) == b"+OK\r\n"
+                words = [word for number in range(200) for word in (f"{{a}}{number}", "v")]
+                assert client.call("mset", *words) == b"+OK\r\n"
+            for shard in (0, 15):
+                succeed("shards", "move", shard, moved_to, "--dir", folder, "--wait")
+        succeed("kv", "lock", "name", "--cluster", folder, "--", "true")
+        assert_whole(folder, lease)
