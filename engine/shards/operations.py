@@ -64,24 +64,20 @@ def remove_group(store: Deployment, group: int) -> str:
             f"Group {group} may still be needed for {format_shards(needed)}: start all groups, and "
             "run `engine shards status --wait`."
         )
-    if overview.faults:  # such a group may have a frozen copy about which it must ask this one
+    # A group that fails may be the holder of a shard, or must ask this one about a frozen copy.
+    if overview.faults:
         raise ConnectionFailed(f"{' '.join(overview.problems())} Group {group} was not removed.")
     return store.remove_group(group)
 
 
 def _shards_that_need(overview: Overview, group: int) -> set[int]:
-    """Return the shards of which a group has a copy, or for which another group waits for it. If it
-    does not answer, these are all shards that are not served by their owners."""
-    needed = {
+    """Return the shards of which a group has a copy, or for which another group waits for it."""
+    return {
         figures.shard
         for number, answer in overview.groups.items()
         for figures in (answer.shards if answer else ())
         if group in (number, figures.group)
     }
-    answer = overview.groups[group]
-    if answer is None or answer.configuration < overview.configuration.number:
-        needed |= {place.shard for place in overview.places if place.state != SERVING}
-    return needed
 
 
 # --- progress -------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from shards.running_store import Commands, sharded_store
 from support import ci_or_full, engine, scaled_timeout
 
 from engine.errors import EngineError
+from engine.kv.admin.supervisor import ReplicaSupervisor
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import client_endpoints
 from engine.kv.part_list import READY, part_list_path, read_part_list
@@ -253,26 +254,30 @@ def test_damaged_part_list_is_named(disks: Disks, commands: Commands, text: str)
     assert (ran.code, "parts.json is damaged: delete it" in ran.err) == (6, True)
 
 
-def test_lost_replica_stays_down_and_old_releases_stay_out(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
-    """The format level cannot rise without the lost replica. Releases 0.1 and 0.2 open only version
-    1 of a replica's folder."""
+def test_lost_replica_stays_down(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     folder = tmp_path / "store"
     with sharded_store(folder, "--groups", "1", "--replicas", "3", "--shards", str(SHARDS)):
         write_keys(folder)
         stop(folder)
         shutil.rmtree(folder / "3" / "log")
         (folder / "3" / "log").mkdir()
-        members = [folder / name / "member" for name in "12"]
-        for path in members:
-            path.write_text(json.dumps(json.loads(path.read_text()) | {"version": 1}))
         ran = Commands(str(folder), capfd).run("up", "--detach")
         assert ran.code == 0
         assert "Replica 3 of group 1 is not started, since its log is missing" in ran.err
         read_keys(folder)
         assert not any((folder / "3" / "log").iterdir())
-        assert all(json.loads(path.read_text())["version"] > 1 for path in members)
+
+
+def test_old_releases_are_shut_out_before_a_replica_starts(
+    disks: Disks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They open only version 1, and the format level does not rise while a replica is down."""
+    path = disks.path(2) / "1" / "member"
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"version": 1}))
+    monkeypatch.setattr(ReplicaSupervisor, "_command", lambda *_: [sys.executable, "-c", ""])
+    with ReplicaSupervisor(str(disks.path(2)), 0) as supervisor:
+        supervisor.check()
+    assert json.loads(path.read_text())["version"] == 2
 
 
 # --- interrupted commands -------------------------------------------------------------------------
