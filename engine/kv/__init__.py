@@ -13,6 +13,7 @@ requests; linearizable reads are confirmed by a read index.
 * `client/`: the blocking client `Store`, and the I/O-free core that it shares with `AsyncStore`
 * `aio.py`: the client for asyncio, `AsyncStore`
 * `cluster_config.py`, `socket_directory.py`: `cluster.json` and the sockets of a local cluster
+* `part_list.py`: the folders that belong to a sharded store on this machine
 * `cluster_file.py`, `hosts/`: `cluster.toml`, folders and keys of a cluster on several hosts
 * `admin/`: supervise a local cluster; change members, back up, upgrade, export metrics
 """
