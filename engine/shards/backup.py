@@ -63,6 +63,8 @@ from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks
 VERSION = 1
 HEAD, SHARD, END, ORIGIN = 32, 33, 34, 35
 POLL_MS = 50
+READ_SECONDS = 10.0
+"""Time after which a backup checks why a shard does not answer."""
 
 
 class SavedBackup(Record):
@@ -94,11 +96,12 @@ def save(
     store = open_for_backup(folder) if isinstance(folder, str) else folder
     began, records = time_ns(), collect_records(store)
     origin = BackupOrigin(records.registry.store if records.registry else "", began)
-    count = len(records.configuration.owners)
+    revisions = _revisions(store, records, timeout)
+    count = len(revisions)
     with scratch_folder(path) as scratch, closing(LocalDirectory(scratch)) as directory:
         writer = SnapshotStore(directory, GROUP).writer(0, 0, b"")
         writer.write(pack_chunk(HEAD, (VERSION, encode_sharding(records.configuration))))
-        collector = ShardCollector(writer.write, dict(enumerate(_revisions(store, records))))
+        collector = ShardCollector(writer.write, dict(enumerate(revisions)))
         _collect_shards(store, records, collector, scratch, timeout)
         writer.write(pack_chunk(ORIGIN, tuple(origin)))
         writer.write(pack_chunk(END, (count,)))
@@ -123,19 +126,28 @@ def open_for_backup(
     return store or open_deployment(location, token, via)
 
 
-def _revisions(store: Deployment, records: GroupRecords) -> list[int]:
-    """Return the current revision of each shard. Raises ConnectionFailed."""
-    count = len(records.configuration.owners)
+def _revisions(store: Deployment, records: GroupRecords, timeout: float | None) -> list[int]:
+    """Return the current revision of each shard, and wait for those that are being handed over.
+    Raises ConnectionFailed."""
+    count, deadline = len(records.configuration.owners), monotonic() + WAIT_SECONDS
     servers = [server for group in records.reports for server in store.endpoints(group).clients]
-    try:
-        with Store(servers, **store.connection_options) as client:
-            return unpack_revisions(client.info().revision, count)
-    except ConnectionFailed:
-        reports = collect_records(store).reports
-        leading = {group: one for group, one in reports.items() if one.shards.leads}
-        if missing := set(range(count)) - shards_in_state(leading, "serving").keys():
-            raise _unserved_error(store, missing) from None
-        raise
+    seconds = min(timeout or inf, READ_SECONDS)
+    while True:
+        try:
+            with Store(servers, timeout=seconds, **store.connection_options) as client:
+                return unpack_revisions(client.info().revision, count)
+        except ConnectionFailed:
+            reports = collect_records(store).reports
+            leading = {group: one for group, one in reports.items() if one.shards.leads}
+            served, frozen, arriving = [
+                shards_in_state(leading, state).keys()
+                for state in ("serving", "frozen", "arriving")
+            ]
+            missing, is_late = set(range(count)) - served, monotonic() > deadline
+            if missing - (frozen & arriving) or (missing and is_late):
+                raise _unserved_error(store, missing) from None
+            if is_late:
+                raise
 
 
 def _unserved_error(store: Deployment, shards: Iterable[int]) -> ConnectionFailed:

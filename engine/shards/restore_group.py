@@ -188,7 +188,8 @@ class _Restore:
                 )
             if group in self._lost and not leads:
                 replacement.check_is_lost(group)
-        self._registry()
+        if conflict := self._registry().conflict:
+            raise RefusedError(f"Nothing was restored, since {conflict}.")
 
     def _is_member(self, group: int, report: GroupReport) -> bool:
         return report.configuration is not None and report.is_of(group, self._controller.registry())

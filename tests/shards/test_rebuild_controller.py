@@ -83,18 +83,23 @@ def test_running_store_goes_on_with_a_rebuilt_controller(
 
 
 @pytest.mark.processes
-def test_stopped_store_gets_a_controller_for_one_with_damaged_logs(
+def test_old_copy_and_damaged_logs_count_as_lost(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     root = tmp_path / "store"
     controllers = root / "shards/controllers"
     with sharded_store(root, *SMALL) as folder:
         store, shards = CheckedStore(folder, SHARDS), Commands(folder, capsys)
-        store.assign(2, 2, 2, 1)
         store.write("first")
-        store.settle()
-        lose(controllers, tmp_path / "old")
+        stop_cluster(str(controllers))
         assert shards.json("backup", str(tmp_path / "backup"))["shards"] == SHARDS
+        shutil.copytree(controllers / "1", tmp_path / "old")
+        start(root)
+        store.assign(2, 2, 2, 1)
+        store.settle()
+        stop_cluster(str(controllers))
+        shutil.rmtree(controllers / "1")
+        (tmp_path / "old").rename(controllers / "1")
         shards.json("rebuild-controller", "--replicas", "3")
         stop_stores(folder)
         shutil.rmtree(controllers / "1/log")

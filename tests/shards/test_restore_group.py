@@ -12,10 +12,11 @@ import pytest
 from shards.checked_store import CheckedStore
 from shards.memory_groups import MemoryNetwork, keys_of
 from shards.running_store import Commands, sharded_store, start
-from support import engine, eventually
+from support import engine, eventually, scaled_timeout
 
 from engine.errors import ConnectionFailed
 from engine.kv.admin.cluster_control import stop_cluster
+from engine.kv.client import Compacted
 from engine.kv.state.state_machine import KvStateMachine
 from engine.locks.fenced import FencedLock
 from engine.shards import restore_group
@@ -93,12 +94,15 @@ def test_connected_client_goes_on_with_greater_revisions_and_tokens(
     with store.connect() as client:
         with FencedLock(client, key.decode()) as token:
             revision = client.put(key, "lost")
+        watch = client.watch(key)
         stop_cluster(f"{store.location}/shards/2")
         shutil.rmtree(f"{store.location}/shards/2/1/log")
         done = shards.json("restore", str(tmp_path / "backup"), "--group", "2")
         assert sources(done) == {2: (2, None), 3: (2, None)}
         assert Path(done["former"][0], "cluster.json").exists()
         assert client.put(key, saved[key]) > revision
+        with pytest.raises(Compacted):
+            watch.wait(scaled_timeout(60))
         with FencedLock(client, key.decode()) as later:
             assert later > token
     store.check()
@@ -173,6 +177,7 @@ def test_refusals_change_nothing(store: CheckedStore, shards: Commands, tmp_path
         save(other, str(tmp_path / "foreign"))
     check(6, "is a backup of another store", "foreign", "--group", "2")
     check(6, "Group 2 of", "foreign", "--group", "2", "--force")
+    check(2, "--replicas", "backup", "--replicas", "0")
     check(3, "has no group 7", "backup", "--group", "7")
     check(2, "omit --hosts", "backup", "--group", "2", "--hosts", "localhost")
     group.rename(tmp_path / "moved")
@@ -182,6 +187,10 @@ def test_refusals_change_nothing(store: CheckedStore, shards: Commands, tmp_path
         (tmp_path / "moved").rename(group)
     stop_cluster(str(group))
     check(6, "is intact", "backup", "--group", "2")
+    earlier = (tmp_path / "backup").read_bytes()
+    ran = shards.run("backup", str(tmp_path / "backup"), "--force", "--timeout", "0.5")
+    assert (ran.code, "No group serves shards 2-3" in ran.err) == (4, True), ran
+    assert (tmp_path / "backup").read_bytes() == earlier
     start(Path(store.location))
     assert shards.json("query") == before
     store.check()
