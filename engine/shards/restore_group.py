@@ -208,10 +208,10 @@ class _Restore:
         with scratch_folder(os.path.join(self._store.location, "copies")) as scratch:
             files = {BACKUP: path, **self._fetch_copies(reports, missing, scratch)}
             sources, clock = _choose_sources(files, missing), time_ns()
-            writers = {}
+            writers, known = {}, {group: self.endpoints[group] for group in self._groups}
             for group, part in parts.items():
                 state = first_state(group, configuration, registry, holders, clock)
-                self._add_history(state, changes[0].number)
+                add_earlier_moves(state, changes[0].number, known)
                 writers[group] = GroupWriter(part, state)
             for source in sorted(set(sources.values())):
                 pending = {shard for shard in missing if sources[shard] == source}
@@ -220,13 +220,6 @@ class _Restore:
         for writer in writers.values():
             writer.finish()
         return tuple([RestoredShard(shard, holders[shard], sources[shard]) for shard in missing])
-
-    def _add_history(self, state: GroupState, replaced_by: int) -> None:
-        """Give a new group what the lost one knew of moves before configuration `replaced_by`."""
-        state.endpoints = self.endpoints | state.endpoints
-        for shard, history in enumerate(state.owner_history):
-            state.received[shard] = replaced_by - 1
-            state.owner_history[shard] = tuple(dict.fromkeys((*history, *self._groups)))
 
     def _settled_reports(self, number: int) -> dict[int, GroupReport]:
         """Return reports of the other groups in which every shard that they hold is served.
@@ -278,6 +271,17 @@ class _Restore:
                 files[group] = os.path.join(scratch, str(group))
                 fetch_snapshot(self._store.admin(group), files[group], 0, WAIT_SECONDS)
         return files
+
+
+def add_earlier_moves(
+    state: GroupState, replaced_by: int, groups: Mapping[int, GroupEndpoints]
+) -> None:
+    """Let a restored group count all moves to it before configuration `replaced_by` as complete,
+    and any of these groups as a possible holder of each shard."""
+    state.endpoints = {**groups, **state.endpoints}
+    for shard, history in enumerate(state.owner_history):
+        state.received[shard] = replaced_by - 1
+        state.owner_history[shard] = tuple(dict.fromkeys((*history, *groups)))
 
 
 def _choose_sources(files: Mapping[int, str], shards: Collection[int]) -> dict[int, int]:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from shards.checked_store import CheckedStore
-from shards.memory_groups import MemoryNetwork, keys_of
+from shards.memory_groups import MemoryNetwork, endpoints, keys_of
 from shards.running_store import Commands, sharded_store, start
 from support import engine, eventually, scaled_timeout
 
@@ -21,10 +21,13 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.locks.fenced import FencedLock
 from engine.shards import restore_group
 from engine.shards.backup import save
-from engine.shards.configurations import assign_shard
+from engine.shards.configurations import assign_shard, renew_group
+from engine.shards.first_snapshots import first_state
 from engine.shards.group_reports import ask_groups
 from engine.shards.group_snapshot import encode_group
 from engine.shards.local_store import endpoints_of, stop_stores
+from engine.shards.messages import GetTakeovers
+from engine.shards.registry import Registry
 from engine.shards.restore import restore
 from engine.shards.store_process import is_running
 from engine.storage.filesystem import LocalDirectory
@@ -242,3 +245,25 @@ def test_only_a_complete_copy_of_an_arriving_shard_is_used(tmp_path: Path) -> No
 
     network.run_until(has_arrived)
     assert found == {0, 1}
+
+
+def test_old_frozen_copy_is_deleted_and_not_served_again() -> None:
+    """Group 1 has not heard that group 2 took the shard over, which then went on to group 3."""
+    network = MemoryNetwork(1, 3)
+    network.join(1)
+    network.settle()
+    network.join(2, 3)
+    network.is_lost = lambda message: isinstance(message.content, GetTakeovers)
+    for group in (2, 3):
+        network.change(assign_shard, 0, group)
+        network.run_until(lambda group=group: network.holders() == {0: group})
+    network.write(b"key", b"newer")
+    network.change(renew_group, 2, endpoints(2))
+    newest, restored = network.configurations[-1], network.groups[2]
+    restored.elect(0)
+    restored.state = first_state(2, newest, Registry("store", {2: "new"}), {0: 3}, 0)
+    restore_group.add_earlier_moves(restored.state, newest.number, newest.groups)
+    network.is_lost = lambda message: False
+    assert 0 in network.groups[1].state.frozen
+    network.settle()
+    assert network.values() == {b"key": b"newer"}
