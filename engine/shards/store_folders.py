@@ -175,7 +175,8 @@ def _find_fault(folder: str, part: int, parts: Mapping[int, Part]) -> str:
     replicas, home = read_cluster(path)
     if sockets and not replicas[0].has_used(sockets):
         owners = [number for number, other in parts.items() if replicas[0].has_used(other.sockets)]
-        return f"has the data of {part_name(owners[0]) if owners else 'another store'}"
+        owner = part_name(owners[0]) if owners else "another store, or data that was replaced"
+        return f"has the data of {owner}"
     if not sockets and part != 1 and (former := _former_part(home)) not in (None, part):
         return f"has the data of {part_name(former)}"
     if not is_marked and state != JOINING:

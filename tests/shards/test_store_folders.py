@@ -151,7 +151,7 @@ def running_parts(disks: Disks) -> list[int]:
         (Disks.empty, "is empty"),
         (Disks.lose_replicas, "has lost the data of all replicas"),
         (Disks.lose_logs, "has lost the data of all replicas"),
-        (Disks.take_foreign, "has the data of another store"),
+        (Disks.take_foreign, "has the data of another store, or data that was replaced"),
         (Disks.take_foreign_replicas, "has lost the data of 1 of 1 replicas"),
         (Disks.swap, "has the data of NEXT"),
     ],
