@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, Self, Unpack
 
 from engine.deprecation import keep_old_names
@@ -17,7 +16,7 @@ from engine.errors import EngineError, NotFoundError, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations, reads
 from engine.kv.client.connection import ConnectionSettings, import_transport
-from engine.kv.client.connection_aio import LoopConnections, wake
+from engine.kv.client.connection_aio import LoopConnections
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
@@ -279,7 +278,7 @@ class AsyncStore:
         connection = self._connections.current()
         timeout_ns = self._timeout_ns if timeout is None else int(timeout * SECOND)
         future = connection.loop.create_future()
-        request = connection.submit(plan, timeout_ns, partial(wake, future))
+        request = connection.submit(plan, timeout_ns, future)
         await future
         if request.error is not None:
             raise request.error

@@ -25,7 +25,6 @@ from engine.locks.fenced_protocol import (
     T,
     tagged_prefix,
 )
-from engine.runtime.forks import process_identity
 
 __all__ = [
     "ABANDON_SECONDS",
@@ -52,12 +51,11 @@ class FencedLock(LockProtocol[Store]):
 
     def acquire(self, timeout: float | None = None) -> int:
         """Wait for the lock and return the token. Raises NotAcquired after `timeout` seconds."""
-        claim, process = self._new_claim(), process_identity()
+        claim = self._new_claim()
         try:
             return self._run(self._acquire(claim, timeout))
         except BaseException:
-            if process == process_identity():  # a signal handler may have forked
-                self._run(self._abandon(claim))
+            self._run(self._abandon(claim))
             raise
 
     def keep_alive(self) -> None:

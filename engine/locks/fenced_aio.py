@@ -112,7 +112,7 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
         while True:
             seconds = claim.expires_at - self.ttl * RENEW_BELOW_SHARE - monotonic()
             await asyncio.wait([ended], timeout=seconds)
-            if ended.done():
+            if ended.done() or self._own_claim() is not claim:
                 return None
             try:
                 await self._run(self._keep_alive(claim, self.ttl * CANCEL_SHARE))

@@ -88,6 +88,7 @@ class Claim:
     """Place of one process in the queue of a lock; it holds the lock once it has a `token`."""
 
     def __init__(self) -> None:
+        self.process = process_identity()
         self.lease = self.token = 0
         self.key = b""
         self.expires_at = 0.0
@@ -126,7 +127,7 @@ class LockProtocol(Generic[S]):
 
     def _new_claim(self) -> Claim:
         claim = Claim()
-        if self._claims.setdefault(process_identity(), claim) is not claim:
+        if self._claims.setdefault(claim.process, claim) is not claim:
             raise RefusedError(
                 f"The lock {self.name} is held here already, or awaited: release it first, or use "
                 "one lock object for each thread or task."
@@ -307,7 +308,8 @@ class LockProtocol(Generic[S]):
                 raise
 
     def _abandon(self, only: Claim | None = None) -> Steps[None]:
-        if (claim := self._take_claim(only) or only) is not None:
+        claim = self._take_claim(only) or only
+        if claim is not None and claim.process == process_identity():  # a child may exit mid-wait
             yield from self._revoke_soon(claim)
 
     def _revoke_soon(self, claim: Claim) -> Steps[None]:

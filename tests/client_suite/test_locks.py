@@ -10,6 +10,7 @@ from support import engine
 
 from client_suite.conftest import TIMEOUT
 from client_suite.deployments import Deployment
+from client_suite.test_forks import run_program
 from engine.errors import RefusedError
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
@@ -135,3 +136,29 @@ def test_block_is_cancelled_while_the_store_is_silent(deployment: Deployment, ta
         await lock.abandon()
 
     run(deployment, scenario)
+
+
+EXITING_CHILD = """
+import asyncio, os, sys
+from engine.kv.aio import AsyncStore
+from engine.locks.fenced_aio import AsyncFencedLock
+
+async def main(cluster, name):
+    async with AsyncStore(cluster, timeout=120) as store:
+        async with AsyncFencedLock(store, name, ttl=3600):
+            waiting = asyncio.create_task(AsyncFencedLock(store, name, ttl=3600).acquire())
+            while await store.count(f"{name}/", f"{name}0") < 2:
+                pass
+            if not (child := os.fork()):
+                sys.exit()
+            os.waitpid(child, 0)
+            print(await store.count(f"{name}/", f"{name}0"))
+        await waiting
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def test_child_that_exits_leaves_holder_and_waiter_alone(deployment: Deployment, tag: str) -> None:
+    """The child leaves the parent's blocks, and `asyncio.run` cancels its copies of the tasks."""
+    assert run_program(EXITING_CHILD, deployment.cluster, tag) == "2\n"

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
 from contextlib import suppress
+from typing import Protocol
 
 from engine.errors import ConnectionFailed
 from engine.kv.client.connection import CLOSED, ConnectionSettings, StoreConnection
@@ -32,6 +32,13 @@ def wake(*futures: asyncio.Future[None]) -> None:
             future.set_result(None)
 
 
+class Waiter(Protocol):
+    """Receiver of the news that a request is done, such as a future."""
+
+    def done(self) -> bool: ...
+    def set_result(self, result: None, /) -> None: ...
+
+
 class LoopConnection(StoreConnection):
     """Connection that an event loop steps, once `attach` has named it."""
 
@@ -46,7 +53,7 @@ class LoopConnection(StoreConnection):
         """Futures of the tasks that wait for a watch; only `close` visits them."""
         self.dropped_watches: deque[StoreWatch] = deque()
         """Watches to cancel with the next step. Finalizers append to it, in any thread."""
-        self._requests: list[tuple[PendingRequest, Callable[[], None]]] = []
+        self._requests: list[tuple[PendingRequest, Waiter]] = []
 
     def attach(self, loop: Loop) -> None:
         """Run in this loop from now on; the previous one must be closed."""
@@ -57,9 +64,9 @@ class LoopConnection(StoreConnection):
         self.schedule_step()
 
     def submit(
-        self, plan: PreparedRequest, timeout: Nanos | None, on_done: Callable[[], None]
+        self, plan: PreparedRequest, timeout: Nanos | None, waiter: Waiter
     ) -> PendingRequest:
-        """Send a request with the next step; a step calls `on_done` once it has its answer or its
+        """Send a request with the next step; a step notifies `waiter` once it has its answer or its
         error. Raises ConnectionFailed after `close`."""
         if self.failure:
             raise ConnectionFailed(self.failure)
@@ -67,8 +74,9 @@ class LoopConnection(StoreConnection):
         request = self.core.submit(
             plan.mode, plan.command, timeout, now, deduplicate=once, key=plan.key
         )
-        self._requests.append((request, on_done))
-        self.schedule_step()
+        self._requests.append((request, waiter))
+        if not self._is_step_scheduled:
+            self.schedule_step()
         return request
 
     def schedule_step(self) -> None:
@@ -119,17 +127,20 @@ class LoopConnection(StoreConnection):
         may_fail = self.failure or self.environment.connection_errors
         requests, self._requests = self._requests, []
         for row in requests:
-            request, on_done = row
+            request, waiter = row
             if may_fail and not request.done:
                 request.error = self._error_of([request])
                 request.done = request.error is not None
             elif may_fail and request.error is not None:
                 contacted = self.core.contacted
                 request.error = with_connection_error(self.environment, contacted, request.error)
-            if request.done:
-                on_done()
-            else:
+            if not request.done:
                 self._requests.append(row)
+            elif not waiter.done():
+                try:
+                    waiter.set_result(None)
+                except RuntimeError:  # its loop was closed without cancelling the task
+                    continue
 
 
 class LoopConnections:
@@ -138,6 +149,7 @@ class LoopConnections:
     def __init__(self, settings: ConnectionSettings) -> None:
         self._settings = settings
         self._by_loop: dict[tuple[int, Loop], LoopConnection] = {}
+        self._last: LoopConnection | None = None
         self._is_closed = False
 
     @property
@@ -148,14 +160,18 @@ class LoopConnections:
 
     def current(self) -> LoopConnection:
         """Return the connection of the running loop."""
-        key = process_identity(), asyncio.get_running_loop()
+        loop, last = asyncio.get_running_loop(), self._last
+        if last is not None and last.loop is loop and last.process == process_identity():
+            return last
+        key = process_identity(), loop
         connection = self._by_loop.get(key)
         if connection is None:
             connection = self._take_orphan() or LoopConnection(self._settings, self.configuration)
-            connection.attach(key[1])
+            connection.attach(loop)
             self._by_loop[key] = connection
             if self._is_closed:
                 connection.close()
+        self._last = connection
         return connection
 
     def paused(self) -> LoopConnection | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from typing import Any, Self
 
 from engine.errors import ConnectionFailed, EngineError, UsageError
@@ -13,6 +13,19 @@ from engine.kv.client.store_watch import StoreWatch
 from engine.kv.client.watch import Event
 from engine.runtime.forks import process_identity
 from engine.sansio import Nanos
+
+
+class _Callback:
+    """`Waiter` that calls a function. Unlike a future, it passes from one loop to the next."""
+
+    def __init__(self, function: Callable[[], None]) -> None:
+        self._function = function
+
+    def done(self) -> bool:
+        return False
+
+    def set_result(self, _: None) -> None:
+        self._function()
 
 
 class AsyncWatchStream(AsyncGenerator[Event, None]):
@@ -42,7 +55,9 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
         elif not self._connection.failure:
             # The core holds later writes back until this read is answered.
             self._read = operations.watch_start(*watched)
-            self._request = self._connection.submit(self._read, timeout, self._on_revision)
+            self._request = self._connection.submit(
+                self._read, timeout, _Callback(self._on_revision)
+            )
 
     @property
     def after(self) -> int | None:
