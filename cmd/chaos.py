@@ -19,6 +19,7 @@ EXAMPLES = """\
 examples:
   engine chaos --dir run --seconds 60
   engine chaos --dir run --seed 7 --only power-loss,pause:leader
+  engine chaos --dir run --sharded
   engine chaos --dir run --only move,lost-disk
   engine chaos --dir again --plan run/plan.json
   engine chaos --dir broken --unsafe no-fsync --i-am-testing
@@ -78,7 +79,8 @@ def _parser() -> Parser:
     parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
     help_text = "number of replicas: 3, 5 or 7 (default: 5)"
     parser.option("--replicas", "N", help_text, type=non_negative_int, default=0)
-    help_text = "inject only these faults; `move` starts a sharded store"
+    parser.flag("--sharded", "test a sharded store, also with the faults of shards")
+    help_text = "inject only these faults; those of shards imply --sharded"
     parser.option("--only", "KIND,…", help_text, default="")
     parser.option("--plan", "FILE", "replay the faults of another run", default="")
     parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
@@ -116,7 +118,7 @@ def _config(flags: Namespace) -> RunConfig:
             raise RefusedError(
                 f"--unsafe {flags.unsafe} breaks the store that it starts: add --i-am-testing."
             )
-    replicas, seed, faults, names, seconds = _fault_plan(flags)
+    replicas, seed, faults, names, seconds, sharded = _fault_plan(flags)
     if replicas not in REPLICAS:
         raise UsageError(f"A run has 3, 5 or 7 replicas, not {replicas}.")
     return RunConfig(
@@ -128,13 +130,13 @@ def _config(flags: Namespace) -> RunConfig:
         len(names),
         flags.unsafe,
         flags.patience,
-        needs_shards(names),
+        sharded or needs_shards(names),
     )
 
 
-def _fault_plan(flags: Namespace) -> tuple[int, int, Iterable[Fault], set[str], float]:
-    """Return the number of replicas, the seed, the faults, the names of their kinds, and the
-    duration."""
+def _fault_plan(flags: Namespace) -> tuple[int, int, Iterable[Fault], set[str], float, bool]:
+    """Return the number of replicas, the seed, the faults, the names of their kinds, the
+    duration, and whether a sharded store was requested."""
     import secrets
 
     from engine.testing.chaos.fault_plan import check_kind, fault_kinds_for, read_plan, schedule
@@ -147,15 +149,16 @@ def _fault_plan(flags: Namespace) -> tuple[int, int, Iterable[Fault], set[str], 
             )
         plan = read_plan(flags.plan)
         names = {fault.name for fault in plan.faults}
-        return plan.replicas, plan.seed, plan.faults, names, 0
+        return plan.replicas, plan.seed, plan.faults, names, 0, plan.sharded or flags.sharded
     seconds = flags.seconds or 60
     only = flags.only.split(",") if flags.only else ()
-    kinds = [check_kind(kind, target_required=False) for kind in only] or fault_kinds_for("kv")
+    kinds = [check_kind(kind, target_required=False) for kind in only]
+    kinds = kinds or fault_kinds_for("kv", sharded=flags.sharded)
     seed = flags.seed if flags.seed is not None else secrets.randbelow(1_000_000)
     shortest, longest = WINDOW_SECONDS_MAX
     window = min(longest, max(shortest, seconds / WINDOWS_PER_RUN))
     names = {kind.partition(":")[0] for kind in kinds}
-    return flags.replicas or 5, seed, schedule(seed, kinds, window), names, seconds
+    return flags.replicas or 5, seed, schedule(seed, kinds, window), names, seconds, flags.sharded
 
 
 class StoppedBySignal(KeyboardInterrupt):

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 
 import psutil
@@ -90,7 +91,7 @@ def test_list_prints_faults_and_mutants() -> None:
     assert [one["switch"] for one in listed["unsafe"]] == list(MUTANTS)
 
 
-def test_store_is_sharded_only_for_moves(tmp_path: Path) -> None:
+def test_store_is_sharded_on_request_and_for_faults_of_shards(tmp_path: Path) -> None:
     def is_sharded(*flags: str) -> bool:
         return _config(_parser().parse_args(["--dir", "d", *flags])).sharded
 
@@ -100,6 +101,15 @@ def test_store_is_sharded_only_for_moves(tmp_path: Path) -> None:
     for moves in (True, False):
         path.write_text(plan_to_json(1, 3, [*PLAN, *[Fault("move:quiet", 1, 1)] * moves]))
         assert is_sharded("--plan", str(path)) == moves
+    assert is_sharded("--sharded", "--only", "kill")
+    path.write_text(plan_to_json(1, 3, PLAN, sharded=True))
+    assert is_sharded("--plan", str(path))
+
+
+def test_sharded_run_has_all_faults() -> None:
+    config = _config(_parser().parse_args(["--dir", "d", "--sharded"]))
+    names = {fault.name for fault in islice(config.faults, 4 * len(FAULT_KINDS))}
+    assert (config.sharded, names) == (True, FAULT_KINDS.keys())
 
 
 @pytest.mark.usefixtures("library")

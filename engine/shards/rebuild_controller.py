@@ -86,7 +86,7 @@ def rebuild_controller(
             registry = complete_registry(records, store.group_numbers())
             write_controller(parts[CONTROLLER], configurations, registry)
         newest = configurations[-1]
-        _connect_groups(store, groups, newest, wait=replacement.is_local)
+        connect_groups(store, groups, newest, wait=replacement.is_local)
         former, is_up = tuple(replacement.former), replacement.store_was_up
         return RebuiltController(newest.number, tuple(groups), tuple(silent), former, is_up)
 
@@ -148,7 +148,7 @@ def _reconnect(
             f"The shard controller of {store.location} is intact and has configuration "
             f"{newest.number}, so it is not rebuilt."
         )
-    _connect_groups(store, stranded, newest, wait=True)
+    connect_groups(store, stranded, newest, wait=True)
     return tuple(stranded)
 
 
@@ -167,7 +167,7 @@ def _check_silent(
             )
 
 
-def _connect_groups(
+def connect_groups(
     store: Deployment, groups: Sequence[int], newest: ShardConfiguration, *, wait: bool
 ) -> None:
     """Send the endpoints of the controller to the leaders of groups; with `wait`, until they follow

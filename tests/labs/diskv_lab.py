@@ -48,7 +48,7 @@ class DiskGroup(KvGroup):
         """Return the address of a replica for others."""
         return peers_endpoint(self.client_address(name))
 
-    def _admin_address(self, name: str) -> str:
+    def admin_address(self, name: str) -> str:
         return admin_endpoint(self.client_address(name))
 
     def start(self, name: str, **options: Any) -> None:

@@ -1,6 +1,6 @@
 """The store on real processes under faults, and the tool that checks it.
 
-One run has as many kinds of faults as there is time for. Five others run a store with a mutant
+One run has as many kinds of faults as there is time for. Others run a store with a mutant
 (`engine.testing.chaos.mutants`): each must fail within seconds, for the expected reason, and the
 same faults must not harm an unmodified store.
 """
@@ -18,6 +18,7 @@ from support import REPORT_LINES, SOAK_FACTOR, TIME_FACTOR, ci_or_full, eventual
 
 from engine.errors import EngineError
 from engine.testing.chaos.fault_plan import (
+    FAULT_KINDS,
     Fault,
     fault_kinds_for,
     needs_shards,
@@ -58,6 +59,10 @@ UNSAFE = {
         ("move:quiet", 1.0),  # any write may be lost, also that of a repeated request or of a probe
         "got a stale response|missed the event|out of order|was acknowledged|not linearizable|"
         "again at|refused, but executed|was set to",
+    ),
+    "no-identity": (
+        ("missing-group:other", 0.5),  # an empty shard is served
+        "got a stale response|missed the event|out of order|was acknowledged|not linearizable",
     ),
 }
 """The mutants, each with the fault that reveals it and a pattern of the violations in the report.
@@ -148,6 +153,40 @@ def test_sharded_store_survives_moves_and_lost_disks(seed: int, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 5)))
+def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
+    seed: int, tmp_path: Path
+) -> None:
+    kinds = ci_or_full(
+        [
+            "swapped-groups:leader",
+            "lost-controller:move",
+            "missing-group:other",
+            "cancelled-move:other",
+        ],
+        [
+            f"{name}:{target}"
+            for name, kind in FAULT_KINDS.items()
+            for target in kind.targets * kind.sharded
+        ],
+    )
+    faults = [(kind, 0.3) for kind in kinds]
+    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=PATIENCE * TIME_FACTOR)
+    report = chaos.report()
+    assert report["verdict"] == "ok", report["violations"] + report["undecided"]
+    assert sum(report["accidents"].values()) == len(kinds)
+    assert read_plan(str(tmp_path / "run" / "plan.json")).sharded
+
+
+@pytest.mark.parametrize("target", ci_or_full(["all"], ["all", "one"]))
+def test_store_without_identities_fails_with_swapped_folders(target: str, tmp_path: Path) -> None:
+    """The old owner of a shard serves it again, beside the new one."""
+    faults = [(f"swapped-groups:{target}", 1.0)] * FAULTS_MAX
+    report = attack(tmp_path / "run", faults, 1, "no-identity", replicas=3).report()
+    assert report["verdict"] == "failed", "nothing was noticed"
+    assert re.search(UNSAFE["no-identity"][1], " ".join(report["violations"])), report["violations"]
+
+
+@pytest.mark.parametrize("seed", range(ci_or_full(1, 5)))
 @pytest.mark.parametrize("switch", UNSAFE)
 def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
     """Each mutant is detected."""
@@ -169,8 +208,7 @@ def test_mutant_passes_without_its_fault(switch: str, tmp_path: Path) -> None:
 
 
 def test_unmutated_store_survives_same_faults(tmp_path: Path) -> None:
-    """The store without a mutant passes. `test_sharded_store_survives_moves_and_lost_disks` has the
-    faults of sharded stores."""
+    """The store without a mutant passes. The tests of sharded stores have their faults."""
     assert UNSAFE.keys() == MUTANTS.keys()
     faults = [fault for fault, _ in UNSAFE.values()]
     assert [kind for kind, _ in faults] == [one.fault for one in MUTANTS.values()]

@@ -7,6 +7,8 @@ Grammar of a plan, version 1: one JSON object. Worked example::
 
     {"version": 1, "seed": 7, "replicas": 5,
      "accidents": [{"kind": "pause:leader", "seconds": 0.5, "seed": 1234}]}
+
+The plan of a run on a sharded store also has `"sharded": true`.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ SECONDS_MAX = 600.0
 ALL_TARGETS = ("leader", "one", "minority", "majority", "all")
 MINORITY_TARGETS = ("leader", "one", "minority")
 DISK_TARGETS = (*MINORITY_TARGETS, "majority")
+GROUP_TARGETS = ("first", "other")
 
 
 class FaultKind(Record):
@@ -90,6 +93,30 @@ FAULT_KINDS: dict[str, FaultKind] = {
         store_only=True,
         sharded=True,
     ),
+    "cancelled-move": FaultKind(
+        "a shard is moved to a group that is down, and the move is called off",
+        GROUP_TARGETS,
+        store_only=True,
+        sharded=True,
+    ),
+    "missing-group": FaultKind(
+        "a group starts with empty folders, and is made a group again",
+        GROUP_TARGETS,
+        store_only=True,
+        sharded=True,
+    ),
+    "swapped-groups": FaultKind(
+        "the two groups start with each other's folders",
+        ("leader", "one", "all"),
+        store_only=True,
+        sharded=True,
+    ),
+    "lost-controller": FaultKind(
+        "the shard controller is lost, and rebuilt from the groups",
+        ("quiet", "move", "empty"),
+        store_only=True,
+        sharded=True,
+    ),
 }
 
 
@@ -125,10 +152,10 @@ def check_kind(text: str, *, target_required: bool) -> str:
     return text
 
 
-def fault_kinds_for(verb: str) -> list[str]:
-    """Return all kinds of faults for a group of `engine VERB serve`, without `quiet` and those that
-    need a sharded store."""
-    kinds = {name: kind for name, kind in FAULT_KINDS.items() if not kind.sharded}
+def fault_kinds_for(verb: str, *, sharded: bool = False) -> list[str]:
+    """Return all kinds of faults for a group of `engine VERB serve` except `quiet`; those that need
+    a sharded store only with `sharded`."""
+    kinds = {name: kind for name, kind in FAULT_KINDS.items() if sharded or not kind.sharded}
     names = [name for name, kind in kinds.items() if verb == "kv" or not kind.store_only]
     return [name for name in names if name != NO_FAULT]
 
@@ -170,13 +197,16 @@ class FaultPlan(Record):
     seed: int
     replicas: int
     faults: tuple[Fault, ...]
+    sharded: bool = False
 
 
-def plan_to_json(seed: int, replicas: int, faults: Iterable[Fault]) -> str:
+def plan_to_json(
+    seed: int, replicas: int, faults: Iterable[Fault], *, sharded: bool = False
+) -> str:
     """Return the text of a plan file."""
     rows = [fault._asdict() for fault in faults]
     plan = {"version": VERSION, "seed": seed, "replicas": replicas, "accidents": rows}
-    return json.dumps(plan) + "\n"
+    return json.dumps({**plan, "sharded": True} if sharded else plan) + "\n"
 
 
 def read_plan(path: str) -> FaultPlan:
@@ -194,7 +224,7 @@ def read_plan(path: str) -> FaultPlan:
     if not (_is_natural(seed) and _is_natural(replicas) and isinstance(rows, list) and rows):
         raise UsageError(f"{path} is not a plan: it needs seed, replicas and accidents.")
     faults = tuple([_parse_fault(path, number, row) for number, row in enumerate(rows, 1)])
-    return FaultPlan(data["seed"], data["replicas"], faults)
+    return FaultPlan(data["seed"], data["replicas"], faults, data.get("sharded") is True)
 
 
 def _parse_fault(path: str, number: int, row: Any) -> Fault:

@@ -114,6 +114,17 @@ def _partial_moves() -> None:
     apply_mutation(GroupState, "_serve", serve_without_last_write)
 
 
+def _no_identity() -> None:
+    from engine.shards import group_answers
+    from engine.shards.admission import ControllerStore
+
+    def accept_any(_: Any, message: Any) -> Any:
+        return getattr(message, "request", message)
+
+    apply_mutation(ControllerStore, "_may_have_number", lambda *_: True)
+    apply_mutation(group_answers, "accepted_request", accept_any)
+
+
 # --- checksums -----------------------------------------------------------------------------------
 
 
@@ -189,6 +200,9 @@ MUTANTS = {
     "no-dedupe": Mutant("retries are executed again", "resets:clients", _no_dedupe),
     "skip-crc": Mutant("checksums on the disk are not verified", "flip-log:minority", _skip_crc),
     "partial-moves": Mutant("a moved shard lacks its last write", "move:quiet", _partial_moves),
+    "no-identity": Mutant(
+        "a group is known only by its number and its addresses", "missing-group:other", _no_identity
+    ),
 }
 
 if __name__ == "__main__":

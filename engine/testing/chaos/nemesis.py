@@ -12,16 +12,18 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from threading import Event
 from time import monotonic
+from typing import Any
 
 from engine.errors import EngineError
 from engine.testing.chaos.corruption import flip_log, flip_snapshots
 from engine.testing.chaos.descriptor_exhaustion import DescriptorExhaustion
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault
 from engine.testing.chaos.replica_group import POLL_SECONDS, ReplicaGroup
-from engine.testing.chaos.sharded_store import SHARDS, ShardedStore
+from engine.testing.chaos.shard_faults import ShardFaults
+from engine.testing.chaos.sharded_store import ShardedStore
 from engine.testing.simulator.message_faults import LABRPC_UNRELIABLE, NO_FAULTS
 
 VOTERS_MIN = 3
@@ -35,8 +37,6 @@ JOURNAL_BYTES_MAX = 1 << 28
 REPAIR_SECONDS = 20.0
 EXIT_SECONDS = 20.0
 DISK_FULL_SECONDS = 2.0
-MOVE_SECONDS = 0.2
-"""Time within which most of the moves that were ordered together end on an idle machine."""
 MESSAGE_FAULTS = LABRPC_UNRELIABLE._replace(request_duplicate=0.2, reply_duplicate=0.1)
 
 
@@ -48,7 +48,7 @@ class Nemesis:
     `members` changes with the faults; all other names of the group are free for new members. At
     least `members_min` members always remain (default: all but one, and three). `stop_event` ends a
     fault early, and then nothing is healed any more. `sharded_store` is the store that the group
-    belongs to, if it is sharded.
+    belongs to, if it is sharded; `check_shards` returns once some of its shards serve.
     """
 
     def __init__(
@@ -60,6 +60,7 @@ class Nemesis:
         members_min: int = 0,
         stop_event: Event | None = None,
         sharded_store: ShardedStore | None = None,
+        check_shards: Callable[[Iterable[int]], None] = lambda _: None,
     ) -> None:
         self.group, self.check_available, self.clients = group, check_available, list(clients)
         self.members = list(group.founders)
@@ -77,7 +78,7 @@ class Nemesis:
         self.notes: list[str] = []
         """Details of the last fault, for the log."""
         self.stop_event = stop_event or Event()
-        self.sharded_store = sharded_store
+        self.sharded_store, self.check_shards = sharded_store, check_shards
         self.rng = random.Random(0)
         self._failed_syncs_before: dict[str, int] = {}
         """Number of failed syncs of each replica before its next sync was made to fail."""
@@ -92,7 +93,7 @@ class Nemesis:
     def inject(self, fault: Fault) -> None:
         """Inject a fault, keep it up for its duration, and heal it."""
         self.rng, self.notes = random.Random(fault.seed), []
-        repeat = ACTIONS[fault.name](self, fault.target)
+        repeat = ACTIONS[fault.name](self._injector_of(fault), fault.target)
         self.current_fault = fault
         deadline = monotonic() + fault.seconds
         # The duration is a part of the fault.
@@ -109,6 +110,13 @@ class Nemesis:
         self.heal()
         self.injected[fault.name] += 1
 
+    def _injector_of(self, fault: Fault) -> Nemesis | ShardFaults:
+        if not FAULT_KINDS[fault.name].sharded:
+            return self
+        store = self.sharded_store
+        assert store is not None, "the runner starts a sharded store for this fault"
+        return ShardFaults(store, self.rng, self.notes, self.select_targets, self.check_shards)
+
     def heal(self) -> None:
         """End all faults, restart what is down, and wait until the group serves."""
         group = self.group
@@ -119,6 +127,8 @@ class Nemesis:
         self.duplicates_messages = False
         for power in group.powers.values():
             power.heal()
+        if self.sharded_store is not None:
+            self.sharded_store.stop_misplaced()
         for name in self.members:
             self._recover_member(name)
         failed = group.start_all([n for n in self.members if n not in group.running()])
@@ -437,34 +447,10 @@ class Nemesis:
                 self.notes.append(str(error))
                 self.group.close_admin_connections(name)
 
-    # --- shards ----------------------------------------------------------------------------------
 
-    def move(self, target: str) -> Callable[[], None]:
-        """Move shards, several before this returns and then one after the other. With the target
-        `leader`, kill or pause the leader of one of the two groups meanwhile."""
-        store = self.sharded_store
-        assert store is not None, "the runner starts a sharded store for this fault"
-
-        def move_shard() -> None:
-            store.move_shard(self.rng)
-
-        for _ in range(SHARDS):
-            move_shard()
-        if target == "leader":
-            Event().wait(self.rng.uniform(0, MOVE_SECONDS))
-            group, name = self.rng.choice(
-                ((self.group, self.leader()), (store.other, store.other.names[0]))
-            )
-            if self.rng.random() < 0.5:
-                group.kill(name)
-            else:
-                group.cluster.pause(name)
-            self.notes.append(f"{name} failed")
-        return move_shard
-
-
-ACTIONS: dict[str, Callable[[Nemesis, str], Callable[[], None] | None]] = {
-    name: getattr(Nemesis, name.replace("-", "_")) for name in FAULT_KINDS
+ACTIONS: dict[str, Callable[[Any, str], Callable[[], None] | None]] = {
+    name: getattr(ShardFaults if kind.sharded else Nemesis, name.replace("-", "_"))
+    for name, kind in FAULT_KINDS.items()
 }
 """The method for each kind of fault, which has the same name. It may return an action that is
 repeated while the fault lasts."""

@@ -28,7 +28,7 @@ from engine.raft.membership import LEARNER
 from engine.raft.messages import NO_QUORUM
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import Status
-from engine.storage.member_dir import create_member_dir
+from engine.storage.member_dir import create_member_dir, read_member_id
 from engine.testing.chaos.descriptor_exhaustion import DescriptorExhaustion
 from engine.testing.chaos.failpoints import FailpointControl
 from engine.testing.chaos.instrumented_process import MAX_SECONDS
@@ -77,7 +77,7 @@ class ReplicaGroup(Closeable):
         cluster: Cluster | None = None,
         prefix: str = "n",
     ) -> None:
-        self.folder, self.verb, self.flags = folder, verb, tuple(flags)
+        self.folder, self.verb, self.flags, self.prefix = folder, verb, tuple(flags), prefix
         self.program, self.program_arguments = program, tuple(program_arguments)
         self.factor = factor
         self.admin_seconds = admin_seconds
@@ -131,8 +131,12 @@ class ReplicaGroup(Closeable):
     def data_dir(self, name: str) -> Path:
         return self.folder / name
 
-    def start(self, name: str, **options: Any) -> None:
-        """Start or restart a member, with additional `flags` and `options` for `Cluster.start`."""
+    def start(self, name: str, *, in_place_of: str = "", **options: Any) -> None:
+        """Start or restart a member, with additional `flags` and `options` for `Cluster.start`.
+
+        With `in_place_of` it has the name and the addresses of that process of the cluster.
+        """
+        place = in_place_of or name
         initial_members = self._initial_members.items()
         initial = ",".join(f"{number}={self.cluster.address(n)}" for n, number in initial_members)
         self.close_admin_connections(name)
@@ -149,15 +153,15 @@ class ReplicaGroup(Closeable):
         if name in self.traces:
             extra_flags = (*extra_flags, "--trace", self.traces[name])
         self.cluster.start(
-            name,
+            place,
             *recovery,
             *self.program_arguments,
             self.verb,
             "serve",
             f"--dir={self.data_dir(name)}",
             f"--initial={initial if self._initial_members.get(name) == self.ids[name] else ''}",
-            f"--clients={self.client_address(name)}",
-            f"--admin={self._admin_address(name)}",
+            f"--clients={self.client_address(place)}",
+            f"--admin={self.admin_address(place)}",
             *self.flags,
             *extra_flags,
             **options,
@@ -202,12 +206,13 @@ class ReplicaGroup(Closeable):
         """Return the address of a member for clients."""
         return f"{self.cluster.address(name)}.c"
 
-    def _admin_address(self, name: str) -> str:
+    def admin_address(self, name: str) -> str:
+        """Return the address of a member for operators."""
         return f"{self.cluster.address(name)}.a"
 
     def admin_addresses(self) -> list[str]:
         """Return the addresses of the initial members for operators."""
-        return [*map(self._admin_address, self.founders)]
+        return [*map(self.admin_address, self.founders)]
 
     def via(self, client: str) -> dict[str, str]:
         """Return the proxy addresses through which a client of this name reaches all members."""
@@ -218,7 +223,7 @@ class ReplicaGroup(Closeable):
         """Return an admin client for this thread; it is closed when the member is killed."""
         if name not in self._admin_clients:
             kind = StoreAdminClient if self.verb == "kv" else AdminClient
-            self._admin_clients[name] = kind(self._admin_address(name), timeout=self.admin_seconds)
+            self._admin_clients[name] = kind(self.admin_address(name), timeout=self.admin_seconds)
         return self._admin_clients[name]
 
     def close_admin_connections(self, *names: str) -> None:
@@ -308,6 +313,11 @@ class ReplicaGroup(Closeable):
             self.powers[name].mark_durable()
         shutil.rmtree(self.data_dir(name))
         self.ids[name] = create_member_dir(str(self.data_dir(name)))
+
+    def replace_folder(self, name: str, folder: Path) -> None:
+        """Move the data directory of another member to the place of that of a stopped one."""
+        shutil.rmtree(self.data_dir(name))
+        self.ids[name] = read_member_id(str(folder.rename(self.data_dir(name))))
 
     def lose_disks(self, *names: str) -> None:
         """Kill members and remove their data directories.

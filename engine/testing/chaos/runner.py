@@ -24,7 +24,7 @@ from typing import Any
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.kv.admin.backup import StoreAdminClient
 from engine.kv.client.store import Store
-from engine.kv.sharding import shard_of
+from engine.kv.sharding import ShardedEndpoints, shard_of
 from engine.record import Record
 from engine.replica.client_messages import Status
 from engine.testing.chaos.checker import Checker
@@ -175,6 +175,7 @@ class ChaosRun:
             clients=proxied,
             stop_event=self.stop_event,
             sharded_store=self.sharded_store,
+            check_shards=self._check_shards,
         )
         shard_count = SHARDS if self.sharded_store is not None else 1
         self.shared = SharedState(group_count, self.stop_event, self.nemesis, shard_count)
@@ -274,17 +275,25 @@ class ChaosRun:
         """Check that a write and a read are acknowledged in time, in every shard. Raises Violation
         otherwise."""
         for key in probe_keys(self.shared.shard_count):
-            self._check_key_available(key)
+            self._check_key_available(key, self._probe, "After")
 
-    def _check_key_available(self, key: str) -> None:
+    def _check_shards(self, shards: Iterable[int]) -> None:
+        """Check the same for some shards during a fault, and read with a new client. Raises
+        Violation."""
+        via, keys = self._via("probe"), probe_keys(SHARDS)
+        with Store(ShardedEndpoints(via), timeout=self._recovery_timeout(), via=via) as reader:
+            for shard in shards:
+                self._check_key_available(keys[shard], reader, "During")
+
+    def _check_key_available(self, key: str, reader: Store, when: str) -> None:
         value = str(monotonic())
         try:
             self._probe.put(key, value)
-            entry = self._probe.get(key)
+            entry = reader.get(key)
         except EngineError as error:
             last_fault = self.injected_faults[-1].kind if self.injected_faults else "the start"
             raise Violation(
-                f"After {last_fault}, no write and read were acknowledged within "
+                f"{when} {last_fault}, no write and read were acknowledged within "
                 f"{self._recovery_timeout():.0f} s: {error} ({self._describe_replicas()})"
             ) from error
         if entry is None or stored_text(entry.value) != value:
@@ -439,7 +448,8 @@ class ChaosRun:
         )
 
     def _save_plan(self) -> None:
-        plan = plan_to_json(self.config.seed, self.config.replicas, self.injected_faults)
+        config, faults = self.config, self.injected_faults
+        plan = plan_to_json(config.seed, config.replicas, faults, sharded=config.sharded)
         (self.folder / "plan.json").write_text(plan, encoding="utf-8")
 
     # --- results ---------------------------------------------------------------------------------
@@ -461,6 +471,7 @@ class ChaosRun:
             "dir": str(self.folder),
             "seed": self.config.seed,
             "replicas": self.config.replicas,
+            "sharded": self.config.sharded,
             "unsafe": self.config.unsafe or None,
             "seconds": round(self.fault_seconds, 1),
             "accidents": dict(sorted(nemesis.injected.items())),
@@ -487,6 +498,7 @@ class ChaosRun:
 
 
 def probe_keys(shard_count: int) -> list[str]:
-    """Return a key of each shard."""
+    """Return a key of each shard, in the order of the shards."""
     names = ["probe", *[f"probe{number}" for number in range(10 * shard_count)]]
-    return [*{shard_of(name.encode(), shard_count): name for name in reversed(names)}.values()]
+    keys = {shard_of(name.encode(), shard_count): name for name in reversed(names)}
+    return [keys[shard] for shard in range(shard_count)]

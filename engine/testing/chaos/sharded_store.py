@@ -9,52 +9,78 @@
 Shards move from the group under test to the other group and back. The other group and the
 controller have a single replica each: the group under test is both the old and the new owner, so
 its leader fails in both roles.
+
+The processes are started with `engine kv serve`, which does not check whose folder it is given. So
+only the identities in the protocol protect the store from empty and swapped folders.
 """
 
 from __future__ import annotations
 
+import shutil
+from collections.abc import Callable
+from pathlib import Path
 from random import Random
 from threading import Event
 from time import monotonic
+from typing import TypeVar
 
 from engine.closeable import Closeable
-from engine.errors import EngineError
-from engine.kv.admin.endpoints import resolve_cluster
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
+from engine.kv.admin.backup import NewCluster
+from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
 from engine.kv.client.store import Store
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration, configuration_key
 from engine.shards.controller import ShardController
-from engine.shards.group_client import GroupClient, enable_sharding
+from engine.shards.deployment import CONTROLLER, Deployment
+from engine.shards.first_snapshots import FIRST_ENTRY, FIRST_TERM, write_controller
+from engine.shards.group_client import enable_sharding
+from engine.shards.group_records import GroupRecords, collect_records
 from engine.shards.messages import GroupShards
+from engine.shards.rebuild_controller import complete_registry, connect_groups, first_configurations
 from engine.testing.chaos.replica_group import MEMBER_CHANGE_SECONDS, POLL_SECONDS, ReplicaGroup
 
 SHARDS = 4
+FIRST, OTHER = 1, 2
+"""Numbers of the groups."""
 STATUS_SECONDS = 5.0
+KEPT_CONFIGURATIONS = 2
+"""Number of early configurations that are never deleted: an empty group would begin with them."""
+
+Result = TypeVar("Result")
 
 
-class ShardedStore(Closeable):
+class ShardedStore(Deployment, Closeable):
     """A sharded store whose group 1 is `first`. All its processes belong to the cluster of that
-    group. A context manager, for one thread.
+    group. A context manager, for one thread. All methods raise EngineError.
 
     Create it before the replicas of `first` start, so that they can reach the others.
     """
 
     def __init__(self, first: ReplicaGroup) -> None:
+        super().__init__(str(first.folder), {})
         self.first = first
-        self.other = self._new_group("other")
-        self._controllers = self._new_group("controller")
-        self._groups = {1: first, 2: self.other}
+        self.other = self._new_group(first.folder, "other")
+        self.parts = {
+            CONTROLLER: self._new_group(first.folder, "controller"),
+            FIRST: first,
+            OTHER: self.other,
+        }
+        self._next_controller = self._new_group(first.folder, "rebuilt")
+        """Place of the next rebuilt controller, which gets another address than the lost one."""
+        self._is_controller_lost = False
         self._timeout = MEMBER_CHANGE_SECONDS * first.factor
-        addresses = [*map(self._controllers.client_address, self._controllers.names)]
-        self._controller = ShardController(addresses, timeout=self._timeout)
-        self._configurations = Store(addresses, timeout=self._timeout)
-        """The controller's store, to delete old configurations."""
-        self._newest: ShardConfiguration | None = None
+        self._empty_folders = first.folder / "empty"
+        self._misplaced: list[str] = []
+        """Processes that run with another folder than their own."""
+        self._connect()
+        self.newest: ShardConfiguration
+        """The newest configuration, from `start` on."""
 
-    def _new_group(self, prefix: str) -> ReplicaGroup:
+    def _new_group(self, folder: Path, prefix: str, members: int = 1) -> ReplicaGroup:
         first = self.first
         return ReplicaGroup(
-            first.folder,
-            1,
+            folder,
+            members,
             flags=first.flags,
             factor=first.factor,
             program=first.program,
@@ -63,50 +89,85 @@ class ShardedStore(Closeable):
             prefix=prefix,
         )
 
+    def _connect(self) -> None:
+        addresses = self.endpoints(CONTROLLER).clients
+        self._controller = ShardController(addresses, timeout=self._timeout)
+        self._configurations = Store(addresses, timeout=self._timeout)
+        """The controller's store, to delete old configurations."""
+
+    def _disconnect(self) -> None:
+        self._controller.close()
+        self._configurations.close()
+
     def close(self) -> None:
         """Close the connections; the processes end with those of the first group."""
-        for one in (self._controller, self._configurations, self.other, self._controllers):
-            one.close()
+        self._disconnect()
+        self.other.close()
+
+    def _retry(self, attempt: Callable[[], Result]) -> Result:
+        """Repeat a request while a leader is not elected yet, or changes."""
+        deadline = monotonic() + self._timeout
+        while True:
+            try:
+                return attempt()
+            except (ConnectionFailed, OutcomeUnknown):
+                if monotonic() > deadline:
+                    raise
+            Event().wait(POLL_SECONDS)
+
+    # --- the interface of a deployment -----------------------------------------------------------
+
+    def group_numbers(self) -> list[int]:
+        return [FIRST, OTHER]
+
+    def admin(self, part: int) -> ClusterEndpoints:
+        group = self.parts[part]
+        return resolve_cluster(",".join(map(group.admin_address, group.running() or group.names)))
+
+    def endpoints(self, part: int) -> GroupEndpoints:
+        """Return the endpoints of all replicas, also of those that may be added later."""
+        group = self.parts[part]
+        clients = tuple(map(group.client_address, group.names))
+        return GroupEndpoints(clients, tuple(map(group.cluster.address, group.names)))
+
+    def prepare_group(self, group: int, *, holds_all: bool = False) -> None:
+        controllers = self.endpoints(CONTROLLER).peers
+        self._retry(
+            lambda: enable_sharding(
+                self.admin(group), group, SHARDS, controllers, holds_all=holds_all
+            )
+        )
+
+    def remove_group(self, group: int) -> str:
+        raise RefusedError("A chaos run needs both of its groups.")
 
     # --- processes -------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the other group and the controller, and divide the shards among both groups. The
-        first group must be running and empty. Raises EngineError."""
+        first group must be running and empty."""
         self.restart()
-        endpoints = {number: _endpoints(group) for number, group in self._groups.items()}
-        controllers = _endpoints(self._controllers).peers
-        self._controller.create(SHARDS, controllers)
-        for number, group in self._groups.items():
-            self._enable_sharding(number, group, controllers)
-        self._newest = self._controller.join(endpoints)
+        self.set_up()
         self.settle()
 
-    def _enable_sharding(
-        self, number: int, group: ReplicaGroup, controllers: tuple[str, ...]
-    ) -> None:
-        """Make a store a group of the sharded one, once it has a leader. Raises EngineError."""
-        deadline = monotonic() + self._timeout
-        while True:
-            try:
-                store = resolve_cluster(",".join(group.admin_addresses()))
-                enable_sharding(store, number, SHARDS, controllers)
-                return
-            except EngineError:  # the leader is not elected yet, or has changed
-                if monotonic() > deadline:
-                    raise
-            Event().wait(POLL_SECONDS)
+    def set_up(self) -> None:
+        """Make one store of the running parts, as a script does that may run at every start."""
+        self._controller.create(SHARDS, self.endpoints(CONTROLLER).peers)
+        for number in self.group_numbers():
+            self.prepare_group(number)
+        self.newest = self._controller.join({n: self.endpoints(n) for n in self.group_numbers()})
 
     def restart(self) -> None:
-        """Continue paused processes of the other group and the controller, and start those that are
-        down. Raises EngineError."""
-        for group in (self.other, self._controllers):
-            running = group.running()
-            for name in running:
-                group.cluster.resume(name)
-            failed = group.start_all([name for name in group.names if name not in running])
-            if failed:
-                raise EngineError("; ".join(failed.values()))
+        """Continue paused processes of the other group and the controller, start those that are
+        down, and rebuild the controller if it is lost. The first group must be running."""
+        _start(self.other)
+        if self._is_controller_lost:
+            self._rebuild_controller()
+        _start(self.parts[CONTROLLER])
+
+    def stop(self, part: int) -> None:
+        """Kill all replicas of a part."""
+        self.parts[part].kill(*self.parts[part].running())
 
     def via(self, client: str, pinned_to: str = "") -> dict[str, str]:
         """Return the proxy addresses through which a client of this name reaches all replicas.
@@ -122,43 +183,131 @@ class ShardedStore(Closeable):
             }
         return addresses | self.other.via(client)
 
+    def cut(self, source: int, destination: int) -> None:
+        """Drop the requests of one part to another, but not those in the other direction."""
+        for name in self.parts[source].names:
+            for other in self.parts[destination].names:
+                self.first.proxy.cut(name, other)
+
+    # --- folders ---------------------------------------------------------------------------------
+
+    def start_empty(self, part: int) -> None:
+        """Start a stopped part at its addresses, but with empty folders, until
+        `stop_misplaced`."""
+        own = self.parts[part]
+        self._misplaced += own.founders
+        _start(self._new_group(self._empty_folders, own.prefix, len(own.founders)))
+
+    def start_swapped(self, name: str) -> None:
+        """Start a stopped replica of the first group and the stopped other group, each with the
+        folder of the other, until `stop_misplaced`."""
+        (other,) = self.other.names
+        self._misplaced += (name, other)
+        self.first.start(name, in_place_of=other, wait=False)
+        self.other.start(other, in_place_of=name, wait=False)
+        for one in (name, other):
+            self.first.cluster.await_start(one)
+
+    def stop_misplaced(self) -> None:
+        """Kill the processes that run with empty or swapped folders."""
+        self.first.kill(*self._misplaced)
+        self._misplaced.clear()
+        shutil.rmtree(self._empty_folders, ignore_errors=True)
+
+    def lose_controller(self) -> None:
+        """Kill the controller, which `restart` rebuilds from the groups."""
+        self.stop(CONTROLLER)
+        self._is_controller_lost = True
+
+    def _rebuild_controller(self) -> None:
+        """Take the steps of `engine shards rebuild-controller`, for the replicas of this run."""
+        records = self._retry(self._collect_records)
+        self._disconnect()
+        rebuilt, self._next_controller = self._next_controller, self.parts[CONTROLLER]
+        self.parts[CONTROLLER], self._is_controller_lost = rebuilt, False
+        self._connect()
+        configurations = first_configurations(records, self.endpoints(CONTROLLER).peers)
+        with NewCluster(str(self._empty_folders), 1, FIRST_ENTRY, FIRST_TERM) as new:
+            write_controller(new, configurations, complete_registry(records, self.group_numbers()))
+        rebuilt.replace_folder(rebuilt.names[0], Path(new.replicas[0].folder))
+        shutil.rmtree(self._empty_folders)
+        _start(rebuilt)
+        self.newest = configurations[-1]
+        connect_groups(self, self.group_numbers(), self.newest, wait=True)
+
+    def _collect_records(self) -> GroupRecords:
+        records = collect_records(self)
+        for number in self.group_numbers():
+            if number not in records.reports or not records.reports[number].shards.leads:
+                raise ConnectionFailed(f"Group {number} has no leader to rebuild the controller.")
+        return records
+
     # --- shards ----------------------------------------------------------------------------------
 
+    def shards_of(self, group: int) -> list[int]:
+        """Return the shards that a group owns in the newest configuration."""
+        return [shard for shard, owner in enumerate(self.newest.owners) if owner == group]
+
     def move_shard(self, rng: Random) -> None:
-        """Assign a random shard to the group that does not own it. Raises EngineError."""
-        assert self._newest is not None
-        shard = rng.randrange(SHARDS)
-        others = self._groups.keys() - {self._newest.owners[shard]}
-        self._newest = self._controller.move(shard, *others)
+        """Assign a random shard to the group that does not own it."""
+        self.move(rng.randrange(SHARDS))
+
+    def move(self, shard: int) -> None:
+        """Assign a shard to the group that does not own it."""
+        self.newest = self._controller.move(shard, opposite(self.newest.owners[shard]))
+
+    def call_off(self, shard: int) -> None:
+        """Call off the move of a shard, which its holder must not have handed over."""
+        deadline = monotonic() + self._timeout
+        while shard not in (result := self._controller.call_off()).shards:
+            if monotonic() > deadline:  # until then, the holder may be electing a leader
+                raise EngineError(f"The move of shard {shard} cannot be called off: {result}.")
+            Event().wait(POLL_SECONDS)
+        self.newest = result.configuration
+
+    def rebalance(self) -> None:
+        """Give each group half of the shards, and wait until it serves them."""
+        self.newest = self._controller.rebalance()
+        self.settle()
 
     def settle(self) -> None:
-        """Wait until each group serves exactly the shards that it owns. All replicas must run.
-        Raises EngineError."""
-        deadline = monotonic() + self._timeout
-        for number, group in self._groups.items():
-            servers = [*map(group.client_address, group.running())]
-            with GroupClient(servers, timeout=STATUS_SECONDS * group.factor) as client:
-                while not self._is_settled(number, found := client.shards()):
-                    if monotonic() > deadline:
-                        raise EngineError(
-                            f"After {self._timeout:.0f} s the shards have not moved as configured: "
-                            f"{self._newest}, {found}."
-                        )
-                    Event().wait(POLL_SECONDS)
-        if self._newest is not None:
-            # All groups have adopted the newest one, and a long run would keep too many others.
-            newest = configuration_key(self._newest.number)
-            self._configurations.delete_range(configuration_key(0), newest)
+        """Wait until each group serves exactly the shards that it owns. All replicas must run."""
+        for number in self.group_numbers():
+            self.await_serving(number)
+        # All groups have adopted the newest one, and a long run would keep too many others.
+        if self.newest.number > KEPT_CONFIGURATIONS:
+            keys = configuration_key(KEPT_CONFIGURATIONS), configuration_key(self.newest.number)
+            self._configurations.delete_range(*keys)
 
-    def _is_settled(self, number: int, found: GroupShards | None) -> bool:
-        newest = self._newest
-        if found is None or newest is None or found.configuration != newest.number:
+    def await_serving(self, group: int) -> None:
+        """Wait until a group serves the shards that it owns, and has no others."""
+        deadline = monotonic() + self._timeout
+        with self.connect_group(group, STATUS_SECONDS * self.first.factor) as client:
+            while not self._is_settled(group, found := client.shards()):
+                if monotonic() > deadline:
+                    raise EngineError(
+                        f"After {self._timeout:.0f} s the shards have not moved as configured: "
+                        f"{self.newest}, {found}."
+                    )
+                Event().wait(POLL_SECONDS)
+
+    def _is_settled(self, group: int, found: GroupShards | None) -> bool:
+        if found is None or found.configuration != self.newest.number:
             return False
-        owned = [(shard, "serving") for shard, owner in enumerate(newest.owners) if owner == number]
+        owned = [(shard, "serving") for shard in self.shards_of(group)]
         return found.leads and [(one.shard, one.state) for one in found.shards] == owned
 
 
-def _endpoints(group: ReplicaGroup) -> GroupEndpoints:
-    """Return the endpoints of all replicas of a group, also of those that may be added later."""
-    clients = tuple(map(group.client_address, group.names))
-    return GroupEndpoints(clients, tuple(map(group.cluster.address, group.names)))
+def opposite(group: int) -> int:
+    """Return the number of the other one of the two groups."""
+    return OTHER if group == FIRST else FIRST
+
+
+def _start(group: ReplicaGroup) -> None:
+    """Continue the paused replicas of a group, and start those that are down."""
+    running = group.running()
+    for name in running:
+        group.cluster.resume(name)
+    failed = group.start_all([name for name in group.names if name not in running])
+    if failed:
+        raise EngineError("; ".join(failed.values()))

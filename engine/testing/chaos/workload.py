@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, OutcomeUnknown
 from engine.kv.client.store import Compacted, CompareFailed, Store, VersionUnknown, WatchStream
-from engine.kv.sharding import shard_of
+from engine.kv.sharding import ShardedEndpoints, shard_of
 from engine.testing.chaos.generator import (
     PREFIX,
     READS,
@@ -221,7 +221,8 @@ class StoreThread:
         self, shared: SharedState, servers: Sequence[str], via: Mapping[str, str], timeout: float
     ) -> None:
         self.shared = shared
-        self._servers, self._via, self._timeout = list(servers), via, timeout
+        self._servers = ShardedEndpoints(servers) if shared.shard_count > 1 else list(servers)
+        self._via, self._timeout = via, timeout
         self._thread = threading.Thread(target=shared.guard, args=(self._open_store,), daemon=True)
         self._thread.start()
 

@@ -26,6 +26,7 @@ from engine.testing.chaos.fault_plan import (
 from engine.testing.chaos.nemesis import ACTIONS
 
 LONGEST = 0.8
+SHARD_FAULTS = ("move", "cancelled-move", "missing-group", "swapped-groups", "lost-controller")
 
 
 def generate(seed: int, count: int, kinds: list[str]) -> list[Fault]:
@@ -64,14 +65,15 @@ def test_schedule_uses_only_given_kinds() -> None:
 
 def test_every_fault_kind_has_an_action() -> None:
     assert ACTIONS.keys() == FAULT_KINDS.keys()
-    assert set(fault_kinds_for("kv")) == FAULT_KINDS.keys() - {NO_FAULT, "move"}
+    assert set(fault_kinds_for("kv", sharded=True)) == FAULT_KINDS.keys() - {NO_FAULT}
+    assert set(fault_kinds_for("kv")) == FAULT_KINDS.keys() - {NO_FAULT, *SHARD_FAULTS}
     store_only = {"snapshot", "lost-disk"}
     assert set(fault_kinds_for("raft")) == set(fault_kinds_for("kv")) - store_only
 
 
-def test_only_moves_need_a_sharded_store() -> None:
+def test_only_faults_of_shards_need_a_sharded_store() -> None:
     assert not needs_shards(fault_kinds_for("kv"))
-    assert needs_shards(["kill", "move"])
+    assert all(needs_shards(["kill", name]) for name in SHARD_FAULTS)
 
 
 @pytest.mark.parametrize("text", ["", "earthquake", "kill:nobody", "split:leader", "pause:clients"])

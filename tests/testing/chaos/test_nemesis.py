@@ -11,9 +11,11 @@ import pytest
 from support import ci_or_full
 
 from engine.testing.chaos import nemesis as module
+from engine.testing.chaos import shard_faults
 from engine.testing.chaos.fault_plan import Fault, fault_kinds_for, schedule
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.replica_group import ReplicaGroup
+from engine.testing.chaos.sharded_store import SHARDS
 
 FAULTS = ci_or_full(2000, 30_000)
 REAL = {"slow-sync", "failing-sync", "full-disk", "full-disk-logs", "descriptors"}
@@ -138,13 +140,16 @@ def test_membership_changes_keep_a_running_majority(
 class FakeShardedStore:
     """A sharded store that counts the moves."""
 
-    def __init__(self) -> None:
+    def __init__(self, first: FakeReplicaGroup) -> None:
+        self.first = first
         self.other: Any = FakeReplicaGroup(1, 0)
         self.moves = 0
         self.settled = True
 
     def move_shard(self, _: Any) -> None:
         self.moves, self.settled = self.moves + 1, False
+
+    stop_misplaced = Mock()
 
     def restart(self) -> None:
         self.other.running_names = set(self.other.names)
@@ -154,9 +159,9 @@ class FakeShardedStore:
 
 
 def test_one_of_two_leaders_fails_while_shards_move(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MOVE_SECONDS", 0)
+    monkeypatch.setattr(shard_faults, "MOVE_SECONDS", 0)
     group: Any = FakeReplicaGroup(3, 1)
-    store: Any = FakeShardedStore()
+    store: Any = FakeShardedStore(group)
 
     def alive() -> None:
         assert group.running_names == set(group.founders)
@@ -179,7 +184,7 @@ def test_one_of_two_leaders_fails_while_shards_move(monkeypatch: pytest.MonkeyPa
             action.reset_mock()
         nemesis.inject(Fault(f"move:{target}", 0, seed))
         assert store.settled
-        assert store.moves == module.SHARDS
+        assert store.moves == SHARDS
         return [name for name, action in failures.items() if action.called]
 
     assert inject("quiet", 1) == []
