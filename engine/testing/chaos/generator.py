@@ -58,6 +58,8 @@ class KeySet:
         """Number of operations that can still be started."""
         self.in_flight = 0
         """Number of operations that have not ended yet."""
+        self.unknown_writes = 0
+        """Number of writes whose outcome is unknown."""
         self.history: list[Operation] = []
         self.last_seen: dict[str, tuple[Any, int, int]] = {}
         self.acknowledged: list[str] = []

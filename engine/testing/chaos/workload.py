@@ -42,6 +42,9 @@ UNPINNED_SECONDS, PINNED_SECONDS = 4.0, 0.3
 """Timeouts of clients: a client that may use every replica soon finds one that responds."""
 PINNED_READ_SHARE = 0.5
 """Share of additional reads of pinned clients: they detect stale data at a replica left behind."""
+UNKNOWN_WRITES_MAX = 8
+"""Number of writes of unknown outcome after which a key set ends early: each may double the cost of
+checking its history."""
 PAUSE_SECONDS = 0.008
 POLL_SECONDS = 0.1
 MAYBE = "maybe"
@@ -155,6 +158,9 @@ class SharedState:
             if entry.kind not in READS:  # a failed read carries no information
                 key_set.history.append(entry)
                 key_set.unknown += tokens
+                key_set.unknown_writes += 1
+                if key_set.unknown_writes >= UNKNOWN_WRITES_MAX:
+                    key_set.remaining = min(key_set.remaining, 1)
 
     def record_refused(self, key_set: KeySet, operation: GeneratedOperation) -> None:
         """Record an operation that was certainly not executed."""

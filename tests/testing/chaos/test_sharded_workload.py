@@ -21,7 +21,7 @@ from engine.testing.chaos.generator import (
 )
 from engine.testing.chaos.invariants import Violation, WatchChecker
 from engine.testing.chaos.runner import probe_keys
-from engine.testing.chaos.workload import SharedState
+from engine.testing.chaos.workload import UNKNOWN_WRITES_MAX, SharedState
 from engine.verify.history import Operation
 
 SHARDS = 4
@@ -48,6 +48,16 @@ def test_operations_of_a_set_are_in_one_shard(set_type: str) -> None:
 @pytest.mark.parametrize("shards", [1, 2, SHARDS, 64])
 def test_every_shard_is_probed(shards: int) -> None:
     assert sorted(shard_of(key.encode(), shards) for key in probe_keys(shards)) == [*range(shards)]
+
+
+def test_sets_of_a_shard_that_is_down_end_while_they_can_be_checked() -> None:
+    nemesis: Any = SimpleNamespace(partitioned=False)
+    shared, rng = SharedState(1, Event(), nemesis, SHARDS), random.Random(1)
+    for number in range(200):
+        key_set = shared.begin_operation(0, rng)
+        shared.record_unknown(key_set, Operation("c", "delete", key_set.name, "a", number), [])
+        shared.end_operation(key_set)
+    assert {len(one.history) for one in shared.retired_sets} == {UNKNOWN_WRITES_MAX + 1}
 
 
 def test_each_shard_has_its_own_revisions() -> None:
