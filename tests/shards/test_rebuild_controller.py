@@ -124,6 +124,11 @@ def test_old_copy_and_damaged_logs_count_as_lost(
 class RebuiltNetwork(MemoryNetwork):
     """Network whose controller may lack the first configurations."""
 
+    def __init__(self, shard_count: int, group_count: int) -> None:
+        super().__init__(shard_count, group_count)
+        for group in self.groups.values():
+            group.state.format_level, group.state.identity = CURRENT_LEVEL, str(group.number)
+
     def _answer_configuration(self, message: Message) -> None:
         if isinstance(request := message.content, GetConfiguration):
             later = [one for one in self.configurations if one.number >= request.wanted]
@@ -168,8 +173,6 @@ def test_rebuild_at_any_moment_keeps_all_keys(block: int) -> None:
     """Groups that are down may lag behind, or know configurations that no other group knows."""
     for seed in range(40 * block, 40 * block + 40):
         rng, network = random.Random(seed), RebuiltNetwork(SHARDS, 4)
-        for group in network.groups.values():
-            group.state.format_level, group.state.identity = CURRENT_LEVEL, str(group.number)
         network.join(*network.groups)
         network.settle()
         values = {key: key for shard in range(SHARDS) for key in keys_of(shard, SHARDS, 3)}
@@ -177,6 +180,9 @@ def test_rebuild_at_any_moment_keeps_all_keys(block: int) -> None:
             network.write(key, key)
         for _ in range(12):
             change_at_random(network, rng)
+        for group in network.groups.values():  # the groups that lag behind may answer alone
+            group.is_down = not group.is_down and rng.random() < 0.7
+        rng.choice([*network.groups.values()]).is_down = False
         followed = network.rebuild()
         assert network.configurations[-1].owners == followed.owners
         for _ in range(3):
@@ -185,3 +191,23 @@ def test_rebuild_at_any_moment_keeps_all_keys(block: int) -> None:
             group.is_down = False
         network.settle()
         assert network.values() == values, seed
+
+
+def test_lagging_group_finds_a_shard_at_a_group_that_has_left() -> None:
+    """Group 2 has missed that the shard went to group 3, before that one left."""
+    network = RebuiltNetwork(1, 3)
+    network.join(1, 2)
+    network.settle()
+    network.write(b"key", b"value")
+    network.groups[2].is_down = True
+    network.join(3)
+    network.change(assign_shard, 0, 3)
+    network.settle()
+    network.change(leave_groups, [1, 3])
+    newest = network.configurations[-1]
+    network.run_until(lambda: network.groups[1].state.configuration == newest)
+    network.groups[2].is_down, network.groups[3].is_down = False, True
+    network.rebuild()
+    network.groups[3].is_down = False
+    network.settle()
+    assert (network.holders(), network.values()) == ({0: 2}, {b"key": b"value"})
