@@ -72,10 +72,7 @@ class ReconnectingDialer(Connection):
 
     def poll(self, frames: int = POLL_FRAMES_MAX) -> list[Event]:
         """Return received messages, up to `frames`, and link changes."""
-        changes = self._monitored.events()
-        if changes and self.link is not None:  # the last messages of a server that has ended
-            frames = self._receive(frames)
-        for event in changes:
+        for event in self._monitored.events():
             self._drop_link()
             self._connected = event == zmq.EVENT_HANDSHAKE_SUCCEEDED
             self._hello_sent_at = 0
@@ -94,7 +91,9 @@ class ReconnectingDialer(Connection):
             self._check_server_key(self._curve)
         if self._host is not None and not self._connected:
             self._follow_host_name(self._host)
-        self._receive(frames)
+        while frames > 0 and (value := self._receive_nowait()) is not None:
+            self._events.append(Received(self.peer, value))
+            frames -= 1
         if self._connected and self.link is None:
             now = monotonic_ns()
             if now >= self._hello_sent_at + HELLO_RETRY:
@@ -103,13 +102,6 @@ class ReconnectingDialer(Connection):
         self.wake_at = self._next_wakeup()
         events, self._events = self._events, []
         return events
-
-    def _receive(self, frames: int) -> int:
-        """Receive at most this number of messages; return how many more may be received."""
-        while frames > 0 and (value := self._receive_nowait()) is not None:
-            self._events.append(Received(self.peer, value))
-            frames -= 1
-        return frames
 
     def _check_server_key(self, curve_client: CurveClient) -> None:
         """Reconnect when due, and disconnect from a server whose key is no longer allowed."""

@@ -77,12 +77,12 @@ KV = {
     "session_ends_with_connection": 1,
     "snapshot_with_later_keys": 21,
     "snapshot_without_deleted_keys": 3,
-    "snapshot_without_event_history": 2,
+    "snapshot_without_event_history": 6,
     "snapshot_without_lease_deadlines": 2,
     "snapshot_without_sessions": 2,
     "snapshot_without_time": 2,
     "timeout_reported_as_failure": 6,
-    "watch_hides_compaction": 5,
+    "watch_hides_compaction": 3,
     "watch_repeats_events": 0,
     "watch_skips_events": 4,
     "watch_starts_at_current_revision": 4,
@@ -147,7 +147,7 @@ SHARDS = {
     "snapshot_without_frozen_shards": 5006,
     "snapshot_without_shard_time": 5003,
     "watch_misses_changes": 5003,
-    "watch_restarts_when_store_is_sharded": 5002,
+    "watch_restarts_when_store_is_sharded": 5004,
 }
 
 

@@ -353,7 +353,8 @@ def watch_restarts_when_store_is_sharded(
     original(self, core, 0)
 
 
-@MUTANTS.patch(ShardWatchers, "on_changed")
-def watch_misses_changes(original: Any, self: ShardWatchers, shards: set[int]) -> None:
+@MUTANTS.patch(ShardWatchers, "notifications")
+def watch_misses_changes(original: Any, self: ShardWatchers) -> Any:
     """Notify the watches of the first shard only."""
-    original(self, shards & {0})
+    self._active &= {0}
+    return original(self)
