@@ -19,7 +19,8 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.replica.config import GROUP
 from engine.sansio import Nanos
 from engine.shards.group_snapshot import encode_group, served_shard_head
-from engine.shards.group_state import ArrivingShard, GroupState
+from engine.shards.group_state import GroupState
+from engine.shards.held_shards import ArrivingShard
 from engine.shards.registry import OLDEST_CONFIGURATION, REGISTRY_KEY, Registry, encode_registry
 
 FIRST_ENTRY = FIRST_TERM = 1
