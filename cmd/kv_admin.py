@@ -228,7 +228,7 @@ def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Any) -> str:
     return (
         f"replica {replica.id} (pid {status.pid}): {status.role} of term {status.term}, revision "
         f"{status.commands}, committed {status.commit}, applied {status.applied}"
-        f"{', disk full' if status.full else ''}{quota_suffix(status)}"
+        f"{quota_suffix(status)}{', disk full' if status.full else ''}"
     )
 
 
