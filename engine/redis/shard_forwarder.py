@@ -137,7 +137,7 @@ class ShardForwarder:
                 for owner, _ in postponed:
                     owner.on_error(responses)
                 return
-            (_, _, time, *_), (_, _, limits, *_) = responses
+            (_, _, time, *_), (_, _, limits) = responses
             idle_max = min(SESSION_IDLE_SECONDS, limits[-1] / SECOND / 4)
             queue.buffer.session_created_at, queue.buffer.session_idle_max = time, idle_max
             queue.sessions_valid_until = self._replica.environment.now() + int(idle_max * SECOND)

@@ -333,7 +333,8 @@ class ShardRequestHandler(ControllerRequestHandler):
             state.applied_commands.clear()
 
     def _on_command_applied(self, state: GroupState, command: LogCommand) -> None:
-        shards = [command.shard] if hasattr(command, "shard") else range(state.shard_count)
+        only: int | None = getattr(command, "shard", None)
+        shards = range(state.shard_count) if only is None else [only]
         for shard in shards:
             if self._shard_watchers is not None and shard not in state.serving:
                 self._send_notifications(self._shard_watchers.last_reports(shard))

@@ -68,6 +68,21 @@ def test_call_off_names_a_shard_that_does_not_move(store: HandStartedStore) -> N
         store.controller.call_off(4)
 
 
+def test_move_that_was_handed_over_is_not_called_off(
+    store: HandStartedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The moment of a handover is too short to stop a process in, so the report is altered."""
+    report = store.groups[1].report()
+    frozen = report.shards.shards[0]._replace(state="frozen", group=2)
+    shards = report.shards._replace(shards=(frozen, *report.shards.shards[1:]))
+    reports = {1: report._replace(shards=shards), 2: None}
+    monkeypatch.setattr("engine.shards.controller.ask_groups", lambda *_, **__: reports)
+    moved = store.controller.move(0, 2)
+    with pytest.raises(RefusedError, match="Group 1 has handed shard 0 over"):
+        store.controller.call_off(0)
+    assert store.controller.call_off() == (moved, {}, (0,))
+
+
 def test_shard_moves_on_to_a_third_group_and_is_logged(store: HandStartedStore) -> None:
     store.groups[2].stop()
     begins = {number: len(store.groups[number].log()) for number in (1, 3)}

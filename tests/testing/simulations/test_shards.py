@@ -29,6 +29,9 @@ REACHED = {
     "lease expired": 1_500,
     "killed": 10_000,
     "liveness checked": 900,
+    "empty groups": 300,
+    "lost controllers": 600,
+    "targets down": 400,
 }
 """Expected number of events in a thousand seeds: an event that never happens is not tested."""
 

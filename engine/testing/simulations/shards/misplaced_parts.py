@@ -1,12 +1,13 @@
 """Faults of operators in a simulated sharded store: parts that run in the place of others.
 
-Each lasts for a while, and then the right part is back. A group is only replaced once it is in the
-registry, since nothing tells a wrong one from it before.
+Each lasts for a while, and then the right part is back. The faults concern only groups that
+have been admitted, since nothing tells a wrong part from the right one before.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
 
 from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
@@ -16,7 +17,7 @@ from engine.shards.configurations import assign_shard, join_groups
 from engine.shards.controller import registry_write
 from engine.shards.group_state import GroupState
 from engine.shards.messages import Addressed, GetTakeovers
-from engine.shards.registry import Registry
+from engine.shards.registry import Registry, merge_registries
 from engine.testing.simulations.raft.simulated_node import GROUP
 from engine.testing.simulations.shards.simulated_controller import (
     ControllerLog,
@@ -25,7 +26,7 @@ from engine.testing.simulations.shards.simulated_controller import (
 from engine.testing.simulations.shards.simulated_group import ShardGroup
 from engine.testing.simulations.shards.workload import ClientHost
 
-FAULTS = {"empty_group": (0, 0, 1), "foreign_group": (0, 0, 4), "lost_controller": (0, 0, 3)}
+FAULTS = {"empty_group": (0, 1), "foreign_group": (0, 0, 4), "lost_controller": (0, 0, 4)}
 """Possible numbers of each fault in a seed."""
 DURATION_MAX: Nanos = SECOND
 FOREIGN = "foreign"
@@ -97,19 +98,12 @@ class OperatedStore(ClientHost):
         }
         self.schedule_faults(faults, self.faults_end_at)
 
-    def _may_misplace(self) -> bool:
-        """Return whether faults go on, and each group has recorded the identities of all."""
-        registries = [self.invariants.registries.get(number) for number in self.groups]
-        return not self.faults_ended and all(
-            registry and all(map(registry.identity_of, self.groups)) for registry in registries
-        )
-
     # --- groups ----------------------------------------------------------------------------------
 
     def _start_empty_group(self, empty: ShardGroup) -> None:
         """Start a new group under the number of one that runs or has left, as after the loss of all
         its disks, and let it join."""
-        if self._may_misplace():
+        if not self.faults_ended and empty.number in self.invariants.registries:
             self.counters["empty groups"] += 1
             self._use_endpoints(empty.number, empty.endpoints)
             self._convert(empty)
@@ -123,10 +117,11 @@ class OperatedStore(ClientHost):
     def _use_foreign_group(self) -> None:
         """Let a group of another store answer other groups in the place of one that gets a
         shard."""
-        if self._may_misplace():
+        rng, registries = self.queue.rng, self.invariants.registries
+        number = rng.choice(sorted(self.groups))
+        is_known = all(n in registries and registries[n].identity_of(number) for n in self.groups)
+        if is_known and not self.faults_ended:
             self.counters["foreign groups"] += 1
-            rng = self.queue.rng
-            number = rng.choice(sorted(self.groups))
             self._use_endpoints(number, self.groups[number].endpoints._replace(peers=(FOREIGN,)))
             self.publish(assign_shard(self.newest, rng.randrange(self.plan["shards"]), number))
 
@@ -146,12 +141,16 @@ class OperatedStore(ClientHost):
     def _lose_controller(self) -> None:
         """Replace the controller by an empty one, by that of another store with the same
         configurations, or by an old copy. The last two go on with other configurations."""
-        if not self._may_misplace():
+        registries = self.invariants.registries
+        if self.faults_ended or not registries:
             return
         rng, true = self.queue.rng, self.controller_log.configurations
-        kind, wrong = rng.choice(("empty", "foreign", "old")), ControllerLog(rng.randbytes)
+        kind = rng.choice(("empty", "foreign", "foreign", "old", "old"))
+        wrong = ControllerLog(rng.randbytes)
+        wrong.audience = {registry.groups[number] for number, registry in registries.items()}
         # An old copy cannot be told from the controller before a group is ahead of it.
-        shared = len(true) if kind == "foreign" else min(self.invariants.adopted.values())
+        adopted = min(self.invariants.adopted[number] for number in registries)
+        shared = len(true) if kind == "foreign" else adopted
         if kind != "empty" and shared > 0:
             for configuration in true[:shared]:
                 wrong.publish(configuration)
@@ -159,7 +158,7 @@ class OperatedStore(ClientHost):
             for number in range(shared, len(true) + 2):
                 wrong.publish(forked._replace(number=number))
             if kind == "old":
-                wrong.append(registry_write(self.invariants.registries[1]))
+                wrong.append(registry_write(reduce(merge_registries, registries.values())))
         self.counters["lost controllers"] += 1
         self._use_controller(wrong)
         self.queue.schedule(self._duration(), self._use_controller, self.controller_log)

@@ -155,7 +155,7 @@ def foreign_controller_followed(original: Any, self: ControllerFollower) -> Any:
     return original(self)._replace(store="")
 
 
-@MUTANTS.patch(group_answers, "accepted_request")
+@MUTANTS.patch(group_answers, "accepted_request")  # type: ignore[arg-type]
 def foreign_group_answers(original: Any, state: GroupState, message: Any) -> Any:
     """Answer requests that are meant for another group."""
     return message.request if isinstance(message, Addressed) else message

@@ -25,6 +25,8 @@ class ControllerLog:
         self.random_bytes = random_bytes
         self.entries: list[bytes] = []
         self.configurations: list[ShardConfiguration] = []
+        self.audience: set[str] | None = None
+        """Identities of the only groups that reach this controller, if not all do."""
 
     def append(self, *writes: commands.Command) -> None:
         """Commit an entry."""
@@ -75,7 +77,8 @@ class SimulatedController:
     def _answer(self, request: Any) -> Admission | Configuration | None:
         if isinstance(request, GetConfiguration) and request.number != WITHOUT_ADMISSION:
             return Configuration(1, request.number, self.store.configuration(request.wanted))
-        if isinstance(request, GetAdmission):
+        audience = self.log.audience
+        if isinstance(request, GetAdmission) and (audience is None or request.identity in audience):
             answer = self.store.admit(request, leads=self._leads)
             if answer is None or isinstance(answer, Admission):
                 return answer

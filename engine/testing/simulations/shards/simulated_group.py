@@ -38,7 +38,7 @@ class CheckedShardHandler(ShardRequestHandler):
 
     digest_interval = DIGEST_INTERVAL
     part_bytes = 300  # so that a copy has several parts
-    log_info = log_error = staticmethod(lambda line: None)
+    log_info = log_error = staticmethod(lambda text: None)
 
     def __init__(self, node: ShardNode) -> None:
         super().__init__(KvStateMachine(GROUP), node.on_quarantine)
