@@ -218,6 +218,8 @@ class ShardedStore(Deployment, Closeable):
         """Kill the controller, which `restart` rebuilds from the groups."""
         self.stop(CONTROLLER)
         self._is_controller_lost = True
+        self._disconnect()  # an empty controller would not know the sessions of these clients
+        self._connect()
 
     def _rebuild_controller(self) -> None:
         """Take the steps of `engine shards rebuild-controller`, for the replicas of this run."""
