@@ -275,6 +275,24 @@ class ShardedCluster(OperatedStore):
         client.submit(client.make_request("get", key))
         self._wait_until("the shard is served", self._all_idle)
         self.counters["targets down"] += 1
+        self._stop_target_at_handover(shard, target)
+
+    def _stop_target_at_handover(self, shard: int, target: int) -> None:
+        """Stop the target of a move, or slow its disks down, when the shard has just been frozen,
+        and perhaps call the move off too late. Everything must settle once the target is back."""
+        self._deadline = self.queue.now + LIVENESS_TIMEOUT
+        record, group = self.invariants.shards[shard], self.groups[target]
+        self.publish(assign_shard(self.newest, shard, target))
+        while record.group and self.queue.now < self._deadline:
+            self.queue.step()
+        group.set_stopped(self.queue.rng.random() < 0.5)
+        group.sync_means = dict.fromkeys(group.member_ids, 5 * POLL_INTERVAL)
+        if self.queue.rng.random() < 0.3:
+            self.publish(self._call_off())
+        self.queue.run_until(self.queue.now + 10 * POLL_INTERVAL)
+        group.sync_means = {}
+        group.set_stopped(False)
+        self._wait_until("the handover has ended", self._has_settled)
 
     def _has_settled(self) -> bool:
         """Return whether each group serves exactly the shards of the last configuration."""
