@@ -119,7 +119,7 @@ bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture
 figures: $(VENV)/.ready  ## draw the picture again from the saved results of `make bench`
 	$(PY) benchmarks/figures.py
 
-soak: $(VENV)/.ready $(VENV)/.extras  ## the same tests at their full dose
+soak: $(VENV)/.ready $(VENV)/.extras  ## all cases, and ENGINE_SOAK_FACTOR (3) times the seeds and repetitions
 	$(call all_tests,full,7200)
 
 lab: $(VENV)/.ready  ## make lab LAB=mr N=5 IMPL=mine:make: one lab's tests, N times, until one fails

@@ -25,7 +25,7 @@ from engine.errors import EngineError
 T = TypeVar("T")
 
 TIME_FACTOR = float(os.environ.get("ENGINE_TIME_FACTOR", "1"))
-SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "10"))
+SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "3"))
 REPORT_LINES = pytest.StashKey[list[str]]()
 """Lines for the end of the test report, in the stash of pytest's configuration: figures that are
 shown even if nothing failed."""

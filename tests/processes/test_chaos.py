@@ -35,7 +35,7 @@ from engine.verify.store_model import StoreModel
 
 pytestmark = pytest.mark.processes
 
-SECONDS = ci_or_full(0.0, min(1800.0, 10 * SOAK_FACTOR))
+SECONDS = ci_or_full(0.0, min(1800.0, 30 * SOAK_FACTOR))
 """Duration of a soak test. In CI the plan is played to its end, however long that takes."""
 FAULT_SECONDS_MAX = ci_or_full(0.6, 3.0)
 FAULT_KINDS_MIN = ci_or_full(15, 23)
