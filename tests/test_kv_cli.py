@@ -371,7 +371,7 @@ def test_leases(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[
     assert_fails(capsys, 3, "The key 'leased' does not exist", "get", "leased")
     for what in ("show", "alive", "revoke"):
         assert_fails(capsys, 3, "The key or lease does not exist", "lease", what, number)
-    assert_fails(capsys, 3, "The key or lease does not exist", "put", "k", "v", "--lease", number)
+    assert_fails(capsys, 3, "The lease does not exist", "put", "k", "v", "--lease", number)
     assert_fails(capsys, 2, "is not a lease id", "lease", "show", "x")
     assert_fails(capsys, 2, "is not a number of seconds", "lease", "grant", "x")
     for seconds in ("0", "nan", "inf", "1e10"):

@@ -14,8 +14,8 @@ from typing import Any
 from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
+from engine.kv.client.response_errors import NO_LEASE_FOR_KEY, older_release_error, unwrap
 from engine.kv.client.response_errors import CompareFailed as CompareFailed
-from engine.kv.client.response_errors import older_release_error, unwrap
 from engine.kv.messages import LOCAL, READ, WRITE
 from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.state.limits import by_position
@@ -140,7 +140,7 @@ def _validated(mode: int, command: commands.Command) -> commands.Command:
 
 
 def _decode_revision(answer: tuple[Any, ...], attempts: int) -> int:
-    return int(unwrap(answer, attempts)[0])
+    return int(unwrap(answer, attempts, NO_LEASE_FOR_KEY)[0])
 
 
 def _decode_count(answer: tuple[Any, ...], attempts: int) -> int:
@@ -150,7 +150,7 @@ def _decode_count(answer: tuple[Any, ...], attempts: int) -> int:
 def _decode_success(answer: tuple[Any, ...], attempts: int) -> bool:
     if answer[0] == commands.COMPARE_FAILED:
         return False
-    unwrap(answer, attempts)
+    unwrap(answer, attempts, NO_LEASE_FOR_KEY)
     return True
 
 
@@ -232,7 +232,7 @@ def txn(
     otherwise: Sequence[commands.Command] = (),
 ) -> PreparedRequest:
     def decode(answer: tuple[Any, ...], attempts: int) -> Txn:
-        revision, succeeded, answers = unwrap(answer, attempts)
+        revision, succeeded, answers = unwrap(answer, attempts, NO_LEASE_FOR_KEY)
         return Txn(revision, succeeded, answers)
 
     for name, part in (("compares", compares), ("operations", then), ("operations", otherwise)):

@@ -11,6 +11,7 @@ from engine.kv.messages import WRITE
 from engine.sansio import NEVER, SECOND, Nanos
 
 LARGE_RESPONSE_OPS = {commands.RANGE, commands.LEASES, commands.TXN}
+NOTHING_DONE = ": nothing was done."
 
 
 class PendingRequest:
@@ -75,7 +76,7 @@ class PendingRequest:
         if self.send_count:
             outcome = "It may have been carried out, or may still be."
             return OutcomeUnknown(f"The write {waited}: {reachable}. {outcome}")
-        return ConnectionFailed(f"{reachable}: nothing was done.")
+        return ConnectionFailed(reachable + NOTHING_DONE)
 
 
 class InFlightFrame:

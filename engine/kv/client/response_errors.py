@@ -30,17 +30,24 @@ _LIMIT_MESSAGES = {
     "space": "the store is full: delete keys, or see `engine kv quota`",
     "answer": "the response would be too large: read fewer keys at a time",
 }
+NO_LEASE_FOR_KEY = (
+    "The lease does not exist; in a sharded store it must exist in the shard of the key, and a "
+    "lease that was granted for a key holds only keys of that key's shard."
+)
 
 
-def unwrap(answer: tuple[Any, ...], attempts: int) -> tuple[Any, ...]:
-    """Return the fields of a successful response, or raise the error that its code stands for."""
+def unwrap(
+    answer: tuple[Any, ...], attempts: int, missing: str = "The key or lease does not exist."
+) -> tuple[Any, ...]:
+    """Return the fields of a successful response, or raise the error that its code stands for.
+    `missing` is the message for NOT_FOUND, unless the merged answer of all shards has its own."""
     code, *rest = answer
     if code == commands.OK:
         return tuple(rest)
     if code == commands.COMPARE_FAILED:
         raise CompareFailed(rest[1], rest[2])
     if code == commands.NOT_FOUND:
-        raise NotFoundError("The key or lease does not exist.")
+        raise NotFoundError(rest[1] if rest[1:] else missing)
     if code in (commands.STALE, commands.SESSION_EXPIRED):
         if attempts <= 1:
             raise RefusedError("Nothing was done: the session has expired.")

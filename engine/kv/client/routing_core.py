@@ -27,7 +27,7 @@ from engine.kv.client.group_directory import (
     KnownStore,
     search_number,
 )
-from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.client.pending_requests import NOTHING_DONE, PendingRequest
 from engine.kv.client.shard_core import ShardCore
 from engine.kv.client.shard_operations import (
     at_shard_revisions,
@@ -80,6 +80,19 @@ def _combine_requests(sends: list[Send]) -> list[Send]:
         message = ClientRequests(mode, tuple(batch)) if batch[1:] else ClientRequest(mode, batch[0])
         combined.append(Send(link, message))
     return combined + rest
+
+
+def _partial_write_error(parts: Sequence[PendingRequest], first: EngineError) -> EngineError:
+    """Return the error of a write to all shards, given that of the first shard that has failed."""
+    done = sum([part.error is None and part.answer[0] == commands.OK for part in parts])
+    if isinstance(first, OutcomeUnknown):
+        advice = f" It was applied in {done} of {len(parts)} shards: repeat it when all answer."
+        return OutcomeUnknown(f"{first}{advice}") if done else first
+    outcome = "may have been applied in part"
+    if done:
+        outcome = f"was applied in part, in {done} of {len(parts)} shards"
+    reason = str(first).removesuffix(NOTHING_DONE)
+    return OutcomeUnknown(f"The write {outcome} ({reason}): repeat it when the group is back.")
 
 
 class WaitingCore(ClientCore):
@@ -314,8 +327,8 @@ class RoutingCore:
             return
         request.error = errors[0]
         maybe_executed = any(part.mode == WRITE and part.send_count for part in parts)
-        if maybe_executed and isinstance(errors[0], ConnectionFailed):
-            request.error = OutcomeUnknown(f"{errors[0]} Other shards may have done their part.")
+        if maybe_executed and isinstance(errors[0], ConnectionFailed | OutcomeUnknown):
+            request.error = _partial_write_error(parts, errors[0])
 
     # --- shards -----------------------------------------------------------------------------------
 

@@ -185,15 +185,22 @@ def _merge_unavailable(command: Command, answers: Sequence[Answer]) -> Answer:
 
 def _merge_lease(command: Command, answers: Sequence[Answer]) -> Answer:
     """Merge answers about a lease. One that was granted in all shards, or before the store was
-    sharded, must still exist in all."""
+    sharded, must still exist in all; otherwise the answer is NOT_FOUND with a message."""
     found = [answer for answer in answers if answer[0] == commands.OK]
     rejected = [a for a in answers if a[0] not in (commands.OK, commands.NOT_FOUND)]
     if rejected:
         return rejected[0]
     is_shared = command[1] >= ALL_SHARDS_LEASE or len(found) > 1
     everywhere = is_shared and command[0] != commands.LEASE_REVOKE
-    if not found or (everywhere and len(found) < len(answers)):
-        return next(answer for answer in answers if answer[0] != commands.OK)
+    if not found:
+        return answers[0]
+    if everywhere and len(found) < len(answers):
+        message = (
+            f"Lease {command[1]} exists in only {len(found)} of {len(answers)} shards, since it is "
+            "just ending, a group was down when it was granted or revoked, or a group was restored "
+            "from an older backup: revoke it, and grant a new one."
+        )
+        return *next(answer for answer in answers if answer[0] != commands.OK), message
     revision = pack_revisions([answer[1] for answer in answers])
     if command[0] == commands.LEASE_REVOKE:
         return commands.OK, revision, sum([answer[2] for answer in found])

@@ -461,6 +461,22 @@ def test_request_to_all_shards_fails_if_one_does_not_answer() -> None:
     error = ended(client, write)
     assert type(error) is OutcomeUnknown
     assert str(error).startswith("The write was not answered within 1 s: 1 of 1 replicas reachable")
+    assert str(error).endswith("It was applied in 1 of 2 shards: repeat it when all answer.")
+
+
+def test_write_to_all_shards_is_applied_in_part_while_a_group_is_down() -> None:
+    client = RoutingHarness()
+    client.learn()
+    client.step(LinkChanged(peer("c"), False))
+    write = client.submit(c.lease_grant(1000), WRITE, SECOND)
+    client.step()
+    client.answer_all((c.OK, 1, 5, 1000))
+    error = ended(client, write)
+    assert type(error) is OutcomeUnknown
+    assert str(error) == (
+        "The write was applied in part, in 1 of 2 shards (0 of 1 replicas reachable in group 2, "
+        "for shard 1): repeat it when the group is back."
+    )
 
 
 def test_abandoned_request_is_not_sent_again() -> None:
@@ -591,7 +607,7 @@ def test_leases_of_one_and_of_all_shards() -> None:
         client.run(operations.put(key, b"v", lease))
     local, _ = client.run(operations.in_shard_of(keys[2], operations.lease_grant(100)))
     client.run(operations.put(keys[2] + b"{", b"v"))
-    with pytest.raises(EngineError, match="key or lease does not exist"):
+    with pytest.raises(EngineError, match="holds only keys of that key's shard"):
         client.run(operations.put(keys[1], b"w", local))
     client.run(operations.put(keys[2], b"w", local))
     store.join(2)

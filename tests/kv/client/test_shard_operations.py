@@ -220,7 +220,7 @@ def test_store_chooses_the_same_lease_id_for_all_shards() -> None:
 def test_lease_must_exist_in_all_shards_for_which_it_was_granted() -> None:
     """Otherwise its keys in the other shards would be lost while the client relies on it."""
     missing, alive = (c.NOT_FOUND, 3), (c.OK, 4, 9000)
-    assert merge(c.lease_keep_alive(ALL_SHARDS_LEASE), [alive, missing]) == missing
+    assert merge(c.lease_keep_alive(ALL_SHARDS_LEASE), [alive, missing])[:2] == missing
     assert merge(c.lease_keep_alive(7), [missing, alive]) == (c.OK, pack_revisions([3, 4]), 9000)
     assert merge(c.lease_keep_alive(7), [missing, missing]) == missing
 
