@@ -92,6 +92,8 @@ def _restore_groups(flags: Namespace) -> None:
         for shard, group, source in done.shards
     ]
     lines = [line for group in sorted(set(flags.group)) for line in _losses(done, group, time)]
+    if done.shards:
+        lines.append("these shards also have their old quota: if it has changed, set it again")
     result = {"shards": shards, "backup_time": time, "former": done.former}
     _print_recovery(flags, store, before, lines, result, is_up=done.is_up)
 

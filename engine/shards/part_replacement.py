@@ -36,7 +36,14 @@ from engine.shards.deployment import Deployment
 from engine.shards.first_snapshots import FIRST_ENTRY, NewPart
 from engine.shards.group_records import has_leader
 from engine.shards.host_deployment import HostDeployment
-from engine.shards.store_folders import folder_problem, list_parts, part_folder, record_part
+from engine.shards.store_folders import (
+    folder_problem,
+    list_parts,
+    misplaced_parts,
+    move_back,
+    part_folder,
+    record_part,
+)
 from engine.shards.store_process import StoreProcess, is_running
 from engine.storage.files import sync_directory
 
@@ -100,6 +107,11 @@ class Replacement:
         folder = self._store.location
         create_directory(os.path.join(folder, "shards"))
         self._exit.enter_context(lock_directory(os.path.join(folder, "shards")))
+        if misplaced := misplaced_parts(folder):
+            raise RefusedError(
+                f"Nothing was replaced, since data of {folder} is only in the wrong place: "
+                f"{move_back(folder, misplaced)}."
+            )
         parts = [n for n, part in list_parts(folder).items() if part.state not in (NEW, REMOVED)]
         self._was_up = [part for part in parts if is_running(self._path(part))]
         started = {}
@@ -138,6 +150,13 @@ class Replacement:
                 f"{part_name(part).capitalize()} has no leader, but is not lost: {len(intact)} of "
                 f"its {len(admin.replicas)} replicas answer, so check the network between them."
             )
+
+    def how_to_give_up(self, part: int) -> str:
+        """Return the steps after which an intact part counts as lost."""
+        if not self.is_local:
+            return "stop all its replicas"
+        file = os.path.join(self._path(part), "cluster.json")
+        return f"run `engine shards down --dir {self._store.location}`, rename {file}"
 
     def _check_sockets(self, part: int) -> None:
         """Raise RefusedError if a part runs although its folder was moved or deleted."""

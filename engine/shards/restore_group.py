@@ -184,7 +184,9 @@ class _Restore:
             if group in self._lost and is_alive:
                 raise RefusedError(
                     f"Group {group} of {store.location} is intact, and a restore would discard its "
-                    "newer data: replace single replicas with `engine kv member replace`."
+                    "newer data: replace single replicas with `engine kv member replace`; or, if "
+                    f"it was restored from the wrong backup, {replacement.how_to_give_up(group)}, "
+                    "and repeat the command."
                 )
             if group in self._lost and not leads:
                 replacement.check_is_lost(group)

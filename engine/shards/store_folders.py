@@ -149,7 +149,34 @@ def folder_problem(folder: str, part: int) -> str:
             return ""
     except EngineError as error:
         return str(error)
-    return f"The folder of {part_name(part)}, {path}, {fault}: {remedy(folder, part)}."
+    moves = {owner: at for owner, at in misplaced_parts(folder).items() if part in (owner, at)}
+    advice = move_back(folder, moves) if moves else remedy(folder, part)
+    return f"The folder of {part_name(part)}, {path}, {fault}: {advice}."
+
+
+def misplaced_parts(folder: str) -> dict[int, int]:
+    """Return the parts whose data is not in their own folder but in that of another part, each
+    with that part. Raises EngineError if the part list is damaged."""
+    parts = list_parts(folder)
+    owners = {}
+    for place in parts:
+        with suppress(EngineError):  # `folder_problem` reports it
+            owners[place] = _data_owner(folder, place, parts)
+    return {
+        owner: place
+        for place, owner in owners.items()
+        if owner is not None and owner in parts and parts[owner].state not in (NEW, REMOVED)
+        if owners.get(owner) != owner
+    }
+
+
+def move_back(folder: str, misplaced: Mapping[int, int]) -> str:
+    """Return what an operator has to do about misplaced parts."""
+    moves = [
+        f"of {part_name(part)} from {part_folder(folder, place)} to {part_folder(folder, part)}"
+        for part, place in sorted(misplaced.items())
+    ]
+    return f"move back the files {', and those '.join(moves)}"
 
 
 def remedy(folder: str, part: int) -> str:
@@ -164,7 +191,7 @@ def remedy(folder: str, part: int) -> str:
 
 def _find_fault(folder: str, part: int, parts: Mapping[int, Part]) -> str:
     """Return what is wrong with the folder of a part, as the predicate of a sentence."""
-    path, (state, sockets, _) = part_folder(folder, part), parts[part]
+    path, state = part_folder(folder, part), parts[part].state
     is_marked = is_marked_as_sharded(path)
     if state == NEW:
         return "has a part of another store" if is_marked else ""
@@ -172,21 +199,31 @@ def _find_fault(folder: str, part: int, parts: Mapping[int, Part]) -> str:
         return "is missing"
     if not has_cluster(path):
         return "has no cluster.json" if _has_files(path) else "is empty"
-    replicas, home = read_cluster(path)
-    if sockets and not replicas[0].has_used(sockets):
-        owners = [number for number, other in parts.items() if replicas[0].has_used(other.sockets)]
-        owner = part_name(owners[0]) if owners else "another store, or data that was replaced"
-        return f"has the data of {owner}"
-    if not sockets and part != 1 and (former := _former_part(home)) not in (None, part):
-        return f"has the data of {part_name(former)}"
+    if (owner := _data_owner(folder, part, parts)) != part:
+        name = "another store, or data that was replaced" if owner is None else part_name(owner)
+        return f"has the data of {name}"
     if not is_marked and state != JOINING:
         return "has a store that is not sharded"
+    replicas, _ = read_cluster(path)
     lost = [replica for replica in replicas if lost_data(replica)]
     if not any(map(has_log, replicas)):
         return "has lost the data of all replicas"
     if 2 * len(lost) >= len(replicas):
         return f"has lost the data of {len(lost)} of {len(replicas)} replicas"
     return ""
+
+
+def _data_owner(folder: str, place: int, parts: Mapping[int, Part]) -> int | None:
+    """Return the part whose data is in the folder of part `place`; None if it is not of this store,
+    or was replaced. Raises EngineError if the folder has no readable cluster.json."""
+    replicas, home = read_cluster(part_folder(folder, place))
+    for part in (place, *parts):
+        if parts[part].sockets and replicas[0].has_used(parts[part].sockets):
+            return part
+    if parts[place].sockets:
+        return None
+    former = None if place == 1 else _former_part(home)
+    return place if former is None else former
 
 
 def _has_files(path: str) -> bool:

@@ -14,9 +14,9 @@ from shards.memory_groups import MemoryNetwork, endpoints, keys_of
 from shards.running_store import Commands, sharded_store, start
 from support import engine, eventually, scaled_timeout
 
-from engine.errors import ConnectionFailed
+from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv.admin.cluster_control import stop_cluster
-from engine.kv.client import Compacted
+from engine.kv.client import Compacted, operations
 from engine.kv.state.state_machine import KvStateMachine
 from engine.locks.fenced import FencedLock
 from engine.shards import restore_group
@@ -81,7 +81,8 @@ def test_lost_shards_come_from_their_newest_copies(
     assert re.fullmatch(
         "group 2 is restored\n"
         r"shards 0, 3: from the backup; writes after 20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ are lost\n"
-        "shard 1: from the copy that group 1 had from a move; later writes are lost\n",
+        "shard 1: from the copy that group 1 had from a move; later writes are lost\n"
+        "these shards also have their old quota: if it has changed, set it again\n",
         ran.out,
     ), ran
     store.expect_earlier([0, 3], saved)
@@ -97,7 +98,7 @@ def test_connected_client_goes_on_with_greater_revisions_and_tokens(
     with store.connect() as client:
         with FencedLock(client, key.decode()) as token:
             revision = client.put(key, "lost")
-        watch = client.watch(key)
+        watch, (lease, _) = client.watch(key), client.run(operations.lease_grant(3600))
         stop_cluster(f"{store.location}/shards/2")
         shutil.rmtree(f"{store.location}/shards/2/1/log")
         done = shards.json("restore", str(tmp_path / "backup"), "--group", "2")
@@ -108,6 +109,10 @@ def test_connected_client_goes_on_with_greater_revisions_and_tokens(
             watch.wait(scaled_timeout(60))
         with FencedLock(client, key.decode()) as later:
             assert later > token
+        with pytest.raises(NotFoundError, match=r"exists in only 4 of 6 shards.*revoke it"):
+            client.run(operations.lease_time_to_live(lease))
+        client.run(operations.lease_revoke(lease))
+        assert lease not in [one.id for one in client.leases()]
     store.check()
 
 
@@ -165,6 +170,33 @@ def test_two_groups_of_a_stopped_store_are_restored_together(
     assert not any(is_running(str(path)) for path in (root, *root.glob("shards/*/")))
     start(root)
     store.expect_earlier([0, 1, 4, 5], saved)
+    store.check()
+
+
+def test_swapped_folders_are_not_restored_but_a_wrong_backup_is_corrected(
+    store: CheckedStore, shards: Commands, tmp_path: Path
+) -> None:
+    def swap() -> None:
+        aside = second.rename(tmp_path / "aside")
+        third.rename(second)
+        aside.rename(third)
+
+    second, third = Path(store.location, "shards/2"), Path(store.location, "shards/3")
+    wrong, right = str(tmp_path / "backup"), str(tmp_path / "right")
+    store.write("newer")
+    save(store.location, right)
+    stop_stores(store.location)
+    swap()
+    ran = shards.run("restore", wrong, "--group", "2", "--group", "3")
+    swap()
+    assert (ran.code, f"of group 2 from {third} to {second}" in ran.err) == (6, True), ran
+    shutil.rmtree(second)
+    shards.json("restore", wrong, "--group", "2")
+    ran = shards.run("restore", right, "--group", "2")
+    assert (ran.code, f"rename {second}/cluster.json" in ran.err) == (6, True), ran
+    (second / "cluster.json").rename(second / "wrong.json")
+    shards.json("restore", right, "--group", "2")
+    start(Path(store.location))
     store.check()
 
 

@@ -166,7 +166,10 @@ def test_wrong_folder_is_named_with_its_remedy(
     problem = folder_problem(store, part)
     assert problem.startswith(f"The folder of {NAMES[part]}, {disks.path(part)}, {fault}: ")
     verb = "rebuild-controller" if part == CONTROLLER else f"restore FILE --group {part}"
-    assert f"`engine shards {verb} --dir {store}`" in problem
+    assert (f"`engine shards {verb} --dir {store}`" in problem) == (damage is not Disks.swap)
+    if damage is Disks.swap:
+        move = f"of {NAMES[part]} from {disks.path((part + 1) % 3)} to {disks.path(part)}"
+        assert move in problem.partition(": move back the files")[2]
     assert folder_problem(store, (part + 2) % 3) == ""
     assert locate_part(str(disks.path(part))) == (store, part)
 
@@ -221,7 +224,9 @@ def test_missing_folders_of_all_other_parts_are_named(disks: Disks, commands: Co
 def test_swapped_folders_of_release_0_2_are_refused(disks: Disks, commands: Commands) -> None:
     disks.forget_part_list()
     disks.swap(2)
-    assert "has the data of group 2" in commands.run("up", "--detach").err
+    assert "has the data of group 2: move back" in commands.run("up", "--detach").err
+    ran = commands.run("rebuild-controller", "--without", "2")
+    assert (ran.code, "move back the files of the shard controller" in ran.err) == (6, True), ran
     assert running_parts(disks) == [1]
 
 
