@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from argparse import ArgumentTypeError, Namespace
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed
@@ -113,20 +112,9 @@ def _describe(status: Status) -> str:
     return quota_suffix(status).removeprefix(", quota ") or "unknown: it runs an older release"
 
 
-def group_leaders(store: Deployment, groups: Iterable[int]) -> dict[int, Status | None]:
-    """Return the status of each group's leader; None if there is none."""
-    from engine.kv.admin.cluster_control import current_leader
-
-    leaders = {}
-    for group in groups:
-        statuses = {} if store.known_problem(group) else store.admin(group).statuses()
-        leaders[group] = statuses.get(current_leader(statuses))
-    return leaders
-
-
 def _print_groups(flags: Namespace, store: Deployment) -> int:
     """Print the quota of each group, and return the exit code."""
-    leaders = group_leaders(store, store.group_numbers())
+    leaders = {group: store.leader_status(group) for group in store.group_numbers()}
     missing = ", ".join([str(group) for group, status in leaders.items() if status is None])
     error = ConnectionFailed(f"No leader in group {missing}.") if missing else None
     if flags.json:

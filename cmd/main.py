@@ -200,9 +200,9 @@ def print_error(error: EngineError, as_json: bool) -> None:
         except OSError:
             pass  # the reader closed the pipe, or the disk is full: print to stderr instead
     try:
-        if detail:
-            print(detail.rstrip("\n"), file=sys.stderr)
-        print(f"engine: {sentence}", file=sys.stderr)
+        lines = [detail.rstrip("\n")] if detail else []
+        # One write, since the replicas of a host share their stderr.
+        print("\n".join([*lines, f"engine: {sentence}\n"]), end="", file=sys.stderr)
     except OSError:
         pass  # stderr is on a full disk, or was closed: only the exit code remains
 
@@ -213,11 +213,9 @@ def report_bug(error: BaseException, as_json: bool) -> int:
 
     from engine import __version__
 
-    traceback.print_exception(error)
-    print(
-        f"engine: this is a bug in engine {__version__}; please report it with the lines above.",
-        file=sys.stderr,
-    )
+    text = "".join(traceback.format_exception(error))
+    request = f"this is a bug in engine {__version__}; please report it with the lines above."
+    print(f"{text}engine: {request}\n", end="", file=sys.stderr)
     if as_json:
         from engine_cmd.flags import print_json
 

@@ -50,7 +50,7 @@ def join(argv: list[str]) -> int:
         if group not in store.group_numbers():
             raise UsageError(f"There is no group {group}: `engine shards join` creates one.")
         try:
-            store.prepare_group(group)
+            store.prepare_group(group, flags.timeout)
         except ConnectionFailed as error:
             raise ConnectionFailed(f"Group {group} has not joined. {error}") from None
     endpoints = {group: store.endpoints(group) for group in groups}
@@ -123,18 +123,29 @@ def cancel(argv: list[str]) -> int:
     parser = store_parser("cancel", description)
     parser.add_argument("shard", metavar="SHARD", nargs="?", type=int, help="default: all")
     flags = parser.parse_args(argv)
+    from engine.shards.operations import unreachable_sources
     from engine.shards.shard_map import format_shards
 
-    with open_store(flags).connect_controller() as controller:
+    store = open_store(flags)
+    with store.connect_controller() as controller:
+        if flags.shard is not None and (blocked := unreachable_sources(store, [flags.shard])):
+            raise ConnectionFailed(blocked)
         configuration, stay, handed_over = controller.call_off(flags.shard)
     lines = [f"shard {shard}: stays with group {group}" for shard, group in stay.items()]
     if handed_over:
         lines.append(f"{format_shards(handed_over)}: handed over already, so the move goes on")
     cancelled = [{"shard": shard, "group": group} for shard, group in stay.items()]
-    result = {"configuration": configuration.number, "cancelled": cancelled}
-    text = "\n".join(lines) or "no move can be called off"
-    print_result(flags, {**result, "handed_over": handed_over}, text)
-    return 0
+    result: dict[str, Any] = {"configuration": configuration.number, "cancelled": cancelled}
+    result["handed_over"] = handed_over
+    others = set(range(len(configuration.owners))) - {*stay, *handed_over}
+    if flags.shard is not None or not (blocked := unreachable_sources(store, others)):
+        print_result(flags, result, "\n".join(lines) or "no move can be called off")
+        return 0
+    error = ConnectionFailed(blocked)
+    print_result(flags, result | error_json([error], error.exit_code), "\n".join(lines))
+    if not flags.json:
+        raise error
+    return error.exit_code
 
 
 def remove(argv: list[str]) -> int:

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed
 from engine_cmd.flags import print_json
-from engine_cmd.kv_quota import group_leaders, quota_json, quota_suffix
+from engine_cmd.kv_quota import quota_json, quota_suffix
 from engine_cmd.shards_flags import error_json, open_store, store_parser, wait_flags
 
 if TYPE_CHECKING:
     from engine.replica.client_messages import Status
-    from engine.shards.overview import Overview
+    from engine.shards.overview import GroupFault, Overview
 
 DESCRIPTION = """\
 Show the owner, the size and the state of each shard. The exit code is 4 if a group that the store
@@ -35,26 +35,30 @@ def status(argv: list[str]) -> int:
     overview = survey(store)
     problems = overview.problems()
     code = ConnectionFailed.exit_code if problems else 0
-    leaders = group_leaders(store, [group for group, answer in overview.groups.items() if answer])
+    leaders = {n: store.leader_status(n) for n, answer in overview.groups.items() if answer}
     leading = {group: leader for group, leader in leaders.items() if leader is not None}
+    stuck = {n: moves for n in leading if (moves := overview.stuck_moves(n, leading[n]))}
     if flags.json:
-        print_json(_status_json(overview, leading) | error_json(problems, code))
+        print_json(_status_json(overview, leading, stuck) | error_json(problems, code))
         return code
-    _print_status(overview, leading)
+    _print_status(overview, leading, {shard for one in stuck.values() for shard in one.shards})
     sys.stdout.flush()
-    for problem in problems:
+    for problem in [*[one.reason for one in stuck.values()], *problems]:
         log_line(problem)
     return code
 
 
-def _status_json(overview: Overview, leaders: dict[int, Status]) -> dict[str, Any]:
+def _status_json(
+    overview: Overview, leaders: dict[int, Status], stuck: dict[int, GroupFault]
+) -> dict[str, Any]:
     groups = [
         {
             "group": group,
             "answers": answer is not None,
             "member": group in overview.configuration.groups,
             "quota": quota_json(leaders[group]) if group in leaders else None,
-            "problem": overview.reasons.get(group),
+            "problem": stuck[group].reason if group in stuck else overview.reasons.get(group),
+            "shards_stuck": stuck[group].shards if group in stuck else (),
             "shards_down": overview.faults[group].shards if group in overview.faults else (),
         }
         for group, answer in overview.groups.items()
@@ -67,7 +71,7 @@ def _status_json(overview: Overview, leaders: dict[int, Status]) -> dict[str, An
     }
 
 
-def _print_status(overview: Overview, leaders: dict[int, Status]) -> None:
+def _print_status(overview: Overview, leaders: dict[int, Status], stuck: set[int]) -> None:
     from engine.shards.shard_map import format_shards
 
     configuration, places = overview.configuration, overview.places
@@ -96,6 +100,7 @@ def _print_status(overview: Overview, leaders: dict[int, Status]) -> None:
         size_text = "" if place.bytes is None else f"{place.bytes:,}"
         is_moving = place.state == "moving" and place.holder not in (0, place.owner)
         state = f"moving from group {place.holder}" if is_moving else place.state
+        state += f", stuck: group {place.owner} has no room" if place.shard in stuck else ""
         print(
             f"{place.shard:>5}  {f'{first}-{last}':<11}  {place.owner:>5}  {key_count:>10}  "
             f"{size_text:>13}  {state}"

@@ -377,3 +377,13 @@ def test_doctor_reports_too_long_tmpdir(tmp_path: Any) -> None:
     assert (ran.code, found["ok"]) == (1, False)
     assert found["checks"]["sockets"]["state"] == "FAIL"
     assert "TMPDIR" in found["checks"]["sockets"]["hint"]
+
+
+def test_error_is_printed_in_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the lines of replicas that fail together run into each other."""
+    writes: list[str] = []
+    monkeypatch.setattr(sys, "stderr", types.SimpleNamespace(write=writes.append))
+    program.print_error(errors.RefusedError("No."), as_json=False)
+    program.report_bug(ValueError("bug"), as_json=False)
+    error, bug = filter(None, writes)
+    assert (error, bug.endswith("the lines above.\n")) == ("engine: No.\n", True)

@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from engine.record import Record
 
 WARNING_PERCENT = 80
+MOVE_PERCENT = 90
+"""Use of the quota up to which shards are copied to a group; the rest is left for writes."""
 UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 

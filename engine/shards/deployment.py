@@ -11,10 +11,12 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
 from engine.errors import ConnectionFailed, EngineError
+from engine.kv.admin.cluster_control import current_leader
 from engine.kv.admin.endpoints import ClusterEndpoints
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.kv.store_parts import CONTROLLER as CONTROLLER
 from engine.kv.store_parts import part_name as part_name
+from engine.replica.client_messages import Status
 from engine.shards.controller import ShardController
 from engine.shards.group_client import GroupClient
 from engine.shards.group_reports import GroupReport, ask_groups
@@ -48,9 +50,10 @@ class Deployment(ABC):
         """Return the endpoints of a part for clients and for peers. Raises like `admin`."""
 
     @abstractmethod
-    def prepare_group(self, group: int) -> None:
+    def prepare_group(self, group: int, timeout: float | None) -> None:
         """Make the running replicas of a new group a group of this store, so that it can join. Does
-        nothing if they are one already. Raises EngineError."""
+        nothing if they are one already. Replicas that may be starting get `timeout` seconds. Raises
+        EngineError."""
 
     @abstractmethod
     def remove_group(self, group: int) -> str:
@@ -64,6 +67,10 @@ class Deployment(ABC):
         """Return a sentence with the reason why a part cannot answer and the remedy, if that is
         known without a request; otherwise ""."""
         return ""
+
+    def advice(self, part: int) -> str:
+        """Return a sentence about what to do if a part does not answer."""
+        return "Start its replicas."
 
     def connect_controller(self, timeout: float | None = 10.0) -> ShardController:
         """Return a client of the shard controller. Raises ConnectionFailed if it is known to be
@@ -105,6 +112,12 @@ class Deployment(ABC):
         asked = {n: self.endpoints(n).clients for n in numbers if not self.known_problem(n)}
         reports = ask_groups(asked, timeout=ANSWER_SECONDS, **self.connection_options)
         return {group: reports.get(group) for group in numbers}
+
+    def leader_status(self, group: int) -> Status | None:
+        """Return the status of a group's leader; None if there is none. Raises EngineError without
+        the admin key."""
+        statuses = {} if self.known_problem(group) else self.admin(group).statuses()
+        return statuses.get(current_leader(statuses))
 
     def adopted_configuration(self) -> ShardConfiguration | None:
         """Return the newest configuration that a group follows; None if no group answers."""

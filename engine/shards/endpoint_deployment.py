@@ -63,7 +63,7 @@ class EndpointDeployment(Deployment):
             raise NotFoundError(f"The store at {self.location} has no group {part}.")
         return self._parts[part]
 
-    def prepare_group(self, group: int) -> None:
+    def prepare_group(self, group: int, timeout: float | None) -> None:
         """Do nothing: only groups that have joined before are known."""
 
     def remove_group(self, group: int) -> str:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from engine.errors import RefusedError
+from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.admin.endpoints import ClusterEndpoints, file_endpoints
 from engine.kv.cluster_file import ClusterFile, HostAddress
 from engine.kv.hosts.folders import new_group, update_cluster
@@ -13,9 +14,6 @@ from engine.kv.sharding import GroupEndpoints
 from engine.kv.store_parts import CONTROLLER
 from engine.shards.deployment import Deployment
 from engine.shards.group_client import enable_sharding
-
-LEADER_SECONDS = 30.0
-"""Time in which a new group must have a leader: its replicas may be starting."""
 
 
 class HostDeployment(Deployment):
@@ -49,11 +47,26 @@ class HostDeployment(Deployment):
         with new_group(self.file, group, addresses) as self.file:
             return group
 
-    def prepare_group(self, group: int) -> None:
-        with self.connect_controller() as controller:
+    def prepare_group(self, group: int, timeout: float | None) -> None:
+        with self.connect_controller(timeout) as controller:
             count = len(controller.query().owners)
-        admin = self.admin(group).with_timeout(LEADER_SECONDS)
+        admin = self.admin(group).with_timeout(timeout)
+        try:
+            admin.wait_for_leader()
+        except ConnectionFailed:
+            raise ConnectionFailed(f"It has no leader. {self._start_advice(group)}.") from None
         enable_sharding(admin, group, count, self.endpoints(CONTROLLER).peers)
+
+    def advice(self, part: int) -> str:
+        verb = "rebuild-controller" if part == CONTROLLER else f"restore FILE --group {part}"
+        return (
+            f"{self._start_advice(part)}; if the data is lost, run `engine shards {verb} --cluster "
+            f"{shlex.quote(self.location)}`."
+        )
+
+    def _start_advice(self, part: int) -> str:
+        replicas = [f"replica {one.id} at {one.address}" for one in self.file.replicas_of(part)]
+        return f"Start {', '.join(replicas)} with `engine shards serve`"
 
     def remove_group(self, group: int) -> str:
         ids = ", ".join(str(replica.id) for replica in self.file.replicas_of(group))

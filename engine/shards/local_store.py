@@ -86,7 +86,7 @@ class LocalDeployment(Deployment):
             f"--dir {self.location}`."
         )
 
-    def prepare_group(self, group: int) -> None:
+    def prepare_group(self, group: int, timeout: float | None) -> None:
         if list_parts(self.location)[group].state in (NEW, JOINING):
             if problem := self.known_problem(group):
                 raise ConnectionFailed(problem)

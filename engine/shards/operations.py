@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import select
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from time import monotonic
 
-from engine.errors import ConnectionFailed, NotFoundError, RefusedError
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv.admin.endpoints import ELECTION_SECONDS
 from engine.kv.sharding import NO_GROUP, ShardConfiguration
 from engine.shards.deployment import Deployment
 from engine.shards.overview import Overview, group_problems, survey
 from engine.shards.registry import Registry
-from engine.shards.shard_map import SERVING, ShardPlace, format_shards
+from engine.shards.shard_map import SERVING, UNREACHABLE, ShardPlace, format_shards
 
 POLL_MS = 100
 PROGRESS_SECONDS = 2.0
@@ -46,6 +47,24 @@ def check_groups(
     if failing := [problems[group] for group in problems if group in targets]:
         raise ConnectionFailed(f"{' '.join(failing)} Nothing was changed.")
     return [f"{problem} Its shards move once it is back." for problem in problems.values()]
+
+
+def unreachable_sources(store: Deployment, shards: Collection[int]) -> str:
+    """Return a sentence about the groups that may hold these shards for another owner and do not
+    answer, so that the moves cannot be called off; "" if there are none."""
+    overview = survey(store)
+    sources: dict[int, set[int]] = {}
+    for place in overview.places:
+        if place.state == UNREACHABLE and place.shard in shards:
+            likely = {n for n, fault in overview.faults.items() if place.shard in fault.shards}
+            if groups := likely - {place.owner} or overview.faults.keys() - {place.owner}:
+                sources[place.shard] = groups
+    if not sources:
+        return ""
+    failing = sorted(set().union(*sources.values()))
+    names = " and ".join(f"group {group}" for group in failing)
+    reasons = " ".join(overview.reasons[group] for group in failing)
+    return f"To call off a move of {format_shards(sources)}, {names} must answer first. {reasons}"
 
 
 def remove_group(store: Deployment, group: int) -> str:
@@ -93,9 +112,12 @@ def follow_moves(
     groups have deleted them. `report` receives lines about the progress.
 
     Raises ConnectionFailed if a group or the controller that a move needs fails for `timeout`
-    seconds, and RefusedError if a shard is assigned to another group meanwhile.
+    seconds, and RefusedError if a target has no room for as long, or a shard is assigned to another
+    group meanwhile.
     """
     last_line, line_at, working_at, total = "", 0.0, monotonic(), len(targets or ())
+    last_copied: dict[int, int | None] = {}
+    copied_at, last_stuck = working_at, ""
     while True:
         overview, now = survey(store), monotonic()
         pending = _unsettled(overview, targets)
@@ -114,7 +136,27 @@ def follow_moves(
                 f"{obstacle} Until then, the move of {shards} waits; `engine shards cancel` calls "
                 "it off."
             )
+        if (copied := {place.shard: place.copied for place in pending}) != last_copied:
+            last_copied, copied_at = copied, now
+        elif now > copied_at + (timeout or PROGRESS_SECONDS):
+            stuck = _lack_of_room(store, overview, pending)
+            if stuck and timeout is not None:
+                raise RefusedError(stuck)
+            if stuck and not last_stuck:
+                report(stuck)
+            copied_at, last_stuck = monotonic(), stuck
         select.poll().poll(POLL_MS)
+
+
+def _lack_of_room(store: Deployment, overview: Overview, pending: list[ShardPlace]) -> str:
+    """Return a sentence about a target that has no room for these shards; "" if there is none."""
+    shards = {place.shard for place in pending}
+    for group in sorted({place.owner for place in pending} - overview.reasons.keys()):
+        with suppress(EngineError):  # only the admin key can read the quota
+            stuck = overview.stuck_moves(group, store.leader_status(group))
+            if stuck and shards.intersection(stuck.shards):
+                return stuck.reason
+    return ""
 
 
 def _unsettled(overview: Overview, targets: Mapping[int, int] | None) -> list[ShardPlace]:

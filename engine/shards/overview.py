@@ -5,17 +5,26 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from engine.errors import ConnectionFailed, EngineError
+from engine.kv.quota import MOVE_PERCENT, quota_of
 from engine.kv.sharding import ShardConfiguration
 from engine.record import Record
+from engine.replica.client_messages import Status
 from engine.shards.deployment import ANSWER_SECONDS, CONTROLLER, Deployment
 from engine.shards.group_reports import GroupReport
 from engine.shards.messages import GroupShards
 from engine.shards.registry import Registry
-from engine.shards.shard_map import UNREACHABLE, ShardPlace, format_shards, locate_shards
+from engine.shards.shard_map import (
+    MOVING,
+    SERVING,
+    UNREACHABLE,
+    ShardPlace,
+    format_shards,
+    locate_shards,
+)
 
 
 class GroupFault(Record):
-    """Failure of a group that the store needs: a sentence, and the shards that are down with it."""
+    """Failure of a group that the store needs: a sentence, and the shards that it affects."""
 
     reason: str
     shards: tuple[int, ...]
@@ -41,7 +50,30 @@ class Overview(Record):
         for group, (reason, shards) in self.faults.items():
             down = f" Down with group {group}: {format_shards(shards)}." if shards else ""
             found.append(reason + down)
+        if self.controller_problem and self.faults:
+            without = " ".join(f"--without {group}" for group in self.faults)
+            found.append(
+                "If the data of the controller and of a group is lost, run `engine shards "
+                f"rebuild-controller {without}` first, then `engine shards restore FILE --group N`."
+            )
         return found
+
+    def stuck_moves(self, group: int, leader: Status | None) -> GroupFault | None:
+        """Return the shards that wait for room in a group, given the status of its leader. A shard
+        that was handed over arrives in any case."""
+        figures = quota_of(dict(leader.figures)) if leader else None
+        if figures is None or figures.percent < MOVE_PERCENT:
+            return None
+        answers = filter(None, self.groups.values())
+        served = {one.shard for answer in answers for one in answer.shards if one.state == SERVING}
+        coming = [one.shard for one in self.places if (one.owner, one.state) == (group, MOVING)]
+        shards = tuple(sorted(served.intersection(coming)))
+        reason = (
+            f"The move of {format_shards(shards)} is stuck, since group {group} uses "
+            f"{figures.describe()} and takes shards only below {MOVE_PERCENT} % of its quota: "
+            "delete keys, raise it with `engine kv quota`, or run `engine shards cancel`."
+        )
+        return GroupFault(reason, shards) if shards else None
 
 
 def survey(store: Deployment) -> Overview:
@@ -51,8 +83,8 @@ def survey(store: Deployment) -> Overview:
     if configuration is None:
         adopted = [one.configuration for one in reports.values() if one and one.configuration]
         if not adopted:
-            known = [controller_problem, *map(store.known_problem, reports)]
-            raise ConnectionFailed(" ".join(dict.fromkeys(filter(None, known))))
+            known = [controller_problem, *group_problems(store, reports, None).values()]
+            raise ConnectionFailed(" ".join(dict.fromkeys(known)))
         configuration = max(adopted, key=lambda one: one.number)
     reports = dict(sorted((dict.fromkeys(configuration.groups) | reports).items()))
     reasons = group_problems(store, reports, registry)
@@ -79,7 +111,8 @@ def _ask_controller(store: Deployment) -> tuple[ShardConfiguration | None, Regis
         with store.connect_controller(ANSWER_SECONDS) as controller:
             configuration, registry = controller.query(), controller.registry()
     except EngineError as error:
-        return None, None, f"The shard controller does not answer: {error}"
+        advice = f" {store.advice(CONTROLLER)}" if isinstance(error, ConnectionFailed) else ""
+        return None, None, f"The shard controller does not answer: {error}{advice}"
     conflict = registry.conflict if registry else ""
     return configuration, registry, conflict and f"The groups cannot be changed, since {conflict}."
 
@@ -91,7 +124,7 @@ def group_problems(
     found = {}
     for group, report in reports.items():
         if report is None:
-            silence = f"No replica of group {group} answers: start them."
+            silence = f"No replica of group {group} answers. {store.advice(group)}"
             found[group] = store.known_problem(group) or silence
         elif report.refusal:
             found[group] = refusal_text(group, report)

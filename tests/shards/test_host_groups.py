@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from shards.memory_groups import keys_of
 from shards.running_hosts import SHARDS, TIMEOUT, ShardedHosts, free_host
-from support import engine, eventually
+from support import engine, eventually, scaled_timeout
 
 from engine.errors import ConnectionFailed
 
@@ -91,6 +91,11 @@ def test_group_starts_and_serves_alone(hosts: ShardedHosts) -> None:
             assert store.get(KEYS[-1]).value == b"first"
     with hosts.client(timeout=0.5) as store, pytest.raises(ConnectionFailed):
         store.get(KEYS[0])
+    controller, group, both = hosts.run("shards", "status").err.splitlines()
+    assert "rebuild-controller --without 1` first, then `engine shards restore" in both
+    for line, number, verb in ((controller, 3, "rebuild-controller"), (group, 1, "restore FILE")):
+        assert f"Start replica {number} at {hosts.file.replica(number).address} " in line
+        assert f"`engine shards {verb} " in line
     hosts.start(1, 3)
     hosts.wait_until_complete()
 
@@ -112,13 +117,18 @@ def test_data_of_another_store_is_refused(hosts: ShardedHosts, tmp_path: Path) -
 
 
 def test_group_joins_leaves_and_is_removed(hosts: ShardedHosts) -> None:
-    ran = hosts.run("shards", "join", "--hosts", free_host())
+    ran = hosts.run("shards", "join", "--hosts", address := free_host())
     assert "Start replica 4 of group 3" in ran.out
     assert "`engine shards join 3 --cluster" in ran.out
     assert hosts.run("kv", "status").code == 0
+    ran = hosts.run("shards", "join", "3", "--timeout", str(scaled_timeout(1)))
+    assert ran.code == 4
+    assert f"Group 3 has not joined. It has no leader. Start replica 4 at {address} " in ran.err
+    ran = engine("shards", "status", "--cluster", f"{hosts.folder}/client")
+    assert "the folder that `engine shards init` has created" in ran.err
     hosts.copy_cluster_file()
     hosts.start_copies(4)
-    assert hosts.json("shards", "join", "3", "--wait")["moves"]
+    assert hosts.json("shards", "join", "3", "--wait", "--timeout", str(TIMEOUT))["moves"]
     assert holders(hosts) == {1, 2, 3}
     assert_copy_is_refused(hosts, 4, "group 3")
     assert_has_all_keys(hosts)

@@ -104,12 +104,37 @@ def test_move_to_a_group_that_has_stopped_is_called_off(commands: Commands) -> N
     check_keys(folder, 2)
 
 
+def test_move_to_a_full_group_is_reported_as_stuck(commands: Commands) -> None:
+    """A shard that fits into one part arrives nevertheless."""
+    large = [b"{%s}%d" % (KEYS[2], number) for number in range(6)]
+    with Store(commands.folder, timeout=scaled_timeout(30)) as client:
+        for key in large:
+            client.put(key, bytes(100_000))
+        assert engine("kv", "quota", "1", "--cluster", commands.folder).code == 0
+        commands.json("move", "3", "1", *WAIT)
+        ran = commands.run("leave", "2", "--wait", "--timeout", str(scaled_timeout(1)))
+        status = commands.run("status")
+        for one, code in ((ran, 6), (status, 0)):
+            assert one.code == code, one
+            assert "The move of shard 2 is stuck, since group 1 uses " in one.err
+        assert "moving from group 2, stuck: group 1 has no room\n" in status.out
+        assert [one["shards_stuck"] for one in commands.json("status")["groups"]] == [[2], []]
+        commands.json("cancel")
+        assert engine("kv", "quota", "default", "--cluster", commands.folder).code == 0
+        for key in large:
+            client.delete(key)
+
+
 def test_group_that_is_down_with_shards_is_not_removed(commands: Commands) -> None:
     stop_cluster(group_folder(commands.folder, 2))
     ran = commands.run("leave", "2", "--wait", "--timeout", "0.5", "--json")
     assert "Its shards move once it is back." in ran.err
     assert (ran.code, len(json.loads(ran.out)["moves"])) == (4, 2)
     assert "group 2: down, with shards 2-3; has left\n" in commands.run("status").out
+    for words in (["cancel"], ["cancel", "2"]):
+        ran = commands.run(*words)
+        assert (ran.code, ran.out) == (4, "")
+        assert "group 2 must answer first. Group 2 in " in ran.err
     ran = commands.run("remove", "2")
     assert (ran.code in (4, 6), "shards 2-3" in ran.err) == (True, True)
     commands.json("up", "--detach")

@@ -106,9 +106,10 @@ class ClusterEndpoints(Record):
 
         keys, role = os.path.split(self.connection_options["token"])
         if role in APPLICATION_ROLES:
+            command = "shards" if self.file.is_sharded else "kv"
             return RefusedError(
                 f"{keys} has the key of a {role}, but this command needs the folder with the admin "
-                "key: give --cluster the folder that `engine kv init` has created."
+                f"key: give --cluster the folder that `engine {command} init` has created."
             )
         return error
 

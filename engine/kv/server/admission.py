@@ -18,7 +18,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
-from engine.kv.quota import WARNING_PERCENT, QuotaFigures, format_size
+from engine.kv.quota import MOVE_PERCENT, WARNING_PERCENT, QuotaFigures, format_size
 from engine.kv.server.memory_watch import DATA_SHARE, MemoryReport, MemoryWatch
 from engine.kv.sharding import UNSHARDED, number_for
 from engine.kv.state.limits import LIMITS_MAX, Limits, by_position
@@ -43,8 +43,6 @@ CREDIT_SHARDS = 16
 CHECK_INTERVAL: Nanos = SECOND // 10
 CHECK_SHARDS = 256
 """Number of shards for which the interval of the checks grows by `CHECK_INTERVAL`."""
-MOVE_PERCENT = 90
-"""Use of the quota up to which shards are copied to this group; the rest is left for writes."""
 RELIEF_PERCENT = 75
 """Use of the quota below which a warning ends."""
 _NO_SPACE = msgpack.packb((commands.TOO_LARGE, "space"))

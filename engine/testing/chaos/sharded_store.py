@@ -130,7 +130,9 @@ class ShardedStore(Deployment, Closeable):
         clients = tuple(map(group.client_address, group.names))
         return GroupEndpoints(clients, tuple(map(group.cluster.address, group.names)))
 
-    def prepare_group(self, group: int, *, holds_all: bool = False) -> None:
+    def prepare_group(
+        self, group: int, timeout: float | None = None, *, holds_all: bool = False
+    ) -> None:
         controllers = self.endpoints(CONTROLLER).peers
         self._retry(
             lambda: enable_sharding(
