@@ -388,8 +388,9 @@ class RaftServer(Server):
         return self.applied_index > 0 and 0 < self.limits.snapshot_idle <= now - self._idle_since
 
     def snapshot_now(self) -> bool:
-        """Start a snapshot now; return False if one is in progress or there is no space."""
-        if self._chunks is not None:
+        """Start a snapshot now; return False if one is in progress, if there is no space, or
+        while one from the leader is read: the log no longer has the last applied entry then."""
+        if self._chunks is not None or self.applier.awaits_snapshot:
             return False
         self._begin_snapshot(pause=0)
         return self._chunks is not None

@@ -16,7 +16,7 @@ from engine.kv.messages import CLIENT_REQUEST
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.sessions import SessionTable
 from engine.kv.state.state_machine import KvStateMachine
-from engine.raft.messages import AppendEntries, AppendReply
+from engine.raft.messages import AppendEntries, AppendReply, FinishSnapshot
 from engine.raft.node import Raft
 from engine.raft.read_probes import FIRST_ROUND
 from engine.raft.validation import MESSAGES
@@ -24,7 +24,7 @@ from engine.replica.apply_loop import ReadSnapshot
 from engine.replica.client_messages import Reconfigure, RequestTransfer
 from engine.replica.replica_server import ReplicaServer
 from engine.replica.server import RaftServer, ServerLimits
-from engine.sansio import Event, Link, Nanos, ReadState, Received, RequestBatch, Send
+from engine.sansio import Event, Job, Link, Nanos, ReadState, Received, RequestBatch, Send
 from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore
 from engine.testing.simulations.kv.invariants import StoreInvariantChecker
@@ -187,6 +187,14 @@ class KvNode(SimulatedNode):
                 super().send((send,))
             else:
                 self.cluster.send(self, *send)
+
+    def start(self, job: Job) -> None:
+        """Start a job. Sometimes an operator requests a snapshot just before one from the leader
+        replaces the state."""
+        super().start(job)
+        is_installing = type(job.work) in (FinishSnapshot, ReadSnapshot)
+        if is_installing and self.server.applied_index and self.cluster.queue.chance(0.5):
+            self.cluster.counters["snapshots overtaken"] += self.server.snapshot_now()
 
     def on_snapshot_loaded(self, previous: int, index: int) -> None:
         """Check a snapshot that was installed, or found at startup."""
