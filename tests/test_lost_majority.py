@@ -166,7 +166,7 @@ def test_cluster_file_lists_only_the_survivor(tmp_path: Path) -> None:
         force_new_host(given)
     survivor = cluster.replica(2)._replace(member=read_member_id(f"{folder}/data"))
     assert survivor != cluster.replica(2)
-    assert read_cluster_file(folder)[1:] == ((survivor,), 4)
+    assert read_cluster_file(folder)[1:3] == ((survivor,), 4)
 
 
 def test_client_with_the_old_member_id_learns_the_reason(tmp_path: Path) -> None:

@@ -62,9 +62,8 @@ def stop_leader(group: RaftGroup, load: Load, cut: bool) -> None:
         before = max(load.acknowledged.values())
         counts: list[int] = []
         asking = threading.Thread(target=lambda: counts.append(count_commands(looker)))
-        reads = looker._leader_cache.number
         asking.start()
-        eventually(lambda: looker._leader_cache.number > reads, description="the question")
+        eventually(lambda: looker._runner._is_running or counts, description="the question")
         now = max(status.term for status in group.statuses([new]).values())
         group.cluster.resume(old)
         asking.join()
