@@ -215,6 +215,11 @@ class Ready(Record):
     """Results of the operations that the server itself requested from its core."""
 
 
+def only_sends(sends: tuple[Send, ...], wake_at: Nanos | None) -> Ready:
+    """Return `Ready(sends=sends, wake_at=wake_at)`, several times faster."""
+    return Ready((), sends, (), (), wake_at, (), (), ())
+
+
 class Core(Protocol):
     """Protocol logic without I/O; `ready` returns pending actions, `check` asserts invariants."""
 

@@ -179,11 +179,8 @@ class ReplicaServer(RaftServer):
         if sends:
             self.environment.send(sends)
 
-    def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
-        membership = self.raft.membership
-        if len(membership.links) != len(membership.all_voters):
-            sends = self.request_handler.filter_learner_sends(sends)
-        return RaftServer.attach_payloads(self, sends)
+    def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
+        return self.request_handler.filter_learner_sends(sends)
 
     def reserve_level(self, level: int) -> None:
         """Keep releases that do not know a format level from opening the data, if the disk has

@@ -287,6 +287,8 @@ class RaftServer(Server):
 
     def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
         self.log.write_watermark()  # must precede messages that depend on the last sync
+        if self.core.membership.has_learners:
+            sends = self.filter_learner_sends(sends)
         attached = []
         for send in sends:
             link, message = send
@@ -300,6 +302,10 @@ class RaftServer(Server):
                 send = Send(link, chunk._replace(data=data))
             attached.append(send)
         return attached
+
+    def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
+        """Return the messages that may be sent while the group has learners."""
+        return sends
 
     def log_entries(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return a range of log entries; empty if `last` is before `first`."""

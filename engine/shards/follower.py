@@ -43,6 +43,7 @@ class ControllerFollower:
         self.refusal = ""
         """Reason why the controller has not admitted the group at its last answer."""
         self._turn = 0
+        self._checksum = state.configuration, configuration_checksum(state.configuration)
 
     @property
     def controllers(self) -> tuple[str, ...]:
@@ -72,6 +73,8 @@ class ControllerFollower:
 
     def _request(self) -> GetAdmission:
         state = self._state
+        if self._checksum[0] is not state.configuration:
+            self._checksum = state.configuration, configuration_checksum(state.configuration)
         return GetAdmission(
             state.group,
             state.identity,
@@ -79,7 +82,7 @@ class ControllerFollower:
             EMPTY if state.is_empty else MEMBER,
             state.shard_count,
             state.configuration.number,
-            configuration_checksum(state.configuration),
+            self._checksum[1],
         )
 
     def on_message(self, message: Admission | Configuration) -> None:

@@ -195,7 +195,7 @@ class GroupState:
 
     def next_deadline(self) -> Nanos | None:
         """Return the time at which the next lease ends: see `KvStateMachine.next_deadline`."""
-        return min(self._deadlines.values(), default=None)
+        return min(self._deadlines.values()) if self._deadlines else None
 
     # --- moves ------------------------------------------------------------------------------------
 

@@ -434,7 +434,8 @@ class ShardRequestHandler(ControllerRequestHandler):
         return events
 
     def _move_shards(self, state: GroupState, now: Nanos) -> Iterable[Any]:
-        raft, may_move = self.replica.raft, self._is_leader and not state.is_retired
+        raft = self.replica.raft
+        may_move = raft.leader == raft.node_id and not state.is_retired
         if not may_move or (self._mover is not None and self._mover_term != raft.term):
             self._stop_mover()
         if not may_move or self.replica.has_backlog:
@@ -449,7 +450,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         proposed = self._mover.step(now)
         if now >= self._old_locks.due_at:
             proposed += self._old_locks.step(now)
-        return [self._propose_command(command) for command in proposed]
+        return map(self._propose_command, proposed)
 
     def _stop_mover(self) -> None:
         if self._mover is not None:

@@ -41,6 +41,7 @@ from engine.sansio import (
     Ready,
     Received,
     Send,
+    only_sends,
     peer,
 )
 
@@ -319,7 +320,7 @@ class ClientCore:
         sends, self._sends = self._sends, []
         self._next_wakeup = self._next_deadline()
         wake_at = None if self._next_wakeup == NEVER else self._next_wakeup
-        return Ready(sends=tuple(sends), wake_at=wake_at)
+        return only_sends(tuple(sends), wake_at)
 
     def _serve_watches(self) -> None:
         """Send the status checks and the watches that are due."""
@@ -408,6 +409,8 @@ class ClientCore:
         """Return whether two requests may be sent in the same frame."""
         if first.own_frame or second.own_frame:
             return False
+        if first.timeouts == second.timeouts:
+            return True
         return self._retry_timeout(first) == self._retry_timeout(second)
 
     def _pack_request(self, request: PendingRequest) -> bytes:

@@ -158,11 +158,11 @@ def _decode_success(answer: tuple[Any, ...], attempts: int) -> bool:
 
 
 def _write(command: commands.Command, decode: Decode) -> PreparedRequest:
-    return PreparedRequest(WRITE, command, True, decode)
+    return PreparedRequest(WRITE, command, True, decode, None)
 
 
 def _read(command: commands.Command, decode: Decode, *, local: bool = False) -> PreparedRequest:
-    return PreparedRequest(LOCAL if local else READ, command, False, decode)
+    return PreparedRequest(LOCAL if local else READ, command, False, decode, None)
 
 
 def put(key: Text, value: Text, lease: int = 0) -> PreparedRequest:

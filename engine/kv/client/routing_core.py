@@ -60,6 +60,7 @@ from engine.sansio import (
     Received,
     Send,
     earliest,
+    only_sends,
 )
 
 BEFORE_SHARDING = "The write may have been carried out before the store was sharded."
@@ -430,7 +431,7 @@ class RoutingCore:
             for frame in message.frames:
                 frames.setdefault(shard_of_frame(frame), []).append(frame)
             for shard, part in frames.items():
-                response = message._replace(frames=tuple(part))
+                response = ClientResponse(message.sender, tuple(part))
                 routed.setdefault(shard, []).append(Received(link, response))
         elif kind in (Rejected, WrongShard):
             numbers: dict[int, list[int]] = {}
@@ -501,7 +502,7 @@ class RoutingCore:
         wake_at = self.now if self._touched else min(self._wake_at.values(), default=None)
         if len(touched) > 1:
             sends = _combine_requests(sends)
-        return Ready(sends=self._after_directory(sends), wake_at=wake_at)
+        return only_sends(self._after_directory(sends), wake_at)
 
     def _search(self, core: ShardCore) -> None:
         """Look for the group that serves a shard whose requests get no responses."""

@@ -38,7 +38,7 @@ GROWTH_MAX = 64
 """Bound of the memory that a byte of a request adds to the data."""
 CREDIT_BYTES = 1 << 14
 """Size of the requests that are admitted between two computations of the usage, for every
-`CREDIT_SHARDS` shards."""
+`CREDIT_SHARDS` shards. It grows with each further computation until the next check."""
 CREDIT_SHARDS = 16
 CHECK_INTERVAL: Nanos = SECOND // 10
 CHECK_SHARDS = 256
@@ -92,7 +92,7 @@ class Admission:
     def __init__(self, handler: MachineHolder) -> None:
         self._handler = handler
         self.memory = MemoryWatch()
-        self.credit = 0
+        self.credit = self._renewals = 0
         self.check_at: Nanos = 0
         self._leading_frames = 0
         """Number of frames before those of the clients in the last guarded entry."""
@@ -124,7 +124,9 @@ class Admission:
             return True
         if usage.history_max <= budget.history_limit:  # short appends can fill the history
             shard_count = len(self._handler.served_machines())
-            self.credit = min(safe_size - size, CREDIT_BYTES * (1 + shard_count // CREDIT_SHARDS))
+            self._renewals += 1
+            credit = CREDIT_BYTES * (1 + shard_count // CREDIT_SHARDS) * self._renewals**2
+            self.credit = min(safe_size - size, credit)
         return False
 
     def guard(self, batch: Frames) -> tuple[Frames, int]:
@@ -201,15 +203,15 @@ class Admission:
     def check(self, now: Nanos) -> None:
         """Measure and report the memory, and log changes. Raises MemoryError."""
         handler, raft = self._handler, self._handler.replica.raft
-        served = handler.served_machines().values()
-        self.memory.check(usage_of(served, handler.moving_machines()), now)
+        budget, served = self.budget(), handler.served_machines()
+        self.memory.check(budget.usage, now)
         if (report := self.memory.due_report(raft.node_id, now)) is not None:
             for member in raft.membership.peers:
                 handler.send(raft.membership.links[member], report)
-        self.credit = 0
+        self.credit = self._renewals = 0
         if not handler.replica.has_backlog:  # otherwise the data may grow with every iteration
             self.check_at = now + CHECK_INTERVAL * (1 + len(served) // CHECK_SHARDS)
-            self._log_changes(self.budget())
+            self._log_changes(budget)
 
     def _log_changes(self, budget: Budget) -> None:
         flag, figures = self.memory.own.quota, self._figures(budget)

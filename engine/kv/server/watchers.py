@@ -115,10 +115,11 @@ class Watchers:
     @property
     def busy(self) -> bool:
         """Return whether there is work that does not wait for anything."""
-        behind = bool(self._index) and self._dispatched_revision < self._state_machine.revision
-        to_send = self._catching_up or self._ranges_with_events or self._notification
-        cleanup = self._disconnected or self._missed_events
-        return behind or bool(to_send or cleanup or self._reports_due)
+        if self._catching_up or self._ranges_with_events or self._notification:
+            return True
+        if self._disconnected or self._missed_events or self._reports_due:
+            return True
+        return self._dispatched_revision < self._state_machine.revision and bool(self._index)
 
     # --- requests ---------------------------------------------------------------------------------
 

@@ -154,7 +154,7 @@ class KvStateMachine(StoreState):
     def next_deadline(self) -> Nanos | None:
         """Return the deadline of the lease that ends next. From then on the leader must append
         entries, empty ones if necessary, until this is later than the replicated time."""
-        lease = self.leases.next_to_expire()
+        lease = self.leases.next_to_expire() if self.leases.rows else None
         return None if lease is None else lease.deadline
 
     # --- reads ------------------------------------------------------------------------------------
