@@ -7,6 +7,7 @@ from contextlib import suppress
 from itertools import islice
 
 import pytest
+from support import eventually
 
 from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv import commands as c
@@ -62,8 +63,16 @@ def test_watch_of_compacted_revisions_raises(store: Store, prefix: str) -> None:
     store.put(prefix, "2")
     store.put(prefix, "3")
     store.compact(store.info().revision)
-    with pytest.raises(Compacted), store.watch(prefix, after=revision) as watch:
-        next(watch)
+
+    def is_refused() -> bool:
+        try:
+            with store.watch(prefix, after=revision) as watch:
+                assert next(watch).value == b"2"  # from a follower that has not compacted yet
+        except Compacted:
+            return True
+        return False
+
+    eventually(is_refused)
 
 
 def test_closed_client_refuses_calls(connect: Callable[..., Store], prefix: str) -> None:

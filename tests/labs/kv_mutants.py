@@ -13,7 +13,7 @@ from raft_mutants import CORE_BUGS, PROCESS_BUGS
 from engine.kernels.request_frames import pack_responses
 from engine.kv.client.core import ClientCore
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.messages import CLIENT_RESPONSE, LOCAL, READ
+from engine.kv.messages import CLIENT_RESPONSE, LOCAL, READ, Watch
 from engine.kv.server import request_handler
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.sessions import SessionTable
@@ -65,13 +65,12 @@ def _register_watch_once(original: Any) -> Any:
     """Register a watch once and never retry."""
     sent: set[int] = set()
 
-    def send(self: ClientCore, request: Any) -> str:
-        if request.number in sent and self.leader_cache.server in self.leader_cache.connected:
-            return self.leader_cache.server
-        server: str = original(self, request)
-        if server:
-            sent.add(request.number)
-        return server
+    def send(self: ClientCore, server: str, message: Any) -> None:
+        if type(message) is Watch:
+            if message.number in sent:
+                return
+            sent.add(message.number)
+        original(self, server, message)
 
     return send
 
@@ -79,10 +78,11 @@ def _register_watch_once(original: Any) -> Any:
 def _read_locally(original: Any) -> Any:
     """Read from any replica without a consistency check."""
 
-    def submit(self: ClientCore, how: int, *of: Any, **more: Any) -> PendingRequest:
-        return original(self, LOCAL if how == READ else how, *of, **more)
+    def add_request(self: ClientCore, request: PendingRequest) -> None:
+        request.mode = LOCAL if request.mode == READ else request.mode
+        original(self, request)
 
-    return submit
+    return add_request
 
 
 def _forget_send_count(original: Any) -> Any:
@@ -101,8 +101,8 @@ _CLERKS = (
     "timeout_reported_as_failure",
 )
 CLERK_BUGS: dict[str, tuple[Patch, ...]] = {name: MUTANTS[name] for name in _CLERKS} | {
-    "reads_locally": (Patch(ClientCore, "submit", _read_locally),),
-    "watches_once": (Patch(ClientCore, "send_watch", _register_watch_once),),
+    "reads_locally": (Patch(ClientCore, "add_request", _read_locally),),
+    "watches_once": (Patch(ClientCore, "_send", _register_watch_once),),
     "send_count_forgotten": (Patch(ClientCore, "_finish", _forget_send_count),),
 }
 SERVER_BUGS: dict[str, tuple[Patch, ...]] = {

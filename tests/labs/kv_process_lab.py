@@ -91,10 +91,12 @@ class Clerk:
         """(key, value) of writes that were certainly not executed."""
         self.unknown: list[tuple[str, str]] = []
         self.time_out_request = request_timer(self.store)
-        core: Any = self.store._connections().direct.core.plain
+        connections = self.store._connections()
         for patch in bug:
-            make = patch.wrap(getattr(type(core), patch.name))
-            setattr(core, patch.name, MethodType(make, core))
+            for connection in (connections.direct, connections.thread().connection):
+                core = connection.core.plain
+                make = patch.wrap(getattr(type(core), patch.name))
+                setattr(core, patch.name, MethodType(make, core))
 
     # --- the labs' first store -------------------------------------------------------------------
 

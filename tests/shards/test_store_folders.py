@@ -200,9 +200,10 @@ def test_other_parts_serve_until_the_folder_is_back(
     assert running_parts(disks) == [one for one in PARTS if one != part]
     read_keys(disks.store, [[0, 1, 2, 3], [0, 1], [2, 3]][part])
     endpoints = client_endpoints(str(disks.store))
-    assert (type(endpoints), len(endpoints)) == (ShardedEndpoints, 2 if part == CONTROLLER else 1)
+    both_are_listed = part == CONTROLLER or damage is Disks.lose_logs
+    assert (type(endpoints), len(endpoints)) == (ShardedEndpoints, 1 + both_are_listed)
     status = commands.run("status")
-    assert (status.code, NAMES[part] in status.err.lower()) == (4, True), status
+    assert (status.code, NAMES[part] in (status.out + status.err).lower()) == (4, True), status
     disks.undo(but_part_list=not has_list)
     assert commands.run("up", "--detach").code == 0
     read_keys(disks.store)
