@@ -22,6 +22,7 @@ from engine.raft.config import RaftConfig
 from engine.replica.process import REPLICATION_DELAY
 from engine.testing.simulations.raft import simulated_node
 from engine.testing.simulations.raft.faults import FaultSchedule
+from engine.testing.simulations.raft.simulated_node import SimulatedNode
 from engine.testing.simulations.raft.simulation import SIMULATION
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
@@ -139,7 +140,8 @@ def test_idle_nodes_do_not_spin(
     run_iteration = Process._run_iteration
 
     def count_iterations(self: Process) -> None:
-        if not self._inbox and self.alive and not self.paused:
+        has_work = self._inbox or (type(self) is SimulatedNode and self.server.has_backlog)
+        if not has_work and self.alive and not self.paused:
             iterations[self.name, self.cluster.queue.now // (10 * MILLISECOND)] += 1
         run_iteration(self)
 
