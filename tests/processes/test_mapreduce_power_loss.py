@@ -80,7 +80,7 @@ class Bench:
             (out / "manifest.json").unlink()
             (out / ".job").mkdir(0o700)
             (out / ".job" / "journal").touch()
-        with power_or_skip(), PowerLoss(disk, point) as power:
+        with power_or_skip(), PowerLoss(disk, point, mappings=True) as power:
             finished = self.start(point, out, flags, power)
             if finished or fault != "kill":
                 power.apply("all" if finished else fault)

@@ -27,7 +27,7 @@ from engine.verify.trace_checker import check_traces
 pytestmark = pytest.mark.processes
 
 GROUPS = 3
-SECONDS = ci_or_full(15.0, 240.0)
+SECONDS = 240.0 if ci_or_full(ci=False, full=True) else 15.0
 """After this time the minimum is enough, even if some failpoints were not reached."""
 LATEST = 240.0
 """Time limit; two idle cores reach all failpoints in 40 to 50 seconds."""
@@ -273,6 +273,8 @@ class Campaign:
         self.check()
         self.restart_dead()
         statuses = self.group.statuses()
+        damaged = [name for name, status in statuses.items() if status.lost]
+        assert not damaged, f"{damaged} have lost synced entries, and do not vote"
         leaders = [(s.term, name) for name, s in statuses.items() if s.role == "leader"]
         return max(leaders, default=(0, ""))[1]
 
