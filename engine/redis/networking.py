@@ -280,7 +280,7 @@ class RespListener:
             self._update_epoll(client)
 
     def _update_epoll(self, client: Client) -> None:
-        input_full = client.blocked and client.stream.unread >= UNPROCESSED_INPUT_MAX
+        input_full = client.stream.unread >= UNPROCESSED_INPUT_MAX and client.blocked
         mask = 0 if client.close_after_reply or input_full else select.EPOLLIN
         if client.stream.unsent:
             mask |= select.EPOLLOUT
