@@ -49,7 +49,7 @@ define all_tests
 	exit $$failed
 endef
 
-test: $(VENV)/.ready $(VENV)/.extras  ## all tests that fit in 15 minutes on two cores
+test: $(VENV)/.ready $(VENV)/.extras  ## the tests of CI but `lowest` and `releases`: about 20 minutes on two cores
 	$(call all_tests,$${ENGINE_DOSE:-ci},600,--ignore tests/releases)
 
 releases: $(VENV)/.ready  ## upgrades from the earlier releases, which are built from the history
