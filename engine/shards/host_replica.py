@@ -77,7 +77,7 @@ class _GroupsAsWitness(_StoreWitness):
         store = self._store()
         adopted = store.adopted_configuration()
         if adopted is None:
-            raise ConnectionFailed("No group answers.")
+            raise ConnectionFailed("No group answers: start them with the current cluster file.")
         return adopted.number > _first_configuration(initial_folder(store.location, self._replica))
 
     def record_start(self) -> None:

@@ -156,12 +156,14 @@ def test_all_parts_move_to_other_addresses_at_once(hosts: ShardedHosts) -> None:
 
 
 def replace_host(hosts: ShardedHosts, old: int, *words: str) -> int:
-    """Lose a host, run the command that creates its part again, and return the new host."""
+    """Lose a host, run the command that creates its part again, and return the new host. It starts
+    before the others have the cluster file with its key."""
     hosts.stop(old)
     shutil.rmtree(hosts.host(old))
     (new,) = [one["id"] for one in hosts.json("shards", *words)["replicas"] if "dir" in one]
-    hosts.copy_cluster_file()
     hosts.start_copies(new)
+    hosts.wait_for_log(new, "first start: waiting for the rest of the store")
+    hosts.copy_cluster_file()
     hosts.wait_until_complete()
     return int(new)
 

@@ -47,7 +47,8 @@ FIRST_REPORT, REPORT_INTERVAL = 2 * SECOND, 30 * SECOND
 
 class Witness(Protocol):
     """Other parts of a sharded store, which know whether the founders of a later one have run. Both
-    methods raise ConnectionFailed or OutcomeUnknown if they do not answer."""
+    methods raise ConnectionFailed or OutcomeUnknown if they do not answer, and RefusedError until
+    they have loaded a cluster file with the key of this replica."""
 
     def has_run(self) -> bool:
         """Return whether one of the founders has run."""
@@ -226,11 +227,12 @@ class _Starter:
         try:
             if stage == RUNNING:
                 witness.record_start()
-            elif witness.has_run():
-                raise lost_data_error(self._replica, self._member_dir.path)
-        except (ConnectionFailed, OutcomeUnknown) as error:
+            has_run = stage != RUNNING and witness.has_run()
+        except (ConnectionFailed, OutcomeUnknown, RefusedError) as error:
             self._witness_problem = str(error)
             return False
+        if has_run:
+            raise lost_data_error(self._replica, self._member_dir.path)
         return True
 
     def run(
