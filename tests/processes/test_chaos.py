@@ -177,13 +177,14 @@ def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
     assert read_plan(str(tmp_path / "run" / "plan.json")).sharded
 
 
-@pytest.mark.parametrize("target", ci_or_full(["all"], ["all", "one"]))
+@pytest.mark.parametrize("target", ["all", "one"])
 def test_store_without_identities_fails_with_swapped_folders(target: str, tmp_path: Path) -> None:
     """The old owner of a shard serves it again, beside the new one."""
     faults = [(f"swapped-groups:{target}", 1.0)] * FAULTS_MAX
     report = attack(tmp_path / "run", faults, 1, "no-identity", replicas=3).report()
     assert report["verdict"] == "failed", "nothing was noticed"
-    assert re.search(UNSAFE["no-identity"][1], " ".join(report["violations"])), report["violations"]
+    pattern = UNSAFE["no-identity"][1] + "|have not moved as configured"  # if no client met both
+    assert re.search(pattern, " ".join(report["violations"])), report["violations"]
 
 
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 5)))

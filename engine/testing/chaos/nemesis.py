@@ -436,16 +436,8 @@ class Nemesis:
                 self.group.close_admin_connections(leader)
 
     def snapshot(self, target: str) -> None:
-        from engine.kv.admin.backup import StoreAdminClient
-
         for name in self.select_targets(target):
-            admin = self.group.admin_client(name)
-            try:
-                if isinstance(admin, StoreAdminClient):
-                    admin.take_snapshot()
-            except EngineError as error:  # there was nothing new, or another snapshot was faster
-                self.notes.append(str(error))
-                self.group.close_admin_connections(name)
+            self.group.take_snapshot(name, self.notes)
 
 
 ACTIONS: dict[str, Callable[[Any, str], Callable[[], None] | None]] = {

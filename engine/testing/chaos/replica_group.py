@@ -246,6 +246,16 @@ class ReplicaGroup(Closeable):
         statuses = {name: self.status(name) for name in names or self.running()}
         return {name: status for name, status in statuses.items() if status is not None}
 
+    def take_snapshot(self, name: str, notes: list[str]) -> None:
+        """Let a member of a store take a snapshot; `notes` gets the reason if it does not."""
+        admin = self.admin_client(name)
+        try:
+            if isinstance(admin, StoreAdminClient):
+                admin.take_snapshot()
+        except EngineError as error:  # there was nothing new, or another snapshot was faster
+            notes.append(str(error))
+            self.close_admin_connections(name)
+
     def exhaust_descriptors(self, name: str) -> DescriptorExhaustion:
         """Use up a member's file descriptors with idle connections, until the result is closed.
 

@@ -108,6 +108,8 @@ class ShardFaults:
         store.await_serving(opposite(source))
         self.check_shards(range(SHARDS))
         names = self.select_targets(target)
+        # Without a leader, the misplaced replica knows of the move only from its snapshot.
+        store.first.take_snapshot(names[0], self.notes)
         store.first.kill(*names)
         store.stop(OTHER)
         store.start_swapped(names[0])

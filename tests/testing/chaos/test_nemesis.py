@@ -90,6 +90,7 @@ class FakeReplicaGroup:
         return "refused"
 
     replace: Callable[..., None] = ReplicaGroup.replace
+    take_snapshot: Callable[..., None] = ReplicaGroup.take_snapshot
 
     def current_leader(self, among: list[str]) -> str:
         return min(self.running_names & set(among), default="")
