@@ -367,7 +367,7 @@ MUTANTS: dict[str, tuple[Callable[[DiskLab], None], int, str]] = {
 part of the message with which it fails."""
 
 
-@pytest.mark.parametrize("bug", [*MUTANTS][: ci_or_full(1, len(MUTANTS))])
+@pytest.mark.parametrize("bug", [*MUTANTS][: ci_or_full(1, None)])
 def test_planted_bug_is_caught(bug: str, tmp_path: Path) -> None:
     test, replicas, message = MUTANTS[bug]
     flags = "--plant", bug

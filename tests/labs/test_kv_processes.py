@@ -233,7 +233,7 @@ MUTANTS = [
     Mutant("large_sessions", "mem_put_many"),
     Mutant("watches_once", "many_clients_unreliable"),
 ]
-CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, len(MUTANTS))]
+CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, None)]
 
 
 class LinkLimit:

@@ -169,7 +169,7 @@ MUTANTS = [
     Mutant("same_index_for_all", "concurrent4a"),
     Mutant("response_before_commit", "shutdown4a"),
 ]
-CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, len(MUTANTS))]
+CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, None)]
 
 
 def run_case(

@@ -390,7 +390,7 @@ MUTANTS = {
 """The test that must detect each bug, and a part of the message with which it fails."""
 
 
-@pytest.mark.parametrize("bug", [*MUTANTS][: ci_or_full(2, len(MUTANTS))])
+@pytest.mark.parametrize("bug", [*MUTANTS][: ci_or_full(2, None)])
 def test_planted_bug_is_caught(bug: str, tmp_path: Path) -> None:
     test, message = MUTANTS[bug]
 
