@@ -3,6 +3,7 @@ deployment; one with only `deployment` or `blocking_store` runs for every deploy
 
 from __future__ import annotations
 
+import shutil
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -21,12 +22,23 @@ TIMEOUT = scaled_timeout(60)
 
 
 @pytest.fixture(scope="package")
-def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Deployment]]:
+def started(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Callable[[str], Deployment]]:
     """Return a function that starts a deployment at its first use."""
+    roots = []
+
+    def start(name: str) -> Deployment:
+        roots.append(root := tmp_path_factory.mktemp("c"))
+        (root / "in-use").touch()  # or its log segments are deleted when the first module ends
+        return stack.enter_context(DEPLOYMENTS[name](root))
+
     with ExitStack() as stack:
-        yield cache(
-            lambda name: stack.enter_context(DEPLOYMENTS[name](tmp_path_factory.mktemp("c")))
-        )
+        yield cache(start)
+    if not request.session.testsfailed:
+        for root in roots:
+            shutil.rmtree(root)
+            root.mkdir()  # no later test gets the same path
 
 
 @pytest.fixture(params=[pytest.param(name, marks=pytest.mark.processes) for name in DEPLOYMENTS])
