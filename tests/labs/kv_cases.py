@@ -652,7 +652,8 @@ class VersionLock:
 
 
 def fenced_lock(clerk: Any, name: str) -> Any:
-    return FencedLock(clerk.store, name, ttl=scaled_timeout(10))
+    """Return a lock whose renewals are so rare that they do not make up for a lost watch."""
+    return FencedLock(clerk.store, name, ttl=scaled_timeout(600))
 
 
 def version_lock(clerk: Any, name: str) -> Any:

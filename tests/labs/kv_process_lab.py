@@ -303,10 +303,10 @@ class KvLab:
         self._end_clerks()
 
     def _end_clerks(self) -> None:
+        for clerk in self._clerks:  # first, because only this ends the wait for a watch
+            clerk.close()
         for threads in self._client_threads:
             threads.abort()
-        for clerk in self._clerks:
-            clerk.close()
         self._client_threads, self._clerks = [], []
 
     # --- time ------------------------------------------------------------------------------------
