@@ -841,6 +841,8 @@ def test_cluster_recovers_after_supervisor_is_killed(tmp_path: Path) -> None:
         ran = engine("kv", "status", "--cluster", made.dir, "--timeout", "0.2")
         assert (ran.code, ran.err) == (4, "engine: No leader: 0 of 3 replicas reachable.\n")
         assert ran.out.count("no answer at ipc://") == 3
+        ran = engine("kv", "put", "k", "v", "--cluster", made.dir, "--timeout", "0.2")
+        assert (ran.code, ran.err) == (4, "engine: 0 of 3 replicas reachable: nothing was done.\n")
         made.up()
         with Store(made.dir) as store:
             assert [one.modified for one in store.prefix("k")] == sorted(
@@ -882,7 +884,8 @@ def test_no_restart_leaves_killed_replicas_down(
         assert (ran.code, output["leader"], output["error"]) == (4, None, f"No leader: {few}.")
         assert_fails(capsys, 4, few, "get", "k", *at, *SHORT_TIMEOUT)
         ran = run_cli(capsys, "put", "k", "x", *at, *SHORT_TIMEOUT)
-        assert ran.code == 4, "no server received the write"
+        # The replica refuses every attempt, but the timeout may come before the last refusal.
+        assert ran.code == (4 if "nothing was done" in ran.err else 5), ran
         assert few in ran.err
         assert_fails(capsys, 4, few, "snapshot", str(tmp_path / "f"), *at, *SHORT_TIMEOUT)
         assert_fails(capsys, 4, f"No leader, so nothing was changed: {few}", "member", "add", *at)
