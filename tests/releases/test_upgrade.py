@@ -95,7 +95,8 @@ def load(store_folder, tmp_path):
             yield
         finally:
             done.set()
-        assert {store.get(key).value for key in keys} == {numbers(writer.result())}
+        expected = numbers(writer.result())  # waits until the writer has finished its last round
+        assert {store.get(key).value for key in keys} == {expected}
         store.put("end", "seen")
         (tmp_path / "end").touch()
         count, event = old_client.succeed().stdout().split()
