@@ -17,6 +17,7 @@ LAYERS = (
         "engine",
         "engine.closeable",
         "engine.errors",
+        "engine.extras",
         "engine.json_text",
         "engine.kernels",
         "engine.record",

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 from engine.errors import ConnectionFailed, JobFailed, UsageError
+from engine.extras import install_advice
 from engine.mapreduce.planner import HASH_SEED
 from engine.mapreduce.request import Request
 from engine.mapreduce.spark.messages import (
@@ -124,9 +125,7 @@ def _check_installation() -> None:
 
     for module in ("pyspark", "pyarrow", "pandas"):
         if importlib.util.find_spec(module) is None:
-            raise UsageError(
-                f"--on spark:// needs {module}; install the extra: pip install 'engine[spark]'."
-            )
+            raise UsageError(f"--on spark:// needs {module}; {install_advice('spark')}")
     home = os.environ.get("JAVA_HOME")
     if not shutil.which(os.path.join(home, "bin", "java") if home else "java"):
         where = f"JAVA_HOME ({home})" if home else "PATH"

@@ -1,0 +1,31 @@
+"""Optional packages, and the command that installs them beside this copy of engine."""
+
+from __future__ import annotations
+
+import sys
+
+PACKAGES = {
+    "zstd": ("backports.zstd>=1.0",),
+    "lua": ("lupa>=2.4",),
+    "parquet": ("pyarrow>=15",),
+    "remote": ("fsspec[http]>=2025.10", "s3fs>=2025.10"),
+    "spark": ("pyspark>=4.1,<5", "pyarrow>=15", "pandas>=2.2,<3"),
+}
+"""Requirements of the extras of pyproject.toml that users need. Advice names them and not the
+extra, since an index of packages may have another project with the name engine."""
+
+
+def install_command(*requirements: str) -> str:
+    """Return the shell command that installs packages for this interpreter."""
+    import shlex
+    import shutil
+    from importlib.util import find_spec
+
+    if find_spec("pip") is None and shutil.which("uv"):  # its environments have no pip
+        return shlex.join(["uv", "pip", "install", "--python", sys.executable, *requirements])
+    return shlex.join([sys.executable, "-m", "pip", "install", *requirements])
+
+
+def install_advice(extra: str) -> str:
+    """Return the end of a message about a missing extra. No full stop should follow the command."""
+    return f"install it with: {install_command(*PACKAGES[extra])}"
