@@ -23,6 +23,15 @@ OPTION_FLAGS = (
     "fold_case", "field", "strip_gutenberg", "ngram", "ngram_per_line", "min_count", "stop_words",
 )  # fmt: skip
 """Flags that are short for `--set NAME=VALUE`."""
+CSV_FLAGS = {
+    "csv-delimiter": ("CHAR", "separator of CSV fields, or tab (default: as the file shows)"),
+    "csv-quote": ("CHAR", 'quote around CSV fields, or none (default: ")'),
+    "csv-escape": ("CHAR", "escape character in CSV fields (default: quotes are doubled)"),
+    "csv-skip-lines": ("N", "lines above the table of each CSV file"),
+    "csv-comment": ("TEXT", "beginning of the lines of a CSV file that are comments"),
+    "csv-columns": ("A,B,…", "names of the columns of CSV files without a header"),
+}
+"""Flags that replace attributes of the job. They reach it as options with these names."""
 
 
 def run_arguments(parser: Parser | PlainParser, *, app: bool = True) -> None:
@@ -58,6 +67,9 @@ def job_arguments(parser: Parser | PlainParser, *, parallel: bool = True, app: b
     help_text = "of the output: text (default), csv, jsonl, parquet or pairs"
     parser.option("--format", "NAME", help_text, dest="output_format", default="")
     parser.option("--compress", "NAME", "compress the output: gzip, bz2, xz or zstd", default="")
+    parser.flag("--spreadsheet", "write CSV for Excel and LibreOffice, in which text stays text")
+    help_text = "hidden, for a name that Spark and pyarrow skip; or a file outside of OUT"
+    parser.option("--manifest", "WHERE", help_text, default="")
     parser.option("--top", "K", "print the K largest values", type=_positive_int)
     parser.option("--scratch", "DIR", "directory for temporary run files (default: in --out)")
     parser.option("--memory", "MB", "memory per worker: 512, 512M or 1G", type=_memory_bytes)
@@ -69,6 +81,8 @@ def job_arguments(parser: Parser | PlainParser, *, parallel: bool = True, app: b
     _text_arguments(parser)
     parser.repeatable("--set", "NAME=VALUE", "option of the job", type=_name_and_value)
     parser.option("--encoding", "NAME", "encoding of inputs without a byte-order mark", default="")
+    for name, (metavar, help_text) in CSV_FLAGS.items():
+        parser.option(f"--{name}", metavar, help_text)
     parser.flag("--json", "the result, or the error, as one JSON object")
     parser.hidden_option("--isa")
     if parallel:
@@ -176,6 +190,7 @@ def make_request(flags: Namespace) -> Request:
         for name, one in given
         if one not in (None, False)
     ]
-    fields["options"] = (*flags.set, *options)
+    dialect = [(name, getattr(flags, name.replace("-", "_"))) for name in CSV_FLAGS]
+    fields["options"] = (*flags.set, *options, *(one for one in dialect if one[1] is not None))
     fields["spark_settings"] = tuple(getattr(flags, "conf", ()))
     return Request(**fields)

@@ -88,6 +88,8 @@ def run(
     force: bool = False,
     resume: bool = False,
     conf: Mapping[str, object] | None = None,
+    spreadsheet: bool = False,
+    manifest: Path = "",
 ) -> Result:
     """Run a job on every core and return its result.
 
@@ -97,8 +99,11 @@ def run(
     """
     if not isinstance(job, str) and not (isinstance(job, type) and issubclass(job, Job)):
         raise UsageError(f"run takes a subclass of Job or the name of a job, not {job!r:.80}.")
-    if out is None and (output_format or compress or resume):
-        raise UsageError("output_format, compress and resume are about files; give `out` too.")
+    if out is None and (output_format or compress or spreadsheet or manifest or resume):
+        raise UsageError(
+            "output_format, compress, spreadsheet, manifest and resume are about files; "
+            "give `out` too."
+        )
     end_import_of(job)
     forget_dataclasses()
     request = Request(
@@ -121,6 +126,8 @@ def run(
         force=force,
         resume=resume,
         spark_settings=_as_text(conf),
+        spreadsheet=spreadsheet,
+        manifest=os.fspath(manifest),
     )
     with _registered_module(job):
         if out is None:

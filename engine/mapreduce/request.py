@@ -64,6 +64,10 @@ class Request(Record):
     """Number of this step of a pipeline, and the number of its steps."""
     monitor: Any = None
     """Observer that records the progress of the job, for the status page and the report."""
+    spreadsheet: bool = False
+    """Write CSV for Excel and LibreOffice."""
+    manifest: str = ""
+    """Where the manifest goes, as for `--manifest`; "": to its default name in the output."""
 
 
 class Summary(Record):
