@@ -48,6 +48,10 @@ class Job:
     """Size of a record if `records` is "fixed"."""
     csv_delimiter: ClassVar[str] = ""
     """Separator of the fields of CSV inputs; "": the one that the header shows."""
+    parquet_columns: ClassVar[Sequence[str]] = ()
+    """Columns of Parquet inputs that are read; empty: all. See `docs/parquet.md`."""
+    partition_columns: ClassVar[bool] = False
+    """Add the folders of an input that are named like `day=1` to its records, as columns."""
     keys: ClassVar[str] = "any"
     """Type of the keys of `map`: "any", or only "text" (str), "bytes", "integer" (64 bits with
     sign) or "tuple"."""

@@ -45,6 +45,8 @@ class Reading(Record):
     """(words of an n-gram, rule for words, whether it stops at each line end)"""
     split_bytes: int = 0
     """Size of a task in a large job."""
+    parquet_columns: Sequence[str] = ()
+    partition_columns: bool = False
     scratch: str | None = None
     """Directory for data that must be read out of order, and is not in a file."""
     beat: Callable[[], None] = type(None)
@@ -62,7 +64,8 @@ def reading_of(job: Job, encoding: str) -> Reading:
     ngram = (text_option(job, "ngram"), rule, text_option(job, "ngram_per_line"))
     strips = text_option(job, "strip_gutenberg")
     settings = (job.record_bytes, job.csv_delimiter, encoding, field, strips, ngram)
-    return Reading(records, *settings, max(SPLIT_BYTES_MIN, split_bytes_of(job)))
+    split_bytes = max(SPLIT_BYTES_MIN, split_bytes_of(job))
+    return Reading(records, *settings, split_bytes, job.parquet_columns, job.partition_columns)
 
 
 class Document(Record):

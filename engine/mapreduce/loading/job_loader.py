@@ -24,6 +24,11 @@ STEP_MARK = "#"
 """Separates the name of a pipeline from the number of one of its steps."""
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
+_INPUT_ATTRIBUTES = (
+    *("records", "record_bytes", "csv_delimiter"),
+    *("parquet_columns", "partition_columns"),
+)
+"""Attributes of a pipeline that its first step inherits."""
 
 _importing: list[tuple[int, str]] = []
 """Thread and name of each module that is being imported to find a job in it."""
@@ -181,7 +186,7 @@ def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
         if number > 1:
             attributes |= {"records": "pairs", "native": ""}
         else:
-            attributes |= _declared(pipeline, ("records", "record_bytes", "csv_delimiter"))
+            attributes |= _declared(pipeline, _INPUT_ATTRIBUTES)
         if number == len(steps):
             attributes |= _declared(pipeline, ("output_format", "output_columns", "total_order"))
         found.append(type(step.__name__, (step,), attributes))
