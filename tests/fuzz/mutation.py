@@ -1,16 +1,15 @@
 """Mutations of valid bytes. The seed depends on the commit, so each commit tries other inputs.
 
-A failing input is printed as hex. Save it as a file in `corpus/`, which every later run tries
-first.
+A failing input is printed as hex. Save it as a file in `regressions/TARGET/`, or for a decoder
+without a target in `corpus/`; every later run tries it first.
 """
 
 from __future__ import annotations
 
 import random
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
-from hashlib import blake2b
 from pathlib import Path
 
 import pytest
@@ -40,7 +39,7 @@ def corpus(name: str) -> dict[str, bytes]:
     return found
 
 
-def mutate(rng: random.Random, data: bytes, others: list[bytes]) -> bytes:
+def mutate(rng: random.Random, data: bytes, others: list[bytes], tokens: Sequence[bytes]) -> bytes:
     """Return mutated bytes, with a few changes of all kinds."""
     made = bytearray(data)
     for _ in range(rng.randrange(1, 5)):
@@ -54,7 +53,7 @@ def mutate(rng: random.Random, data: bytes, others: list[bytes]) -> bytes:
         elif kind == 3:
             del made[at : at + rng.randrange(1, 17)]
         elif kind == 4:
-            odd = rng.choice(ODD_BYTES)
+            odd = rng.choice(tokens)
             made[at : at + rng.choice((0, len(odd)))] = odd
         elif kind == 5:
             del made[at:]
@@ -65,6 +64,14 @@ def mutate(rng: random.Random, data: bytes, others: list[bytes]) -> bytes:
         else:
             made[at:at] = made[: rng.randrange(1, 33)]
     return bytes(made)
+
+
+def mutants(name: str, good: list[bytes], rounds: int, tokens: Sequence[bytes]) -> Iterator[bytes]:
+    """Yield the good inputs, then `rounds` mutations of them."""
+    yield from good
+    rng = random.Random(commit() + name.encode())
+    for _ in range(rounds):
+        yield mutate(rng, rng.choice(good), good, tokens)
 
 
 def fuzz(
@@ -81,13 +88,9 @@ def fuzz(
     them is reached.
     """
     good = list(corpus(name).values())
-    base = blake2b(commit() + name.encode(), digest_size=8).hexdigest()
     refused = 0
-    for number in range(rounds):
-        rng = random.Random(f"{base}/{number}")
-        data = good[number] if number < len(good) else mutate(rng, rng.choice(good), good)
-        if number >= len(good) and rng.randrange(2):
-            data = sealed(data)
+    for number, mutant in enumerate(mutants(name, good, rounds, ODD_BYTES)):
+        data = sealed(mutant) if number >= len(good) and number % 2 else mutant
         try:
             target(data)
         except refusals:
