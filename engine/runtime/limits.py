@@ -32,23 +32,23 @@ def usable_cores(root: str = "") -> int:
     return max(cores, 1)
 
 
-def available_memory(root: str = "", *, with_active_cache: bool = False) -> int:
+def available_memory(root: str = "") -> int:
     """Return the bytes that this process can still allocate without swapping or hitting a limit.
 
     Where the kernel does not report available memory (macOS), half of the physical memory counts.
-    `with_active_cache` includes the files that a cgroup has used recently, which the kernel drops
-    last.
+    The page cache counts as available, since the kernel drops it when processes need the memory.
     """
     available = _fields(_read(f"{root}/proc/meminfo")).get("MemAvailable:", -1) << 10
     if available < 0:
         available = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2
     for folder in _cgroups(root, "memory"):
-        limit = min(
-            _number(_read(f"{folder}/{name}"))
-            for name in ("memory.max", "memory.high", "memory.limit_in_bytes")
-        )
+        statistics = _fields(_read(f"{folder}/memory.stat"))
+        names = ("memory.max", "memory.high", "memory.limit_in_bytes")
+        limit = min([_number(_read(f"{folder}/{name}")) for name in names])
+        # In v1 this includes the limits of ancestors that are not mounted, such as an ECS task.
+        limit = min(limit, statistics.get("hierarchical_memory_limit", UNLIMITED))
         if limit < UNLIMITED:
-            available = min(available, limit - _used(folder, with_active_cache))
+            available = min(available, limit - _used(folder, statistics))
     return max(available, 0)
 
 
@@ -96,12 +96,11 @@ def own_peak_memory() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
-def _used(folder: str, with_active_cache: bool) -> int:
-    """Return the bytes charged to a cgroup that the kernel cannot reclaim at once."""
+def _used(folder: str, statistics: dict[str, int]) -> int:
+    """Return the bytes charged to a cgroup that the kernel cannot reclaim."""
     usage = _read(f"{folder}/memory.current") or _read(f"{folder}/memory.usage_in_bytes") or "0"
-    statistics = _fields(_read(f"{folder}/memory.stat"))
     # In v1 only the fields with "total_" include the descendants, as the usage does.
-    names = ("inactive_file", "active_file") if with_active_cache else ("inactive_file",)
+    names = ("inactive_file", "active_file")
     cache = sum([statistics.get(f"total_{name}", statistics.get(name, 0)) for name in names])
     return max(int(usage) - cache, 0)
 

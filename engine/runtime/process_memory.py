@@ -30,7 +30,7 @@ def measure_memory(root: str = "") -> ProcessMemory:
     """Return the memory of this process under its rlimits, its cgroups and the machine. What other
     processes have taken is not available. `root` precedes every path, for tests."""
     figures = own_memory_figures(root)
-    available = min(available_memory(root, with_active_cache=True), _below_rlimits(figures))
+    available = min(available_memory(root), _below_rlimits(figures))
     return ProcessMemory(figures.get("RssAnon:", 0), max(0, available))
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from engine.mapreduce.request import default_memory
 from engine.runtime.limits import available_memory, usable_cores
 from engine.runtime.process_memory import measure_memory
 
@@ -104,9 +106,22 @@ def test_v2_page_cache_counts_as_available(root: Path) -> None:
     files: dict[str, str | int] = {
         "job/memory.max": 1000 * MB,
         "job/memory.current": 990 * MB,
-        "job/memory.stat": f"anon 5\ninactive_file {300 * MB}\nactive_file 7\n",
+        "job/memory.stat": f"anon 5\ninactive_file {300 * MB}\nactive_file {400 * MB}\n",
     }
-    assert limits(root, "0::/job\n", V2, files)[1] == 310
+    assert limits(root, "0::/job\n", V2, files)[1] == 710
+
+
+def test_full_page_cache_does_not_shrink_the_workers(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files: dict[str, str | int] = {
+        "memory.max": 8000 * MB,
+        "memory.current": 8000 * MB,
+        "memory.stat": f"file {7900 * MB}\nshmem {400 * MB}\nactive_file {7500 * MB}\n",
+    }
+    assert limits(root, "0::/\n", V2, files)[1] == 7500  # shared memory cannot be dropped
+    monkeypatch.setattr("engine.runtime.limits.available_memory", partial(available_memory, root))
+    assert default_memory(4) == 512 * MB
 
 
 def test_memory_over_its_limit_is_none_available(root: Path) -> None:
@@ -131,6 +146,20 @@ V1_MOUNTS = v1("cpuset") + v1("cpu,cpuacct") + v1("memory")
 
 def test_v1_limits(root: Path) -> None:
     assert limits(root, V1_CGROUP, V1_MOUNTS, V1_FILES) == (3, 450)
+
+
+@pytest.mark.parametrize(("limit", "available"), [(1000 * MB, 900), (NONE_V1, 8000)])
+def test_v1_limit_of_an_ancestor_that_is_not_mounted(
+    root: Path, limit: int, available: int
+) -> None:
+    """On ECS and Fargate the task has the limit, and a container sees only its own cgroup."""
+    files: dict[str, str | int] = {
+        "memory/memory.limit_in_bytes": NONE_V1,
+        "memory/memory.usage_in_bytes": 300 * MB,
+        "memory/memory.stat": f"hierarchical_memory_limit {limit}\ntotal_active_file {200 * MB}\n",
+    }
+    assert limits(root, "4:memory:/ecs/t/c\n", v1("memory", "/ecs/t/c"), files)[1] == available
+    assert measure_memory(str(root)).available == available * MB
 
 
 def test_hybrid_reads_each_controller_where_it_is(root: Path) -> None:
