@@ -22,6 +22,7 @@ LAYERS = (
         "engine.kernels",
         "engine.record",
     ),
+    ("engine.bounded_input",),
     ("engine.sansio", "engine.sessions", "engine.wire.codec", "engine.wire.schema"),
     ("engine.wire.envelope",),
     ("engine.rpc", "engine.replication_queue", "engine.wire", "engine.storage", "engine.verify"),
