@@ -59,7 +59,7 @@ _Result = TypeVar("_Result")
 # --- listing -------------------------------------------------------------------------------------
 
 
-def find_remote(url: str) -> list[InputFile]:
+def find_remote(url: str, warn: Callable[[str], object] = len) -> list[InputFile]:
     """Return the file at a URL, or the files of a folder or pattern, sorted by path."""
     with _explain_errors(url):
         system, path = _open_system(url)
@@ -178,7 +178,7 @@ class RemoteFile(io.RawIOBase):
     be read.
     """
 
-    def __init__(self, url: str, identity: Identity) -> None:
+    def __init__(self, url: str, identity: Identity, scratch: str | None = None) -> None:
         self._url, self._identity, self._size = url, identity, identity[0]
         self._file: Any = None
         """The file of fsspec, except for HTTP."""
@@ -283,11 +283,12 @@ class RemoteFile(io.RawIOBase):
         super().close()
 
 
-def download(url: str, target: str) -> None:
-    """Write the file at a URL to `target`. Raises an EngineError, or OSError for a full disk."""
+def download(url: str, target: str) -> str:
+    """Write the file at a URL to `target`; return a warning, or ""."""
     with _explain_errors(url):
         system, path = _open_system(url)
     _retry(url, lambda: system.get_file(path, target))
+    return ""
 
 
 def _retry(url: str, request: Callable[[], _Result]) -> _Result:
