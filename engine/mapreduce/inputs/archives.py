@@ -24,6 +24,7 @@ from engine.mapreduce.inputs.file_types import (
     check_zip_supported,
     is_tar_header,
 )
+from engine.mapreduce.inputs.folder_rules import check_member
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, SYSTEM_FILES, is_hidden
 from engine.mapreduce.inputs.source import PIECE_BYTES, Source
 
@@ -93,7 +94,8 @@ def tar_members(
         else:
             member = Source(b"", pieces := _take(source, size))
         if kind in _FILE_TYPES and name[-1:] != b"/":
-            yield _text(name), member
+            check_member(path, text := _text(name))
+            yield text, member
         for _ in pieces:
             pass
         source.read(-size % TAR_HEADER_BYTES)
@@ -232,6 +234,7 @@ class ZipArchive:
             if not member.flag_bits & _UTF8_FLAG and not member.filename.isascii():
                 with suppress(UnicodeError):  # macOS and Linux write UTF-8 without the flag
                     member.filename = member.filename.encode("cp437").decode()
+            check_member(path, member.filename)
         visible = [member for member in files if visible_name(member.filename)]
         self.has_visible = bool(visible)
         self.members = visible or [

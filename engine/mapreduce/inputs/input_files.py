@@ -23,6 +23,10 @@ COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".lzma", ".zst", ".zip")
 
 SYSTEM_FILES = ("desktop.ini", "thumbs.db")
 """Files that Windows adds to directories, in lower case."""
+UPLOADING = "_uploading.json"
+"""File that exists while the output of a job is uploaded."""
+FOLDER_MARKS = ("_delta_log", ".hoodie", "metadata", ".parquet", "mr-out-", UPLOADING)
+"""Parts of all the names to which `folder_rules` applies, so that most jobs need not import it."""
 
 Identity = tuple[int, int, int]
 
@@ -104,9 +108,12 @@ def is_hidden(name: str) -> bool:
     """Return whether a file or directory is left out of a directory that is an input.
 
     These are names that begin with "." or "_", as for Hadoop and Spark, backup copies of editors
-    ("notes.txt~"), lock files of Office ("~$notes.docx") and the files that Windows adds.
+    ("notes.txt~"), lock files of Office ("~$notes.docx") and the files that Windows adds. As in
+    Spark, the name of a partition ("_day=1") is not hidden.
     """
-    return name.startswith((".", "_", "~$")) or name[-1:] == "~" or name.lower() in SYSTEM_FILES
+    if name[:1] == "_" and "=" not in name:
+        return True
+    return name.startswith((".", "~$")) or name[-1:] == "~" or name.lower() in SYSTEM_FILES
 
 
 def visible_names(names: list[str]) -> list[str]:

@@ -22,6 +22,8 @@ class InputList:
         self.has_streams = False
         self.roots: list[tuple[str, str]] = []
         """Absolute path of each file or folder that was named or matched, and that name."""
+        self.unfinished: list[str] = []
+        """Output folders among the inputs that have no files yet, perhaps that of this job."""
         self._warnings: list[str] = []
         self._more_warnings = 0
         self._pages: list[list[InputFile] | bytes] = []

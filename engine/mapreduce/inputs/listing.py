@@ -12,6 +12,7 @@ from stat import S_IFREG, S_IROTH, S_ISDIR, S_ISREG
 from engine.errors import NotFoundError, UsageError
 from engine.mapreduce.inputs.input_files import (
     COMPRESSED_SUFFIXES,
+    FOLDER_MARKS,
     STDIN,
     InputFile,
     is_hidden,
@@ -25,7 +26,10 @@ from engine.mapreduce.inputs.input_files import (
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.outputs.output_committer import MANIFEST, STEPS, read_manifest
 from engine.mapreduce.store_url import is_store_url, parse_store_url
-from engine.static_typing import Any, Callable, Iterable, Iterator
+from engine.static_typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator
+
+if TYPE_CHECKING:
+    from engine.mapreduce.inputs.folder_rules import FolderRules
 
 _TYPE_AND_ACCESS, _PUBLIC_FILE = 0o170000 | S_IROTH, S_IFREG | S_IROTH
 _MANY_FILES = 200
@@ -41,7 +45,8 @@ def find_inputs(names: Iterable[str]) -> InputList:
 
     In directories, hidden files are left out (`is_hidden`), and so is the manifest of another job's
     output. A file that can be reached in several ways (links, nested directories) is read once.
-    Errors name the file. Neither standard input nor the data at a URL is read.
+    Errors name the file, or the folder that `folder_rules` refuses. Neither standard input nor the
+    data at a URL is read.
     """
     inputs = InputList()
     inputs.extend(_Finder(inputs).find(names))
@@ -68,6 +73,9 @@ class _Finder:
         self._sources: dict[str, str] = {}
         """Paths of the inputs that are not local, by their whole URLs."""
         self._urls: dict[str, int] = {}
+        self._folder_rules: FolderRules | None = None
+        self._table_files: dict[str, str] = {}
+        """The file that was named of each table."""
 
     def find(self, names: Iterable[str]) -> Iterator[InputFile]:
         for name in map(_path_of_file_url, names):
@@ -100,7 +108,8 @@ class _Finder:
     def _find_local(self, name: str) -> Iterator[InputFile]:
         """Yield the inputs of a path or pattern."""
         is_pattern = any(mark in name for mark in "*?[") and not os.path.lexists(name)
-        files = self._match(name) if is_pattern else self._list(name)
+        files = self._match(name) if is_pattern else self._list(name, is_named=True)
+        unfinished = len(self._inputs.unfinished)
         absolute, inodes = os.path.abspath(name), self._inodes
         outputs: dict[str, None] = {}
         for path, (mode, device, identity), output in files:
@@ -115,6 +124,10 @@ class _Finder:
             elif path == absolute:
                 same = (one.path for one in self._inputs if one.identity[2] == inode)
                 raise _given_twice(path, next(same))
+        if not outputs and self._inputs.unfinished[unfinished:]:
+            from engine.mapreduce.inputs.folder_rules import describe_unfinished
+
+            raise NotFoundError(describe_unfinished(self._inputs.unfinished[-1]))
         if not outputs:
             what = "no file matches this pattern" if is_pattern else "no files in it to read"
             raise NotFoundError(f"{name}: {what}.")
@@ -124,14 +137,30 @@ class _Finder:
                 "INPUT; if that is unintended, name the others without it."
             )
 
-    def _list(self, name: str) -> Iterable[_Found]:
+    def _list(self, name: str, *, is_named: bool = False) -> Iterable[_Found]:
         """Return a file, or the files below a directory."""
         path = os.path.abspath(name)
         self._inputs.roots.append((path, name))
         status = _stat(path)
         if S_ISDIR(status[0]):
             return self._walk(path, status, set(), "")
+        rules = self._rules_for(os.path.basename(path))
+        if rules and (table := rules.check_file(path, is_named=is_named)):
+            # One file is read as what it is. Several are mostly a pattern that the shell expanded.
+            if self._table_files.setdefault(table.folder, path) != path:
+                raise UsageError(table.describe())
+            self._inputs.warn(f"{path} was read as a plain file, but {table.describe()}")
         return [(path, status, "")]
+
+    def _rules_for(self, names: str) -> FolderRules | None:
+        """Return the rules for folders, if they may apply to one of the joined names."""
+        if not any(mark in names for mark in FOLDER_MARKS):
+            return None
+        if self._folder_rules is None:
+            from engine.mapreduce.inputs.folder_rules import FolderRules
+
+            self._folder_rules = FolderRules(_names_in)
+        return self._folder_rules
 
     def _match(self, pattern: str) -> Iterator[_Found]:
         outputs: dict[str, str] = {}
@@ -151,9 +180,13 @@ class _Finder:
         if here in above:
             return
         try:
-            names = sorted(visible_names(os.listdir(folder)))
+            found = os.listdir(folder)
         except OSError as error:
             raise NotFoundError(f"{folder}: cannot be listed ({error.strerror}).") from error
+        rules = self._rules_for("/".join(found))
+        names = sorted(rules.check_folder(folder, found) if rules else visible_names(found))
+        if not names and (".job" in found or STEPS in found):
+            self._inputs.unfinished.append(folder)
         self._warn_of_copies(prefix, names)
         may_be_output = MANIFEST in names or os.path.lexists(f"{prefix}_{MANIFEST}")
         if may_be_output and (manifest := read_manifest(folder)) is not None:
@@ -190,6 +223,13 @@ def _has(names: list[str], name: str) -> bool:
 
     at = bisect_left(names, name)
     return names[at : at + 1] == [name]
+
+
+def _names_in(folder: str) -> list[str]:
+    try:
+        return os.listdir(folder)
+    except OSError:
+        return []
 
 
 def _stat(path: str) -> _Status:
@@ -253,13 +293,19 @@ def is_excluded(path: str, inputs: Iterable[str]) -> bool:
 
 
 def check_outside_output(inputs: InputList, out: str) -> None:
-    """Raise UsageError if an input lies in the output directory, except in the job's own files."""
+    """Raise UsageError if an input lies in the output directory, except in the job's own files.
+
+    Adds a warning for each unfinished output among the inputs that is not this job's.
+    """
     inodes = set()
     for folder, folders, names in os.walk(out):
         if folder == out:
             folders[:] = set(folders) - {STEPS, ".job"}
         inodes |= {os.lstat(os.path.join(folder, name)).st_ino for name in names}
     inside = os.path.realpath(out) + os.sep
+    for folder in inputs.unfinished:
+        if not inside.startswith(os.path.realpath(folder) + os.sep):
+            inputs.warn(f"{folder} was left out: it is the output of a job that has not finished.")
     for path, identity, _, _ in inputs if inodes else ():
         if identity[2] in inodes and is_local(path) and os.path.realpath(path).startswith(inside):
             raise UsageError(
