@@ -2,28 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from fnmatch import fnmatchcase
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Any, ClassVar
 
 from engine.errors import UsageError
-from engine.mapreduce.job import Job, Pair
+from engine.mapreduce.job import Job, MapFunction, Pair
+from engine.mapreduce.join_sides import Sides, sides_by_name
 
 JOIN_TYPES = ("inner", "left", "right", "outer")
+MATCHED, MATCHED_NONE = "matched keys", "matched keys with None"
+UNMATCHED = {"left": "unmatched left keys", "right": "unmatched right keys"}
+"""Names of counters."""
 
 
 class JoinJob(Job):
     """Base class of joins. The left values of one key are in memory; the right ones need not be."""
 
-    left_input: ClassVar[str] = ""
-    """Name or pattern of the left files, their folder or archive. All others are right ones."""
+    left_input: ClassVar[str | int] = ""
+    """Name, path or pattern of the left files, or of a folder or archive above them; or the number
+    of the left INPUT, from 1. All others are right ones."""
     how: ClassVar[str] = "inner"
     """"inner", or "left", "right" or "outer" to keep the values of that side that have no match."""
+    match_none: ClassVar[bool | None] = None
+    """Whether keys that are None, or tuples with None, match: False is the rule of SQL. By default
+    they do, with a warning."""
+
+    _engine_sides: Sides | None = None
+    _engine_side: tuple[Any, Any, Any] = (None, None, None)
+    """Path of the current document, and the result of `_side_of` for it."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
         name = type(self).__name__
-        if not self.left_input or not isinstance(self.left_input, str):
+        left = self.left_input
+        if not ((isinstance(left, str) and left) or (type(left) is int and left > 0)):
             raise UsageError(f'{name}: name the left input, such as left_input = "users.csv".')
         if self.how not in JOIN_TYPES:
             known = ", ".join(f'"{how}"' for how in JOIN_TYPES)
@@ -31,10 +45,12 @@ class JoinJob(Job):
         for method in ("map_left", "map_right"):
             if getattr(type(self), method) is getattr(JoinJob, method):
                 raise UsageError(f"{name}: write `def {method}(self, record)`, which yields pairs.")
-        self._is_left: dict[str, bool] = {}
 
     def map_left(self, record: Any) -> Iterator[Pair]:
-        """Yield (key, value) pairs for a record of the left input."""
+        """Yield (key, value) pairs for a record of the left input.
+
+        For the pairs of another job, it may take `(self, key, value)`.
+        """
         raise NotImplementedError  # pragma: no cover
 
     def map_right(self, record: Any) -> Iterator[Pair]:
@@ -48,18 +64,18 @@ class JoinJob(Job):
     def map(self, document: str, record: Any) -> Iterator[Pair]:
         """Yield the pairs of a record, each value with its side."""
         path = self.input_path or document
-        if path not in self._is_left:
-            pattern = self.left_input.strip("/")
-            ends = (path, path.rpartition("/")[0], path.removesuffix(f"/{document}"))  # or archive
-            self._is_left = {path: any(fnmatchcase(f"/{end}", f"*/{pattern}") for end in ends)}
-        is_left = self._is_left[path]
+        if path != self._engine_side[0]:
+            self._engine_side = (path, *_side_of(self, path))
+        _, is_left, function = self._engine_side
         self.increment("left records" if is_left else "right records")
-        for key, value in self.map_left(record) if is_left else self.map_right(record):
+        for key, value in function(document, record):
             yield key, (is_left, value)
 
     def reduce(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
         """Join each right value with each left value, in the order of the inputs."""
-        lefts = [value for is_left, value in values if is_left]
+        has_none = key is None or (type(key) is tuple and None in key)
+        can_match = not has_none or self.match_none is not False
+        lefts = [value for is_left, value in values if is_left] if can_match else []
         partners = lefts or ([None] if self.how in ("right", "outer") else [])
         has_right = False
         for is_left, right in values:
@@ -67,6 +83,95 @@ class JoinJob(Job):
                 has_right = True
                 for left in partners:
                     yield from self.join(key, left, right)
-        if not has_right and self.how in ("left", "outer"):
-            for left in lefts:
-                yield from self.join(key, left, None)
+        if lefts and has_right:
+            self.increment(MATCHED)
+            if has_none:
+                self.increment(MATCHED_NONE)
+            return
+        if has_right:
+            _count_unmatched(self, "right", key, has_none)
+        if lefts or (not can_match and any(is_left for is_left, _ in values)):
+            _count_unmatched(self, "left", key, has_none)
+            if self.how in ("left", "outer"):
+                for left in lefts or (value for is_left, value in values if is_left):
+                    yield from self.join(key, left, None)
+
+
+def _side_of(job: JoinJob, path: str) -> tuple[bool, MapFunction]:
+    """Return whether a document is a left one, and the function for its records."""
+    is_left = any((job._engine_sides or sides_by_name(str(job.left_input))).matches(path))
+    method: Callable[..., Iterable[Pair]] = job.map_left if is_left else job.map_right
+    if not _needs_two_arguments(getattr(method, "__func__", None)):
+        return is_left, lambda _, record: method(record)
+    if job.records == "pairs":  # `map` has got the key and the value
+        return is_left, method
+    return is_left, lambda _, pair: method(*pair)
+
+
+@lru_cache(maxsize=8)
+def _needs_two_arguments(function: Callable[..., Any] | None) -> bool:
+    """Return whether the function of a method has two parameters after `self`, without defaults."""
+    from inspect import signature
+
+    others = list(signature(function).parameters.values())[1:] if function else []
+    return sum(one.default is one.empty and one.kind < one.VAR_POSITIONAL for one in others) == 2
+
+
+def _count_unmatched(job: JoinJob, side: str, key: Any, has_none: bool) -> None:
+    job.increment(UNMATCHED[side])
+    job.increment(f"{UNMATCHED[side]} {'with None' if has_none else f'of type {_type_name(key)}'}")
+
+
+def _type_name(key: Any) -> str:
+    """Return a name that differs for types whose keys are never equal."""
+    if type(key) is tuple:  # only its first items, since the number of counters is limited
+        return f"({', '.join([type(item).__name__ for item in key[:4]] + ['…'] * (len(key) > 4))})"
+    return type(key).__name__ + " with time zone" * (getattr(key, "tzinfo", None) is not None)
+
+
+# --- interface for the engine --------------------------------------------------------------------
+
+
+def set_sides(job: Job, text: str) -> None:
+    """Give a join the `Sides` that the planner has found, as JSON."""
+    sides = Sides(*json.loads(text))
+    vars(job)["_engine_sides"] = sides._replace(aliases=frozenset(sides.aliases))
+
+
+def join_report(job: JoinJob, counted: Mapping[str, int]) -> tuple[dict[str, int], list[str]]:
+    """Return the counters of a finished join, with those that are 0, and its warnings."""
+    name, cls = type(job).__name__, type(job)
+    if cls.map is not JoinJob.map or cls.reduce is not JoinJob.reduce:
+        return dict(counted), []
+    always = ("left records", "right records", MATCHED, *UNMATCHED.values())
+    counters = dict(sorted((dict.fromkeys(always, 0) | dict(counted)).items()))
+    left, right = (
+        [text.removeprefix(prefix) for text in counters if text.startswith(prefix)]
+        for prefix in (f"{UNMATCHED[side]} of type " for side in ("left", "right"))
+    )
+    warnings = []
+    if MATCHED_NONE in counters and job.match_none is None:
+        warnings.append(
+            f"{name} has joined keys that are or contain None, which SQL would not; "
+            "set match_none = False in the job for the rule of SQL, or True to keep this one."
+        )
+    if counters[MATCHED] > counters.get(MATCHED_NONE, 0):
+        return counters, warnings
+    if left and right and set(left).isdisjoint(right):
+        warnings.append(
+            f"{name}: the left keys have the type {' or '.join(left[:3])} and the right ones "
+            f"{' or '.join(right[:3])}, so none of them match; "
+            "convert them to one type in map_left and map_right."
+        )
+    elif left and right:
+        warnings.append(
+            f"{name}: no left key equals a right one; if that is unintended, compare their "
+            "columns, spelling and spaces in map_left and map_right."
+        )
+    elif not counters[MATCHED]:
+        side = "right" if left else "left"
+        warnings.append(
+            f"{name}: the {side} side has no key that could match; "
+            f"if that is unintended, check its inputs and map_{side}."
+        )
+    return counters, warnings

@@ -172,6 +172,8 @@ class JobConfig(Record):
     several_inputs: bool = False
     stop_words: str = ""
     """Stop words of the word count, separated by spaces."""
+    join_sides: str = ""
+    """Of a join: its `engine.mapreduce.join_sides.Sides` as JSON."""
 
 
 TaskFile = tuple[str, tuple[int, int, int], str, str]

@@ -24,6 +24,7 @@ from engine.mapreduce.outputs.output_committer import (
     read_manifest,
     write_manifest,
 )
+from engine.mapreduce.planner import is_join
 from engine.mapreduce.request import Request, Summary
 from engine.storage.files import DirectoryLock, remove_tree, write_atomically
 
@@ -37,6 +38,11 @@ def run_pipeline(request: Request, pipeline: type[Pipeline], run_job: RunJob) ->
         raise UsageError(
             f"{pipeline.__name__} has several steps, and workers that join work for one job; "
             "run it with `engine mr run`."
+        )
+    if late := next(filter(is_join, steps[1:]), None):
+        raise UsageError(
+            f"{pipeline.__name__}: {late.__name__} is a join, but a later step has only one input; "
+            "make it the first step, or run it as a job of its own on the outputs of two jobs."
         )
     output = OutputDirectory(request.out)
     folder = os.path.join(output.path, STEPS)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from itertools import takewhile
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -42,6 +43,7 @@ from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from engine.mapreduce.inputs.input_files import InputFile
     from engine.mapreduce.job import Job
     from engine.mapreduce.loading.program_state import ProgramState
 
@@ -114,6 +116,7 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         encoding=dict(planned.extra).get("encoding", ""),
         several_inputs=len(plan.inputs) > 1,
         stop_words=_stop_words_text(plan.job),
+        join_sides=dict(planned.extra).get("sides", ""),
     )
 
 
@@ -159,6 +162,8 @@ def make_plan(
         inputs = spool_streams(inputs, job, folder, planned=bool(records), resume=request.resume)
     documents = DocumentReader(reading_of(job, extra["encoding"]), len(inputs) > 1)
     extra |= {"inputs": _inputs_checksum(inputs), "workers": journaled.get("workers", str(workers))}
+    if is_join(type(job)):
+        extra["sides"] = _plan_sides(job, request, inputs, documents)
     names = _display_names(job, inputs, journaled or dict(kept), bool(records or kept))
     splits: Sequence[tuple[Any, ...]] | None
     if is_released:
@@ -218,6 +223,27 @@ def _display_names(job: Job, inputs: InputList, extra: dict[str, str], began: bo
 
         return DisplayNames(inputs, json.loads(extra["given"]))
     return DisplayNames(() if began or job.native else inputs, inputs.roots)
+
+
+def is_join(cls: type[Job]) -> bool:
+    """Return whether a class is a `JoinJob`, without importing that."""
+    module = sys.modules.get("engine.mapreduce.join")
+    return module is not None and issubclass(cls, module.JoinJob)
+
+
+def _plan_sides(job: Any, request: Request, inputs: InputList, documents: DocumentReader) -> str:
+    """Give a join the rule for its sides, and return that as JSON."""
+    from engine.mapreduce.inputs.task_input import read_whole
+    from engine.mapreduce.join import set_sides
+    from engine.mapreduce.join_sides import find_sides
+
+    def members_of(entry: InputFile) -> list[str]:
+        paths = (block.document.path for block in read_whole(documents, entry, "", 1 << 20))
+        return list(dict.fromkeys(takewhile(entry.path.__ne__, paths)))
+
+    sides = find_sides(type(job).__name__, job.left_input, request.inputs, inputs, members_of)
+    set_sides(job, text := json_text(list(sides)))
+    return text
 
 
 def _stop_words_text(job: Job) -> str:
@@ -311,7 +337,7 @@ def _check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[
     from engine.mapreduce.loading.job_sources import is_built_in
 
     journaled = {"output": " ".join(OutputFormat())} | journaled
-    ignored = {"engine", "hash", "given", "state", "ranges", "inputs", "workers", "splits"}
+    ignored = {"engine", "hash", "state", "inputs", "workers", "splits", "sides", *_KEPT}
     if app in BUILT_IN or is_built_in(sys.modules[type(job).__module__]):
         ignored |= {"source", "modules"}
     for name in sorted(journaled.keys() - ignored):
@@ -325,6 +351,8 @@ def _must_start_over(job: Job, journaled: dict[str, str], now: dict[str, str]) -
     """Return whether committed runs may differ from those that the job would write now."""
     if job.native:
         return False
+    if journaled.get("sides") != now.get("sides"):
+        return True
     if "state" in journaled and journaled["state"] != now.get("state", journaled["state"]):
         return True  # such as a flag of the program, or its start time
     if journaled.get("hash") == now["hash"] == HASH_UNUSED:

@@ -15,7 +15,7 @@ from engine.mapreduce.inputs.input_warnings import input_warnings
 from engine.mapreduce.loading.job_loader import JOB_PREFIX, find_job_class, is_native
 from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.outputs.output_committer import OutputDirectory
-from engine.mapreduce.planner import HASH_SEED, Plan, make_job_config, make_plan
+from engine.mapreduce.planner import HASH_SEED, Plan, is_join, make_job_config, make_plan
 from engine.mapreduce.request import (
     ATTEMPT_OUTCOMES,
     MEMORY_BYTES,
@@ -310,6 +310,13 @@ def _summary_of(
     counters = dict(result.counters)
     attempts = {name: counters.get(name, 0) for name in ATTEMPT_OUTCOMES}
     warnings = (*plan.inputs.warnings(), *input_warnings(result.notes, counters["malformed"] > 0))
+    job_counters = result.job_counters
+    if is_join(type(plan.job)):
+        from engine.mapreduce.join import JoinJob, join_report
+
+        assert isinstance(plan.job, JoinJob)
+        job_counters, of_join = join_report(plan.job, job_counters)
+        warnings += tuple(of_join)
     return Summary(
         monotonic() - start,
         counters["bytes"],
@@ -330,5 +337,5 @@ def _summary_of(
             "memory_bytes": plan.memory,
         },
         warnings + result.warnings,
-        result.job_counters,
+        job_counters,
     )

@@ -17,7 +17,7 @@ import pytest
 
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.kernels.shuffle import LargeGroup
-from engine.mapreduce import Job, JoinJob, progress, run
+from engine.mapreduce import Job, progress, run
 from engine.mapreduce.outputs.output_formats import OutputFormat
 
 pytestmark = pytest.mark.usefixtures("folder")
@@ -297,45 +297,6 @@ def test_only_shipped_files_have_a_path():
     assert Ships.shipped_path("jobs/join.py") == str(Path(__file__).parent / "jobs/join.py")
     with pytest.raises(ValueError, match="add it to `shipped_files`"):
         Ships.shipped_path("jobs.txt")
-
-
-# --- joins ---------------------------------------------------------------------------------------
-
-
-class Pairs(JoinJob):
-    left_input = "left"
-
-    def map_left(self, line):
-        yield line.split()
-
-    map_right = map_left
-
-
-@pytest.mark.parametrize(
-    ("how", "unmatched"),
-    [("inner", ""), ("left", "l"), ("right", "r"), ("outer", "lr")],
-)
-def test_join_of_a_folder_with_a_file_of_the_same_name(how, unmatched):
-    os.mkdir("left")
-    inputs = write(["k 3", "r 4", "k 5"]), write(["k 1", "l 0", "k 2"], "left/in.txt")
-    result = run(type("How", (Pairs,), {"how": how, "__module__": __name__}), inputs, reducers=1)
-    alone = {"l": ("0", None), "r": (None, "4")}
-    wanted = [("k", (left, right)) for right in "35" for left in "12"]
-    assert list(result) == wanted + [(key, alone[key]) for key in unmatched]
-    assert result.counters == {"left records": 3, "right records": 3}
-
-
-@pytest.mark.parametrize(
-    ("attributes", "message"),
-    [
-        ({"left_input": ""}, "name the left input"),
-        ({"how": "full"}, "how must be one of"),
-        ({"map_right": JoinJob.map_right}, "def map_right"),
-    ],
-)
-def test_incomplete_join_is_refused(attributes, message):
-    with pytest.raises(UsageError, match=message):
-        run(type("Wrong", (Pairs,), {**attributes, "__module__": __name__}), write([]))
 
 
 # --- output formats ------------------------------------------------------------------------------

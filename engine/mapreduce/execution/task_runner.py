@@ -105,6 +105,10 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
         from engine.mapreduce.apps.wordcount import set_stop_words
 
         set_stop_words(job, config.stop_words.split(" "))
+    if config.join_sides:
+        from engine.mapreduce.join import set_sides
+
+        set_sides(job, config.join_sides)
     if job.native:
         from engine.mapreduce.execution.native_executor import make_native_executor
 

@@ -1,0 +1,179 @@
+"""Which documents of a join are left ones: those that `left_input` names, and all below them.
+
+A name can also be that of a folder that only happens to lie above the inputs, and a path can lead
+through links. So the planner looks at all inputs once, and gives the workers a `Sides`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from fnmatch import fnmatchcase
+from itertools import islice
+
+from engine.errors import UsageError
+from engine.mapreduce.inputs.input_files import STDIN, InputFile, is_url, public_name
+from engine.mapreduce.inputs.input_list import InputList
+from engine.mapreduce.job import path_to_text
+from engine.record import Record
+
+OPENED_INPUTS_MAX = 100
+"""Among more inputs, only those with the name of an archive are searched for members."""
+_ARCHIVE_NAME = re.compile(r"\.(zip|tar|tgz)[^/]*$", re.IGNORECASE)
+
+
+class Sides(Record):
+    """The rule for the side of a document. It can be converted to JSON and back."""
+
+    name: str = ""
+    """Pattern of the last parts of a path."""
+    path: str = ""
+    """Pattern of a whole path or URL."""
+    aliases: Collection[str] = ()
+    """Paths that lead to the left input, although no pattern shows that."""
+    ignored: Sequence[str] = ()
+    """Folders that match, and are not meant."""
+
+    def matches(self, document: str) -> Iterator[str]:
+        """Yield the path of a document, and those of the folders above it, if they are left."""
+        depth = self.path.count("/")
+        for path in _with_folders(document):
+            is_named = (
+                _matches(path, f"*/{self.name}") or path.endswith(f"/{self.name}")
+                if "/" in self.name
+                else _matches(path.rpartition("/")[2], self.name)
+            )
+            is_there = ("**" in self.path or path.count("/") == depth) and _matches(path, self.path)
+            if (is_named or is_there or path in self.aliases) and path not in self.ignored:
+                yield path
+
+
+def _matches(text: str, pattern: str) -> bool:
+    if not pattern or text == pattern:  # such as a name with brackets
+        return bool(pattern)
+    return fnmatchcase(text, pattern) or fnmatchcase(text, pattern.replace("/**/", "/"))
+
+
+def _with_folders(path: str) -> Iterator[str]:
+    """Yield a path or URL, and all folders above it."""
+    while path and not path.endswith(":/"):
+        yield path
+        path = path.rpartition("/")[0]
+
+
+def sides_by_name(left_input: str) -> Sides:
+    """Return the rule that needs no look at the inputs."""
+    if left_input == "-" or is_url(left_input):
+        return Sides(path=_absolute(left_input))
+    name = os.path.normpath(os.path.expanduser(left_input))
+    if left_input.partition("/")[0] in (".", ".."):
+        return Sides(path=_absolute(name))
+    return Sides(name.strip("/"))
+
+
+def _absolute(name: str) -> str:
+    """Return an INPUT as the paths of its files begin."""
+    if name.startswith("file://"):
+        from urllib.parse import unquote
+
+        name = unquote(name.removeprefix("file://").removeprefix("localhost"))
+    if is_url(name):
+        return public_name(name).rstrip("/")
+    return STDIN if name == "-" else path_to_text(os.path.abspath(name))
+
+
+def find_sides(
+    job: str,
+    left_input: str | int,
+    given: Sequence[str],
+    inputs: InputList,
+    members_of: Callable[[InputFile], list[str]],
+) -> Sides:
+    """Return the rule for these inputs, which `given` has named; refuse a side without any.
+
+    `members_of` returns the paths of the members of an archive. It is only called if the names of
+    the inputs do not show two sides.
+    """
+    if isinstance(left_input, str):
+        written, sides = left_input, sides_by_name(left_input)
+    elif left_input <= len(given):
+        written = given[left_input - 1]
+        sides = Sides(path=_absolute(written))
+    else:
+        raise UsageError(f"{job}: left_input is {left_input}, but there are fewer INPUTs.")
+    sides = _with_aliases(sides, written, inputs)
+
+    roots = {_absolute(name) for name in given}
+    members: dict[str, list[str]] = {}
+
+    def documents() -> Iterator[str]:
+        for entry in inputs:
+            yield from map(path_to_text, members.get(entry.path) or [entry.path])
+
+    for opens_archives in (False, True):
+        for entry in inputs if opens_archives else ():
+            if len(inputs) <= OPENED_INPUTS_MAX or _ARCHIVE_NAME.search(entry.path):
+                members[entry.path] = members_of(entry)
+        found = sides._replace(ignored=_accidental_matches(sides, documents(), roots))
+        if len({any(found.matches(path)) for path in documents()}) == 2:
+            return found
+    raise _one_sided(job, left_input, sides, list(islice(documents(), 4)))
+
+
+def _with_aliases(sides: Sides, written: str, inputs: InputList) -> Sides:
+    """Add the inputs that reach the left one through a link, or differ only in their queries."""
+    if is_url(written) and written != public_name(written):
+        same = [entry.path for entry in inputs if entry.source == written]
+        return Sides(aliases=same) if same else sides
+    if not os.path.exists(written := os.path.expanduser(written)):
+        return sides
+    real, aliases = os.path.realpath(written), {}
+    for root, _ in inputs.roots:
+        if not any(sides.matches(path_to_text(root))):
+            target = os.path.realpath(root)
+            if real in _with_folders(target):
+                aliases[path_to_text(root)] = None
+            elif target in _with_folders(real):
+                aliases[path_to_text(root + real.removeprefix(target))] = None
+    return sides._replace(aliases=[path for path in aliases if not any(sides.matches(path))])
+
+
+def _accidental_matches(sides: Sides, documents: Iterable[str], roots: set[str]) -> list[str]:
+    """Return the folders that match only because the inputs, or the project, lie in them."""
+    counts, total, has_file = Counter[str](), 0, False
+    parents, outer = set(), set(_with_folders(_absolute(".")))
+    for document in documents:
+        total += 1
+        names = set()
+        for path in sides.matches(document):
+            name = path.rpartition("/")[2]
+            if name in names:
+                outer.add(path)
+            names.add(name)
+            if path == document:
+                has_file = True
+            else:
+                counts[path] += 1
+            if path == document.rpartition("/")[0]:
+                parents.add(path)
+    folders = set(counts)
+    common = {path for path in folders if counts[path] == total}
+    distant = {path for path in folders & outer - parents if roots.isdisjoint(_with_folders(path))}
+    return sorted(common | distant if has_file or folders - common - distant else common)
+
+
+def _one_sided(job: str, left_input: str | int, sides: Sides, first: list[str]) -> UsageError:
+    shown = ", ".join(first[:3]) + ", …" * (len(first) > 3)
+    value = public_name(left_input) if isinstance(left_input, str) else left_input
+    setting = f"left_input = {value!r}"
+    if any(sides.matches(first[0])):
+        return UsageError(
+            f"{job}: {setting} matches all inputs ({shown}), so the join has no right side; "
+            "name a right INPUT too, or make left_input more exact."
+        )
+    return UsageError(
+        f"{job}: {setting} matches none of the inputs ({shown}); "
+        "set it to the name or path of the left files or of their folder."
+    )
