@@ -129,14 +129,14 @@ def _with_aliases(sides: Sides, written: str, inputs: InputList) -> Sides:
         return Sides(aliases=same) if same else sides
     if not os.path.exists(written := os.path.expanduser(written)):
         return sides
-    real, aliases = os.path.realpath(written), {}
+    real, aliases = os.path.realpath(written), []
     for root, _ in inputs.roots:
         if not any(sides.matches(path_to_text(root))):
             target = os.path.realpath(root)
             if real in _with_folders(target):
-                aliases[path_to_text(root)] = None
+                aliases.append(path_to_text(root))
             elif target in _with_folders(real):
-                aliases[path_to_text(root + real.removeprefix(target))] = None
+                aliases.append(path_to_text(root + real.removeprefix(target)))
     return sides._replace(aliases=[path for path in aliases if not any(sides.matches(path))])
 
 
