@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test releases lint newest lowest compat bench figures soak lab kernels clean help
+.PHONY: wordcount test releases lint newest lowest compat bench figures soak fuzz lab kernels clean help
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
@@ -121,6 +121,11 @@ figures: $(VENV)/.ready  ## draw the picture again from the saved results of `ma
 
 soak: $(VENV)/.ready $(VENV)/.extras  ## all cases, and ENGINE_SOAK_FACTOR (3) times the seeds and repetitions
 	$(call all_tests,full,7200)
+
+# atheris has wheels for few platforms, so only this target installs it.
+fuzz: $(VENV)/.ready  ## make fuzz TARGET=resp SECONDS=600: fuzz parsers with coverage guidance and sanitizers
+	$(PY) $(PIP_INSTALL) 'atheris>=3'
+	$(PY) tests/fuzz/long_run.py $(TARGET) $(or $(SECONDS),600)
 
 lab: $(VENV)/.ready  ## make lab LAB=mr N=5 IMPL=mine:make: one lab's tests, N times, until one fails
 	@for i in $$(seq 1 $(or $(N),1)); do $(PY) -m pytest -q -m '$(or $(LAB),mr)' $(if $(IMPL),--impl '$(IMPL)') tests/labs || exit 1; done
