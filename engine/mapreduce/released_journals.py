@@ -13,6 +13,7 @@ from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile, file_identity, is_url
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import is_excluded
+from engine.mapreduce.inputs.url_names import decode_path
 from engine.mapreduce.messages import JobPlanned, Split
 
 
@@ -31,7 +32,7 @@ def add_hidden_files(inputs: InputList, planned: JobPlanned, arguments: Iterable
 
 def has_same_inputs(planned: JobPlanned, inputs: InputList, documents: DocumentReader) -> bool:
     """Return whether the journal has these inputs; it lacks those whose text is empty."""
-    before = {(path, identity) for path, _, _, identity in planned.splits}
+    before = {(decode_path(path), identity) for path, _, _, identity in planned.splits}
     added = [entry for entry in inputs if entry[:2] not in before]
     may_be_empty = all(not entry.size or not _is_plain(entry, documents) for entry in added)
     return may_be_empty and len(inputs) - len(added) == len(before)
@@ -44,6 +45,8 @@ def ranges_of(
     if not is_from_e89d710(planned) and not all(_is_plain(entry, documents) for entry in inputs):
         return None
     sources = {entry.path: entry.source for entry in inputs}
+    if any(split[0] not in sources for split in planned.splits):
+        return None  # 0.2 left the escapes in the name of a URL
     return tuple(Split(*split, sources[split[0]], name_of(split[0])) for split in planned.splits)
 
 

@@ -7,7 +7,7 @@ import re
 from hashlib import blake2b
 from urllib.parse import unquote
 
-from engine.mapreduce.inputs.input_files import public_name
+from engine.mapreduce.inputs.input_files import InputFile, public_name
 
 _SIGNATURES = {
     "x-amz-signature": r"x-amz-.*",
@@ -39,6 +39,13 @@ def decode_path(name: str) -> str:
 def decode_names(path: str) -> str:
     """Return a path without its escapes, but for those that no file name can contain."""
     return unquote(re.sub("%(2[Ff]|00)", r"%25\1", path), errors="surrogateescape")
+
+
+def released_path(entry: InputFile) -> str:
+    """Return the path that release 0.2 gave to an input that is not spooled yet."""
+    if not is_http(entry.source):
+        return entry.path
+    return public_name(entry.source) + entry.path.removeprefix(path_of_url(entry.source))
 
 
 def query_digest(url: str) -> str:
