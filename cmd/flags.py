@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from collections.abc import Callable, Iterable
-from typing import Any, NoReturn
+from typing import Any, BinaryIO, NoReturn
 
 from engine.errors import UsageError
+from engine_cmd.plain_flags import STDOUT_NAMES
+
+PATH_METAVARS = ("FILE", "DIR", "OUT", "KEYS", "STORE", "CERT", "CA", "KEYFILE")
+"""Metavars of arguments that name a file or a folder."""
 
 
 class Parser(argparse.ArgumentParser):
     """An argument parser that raises `UsageError`, so that `--json` also applies to invalid
-    usage."""
+    usage.
+
+    A path may be `-` only if its help text says what that means, with the word stdin or stdout.
+    """
 
     def __init__(self, **options: Any) -> None:
         kept = {"formatter_class": argparse.RawDescriptionHelpFormatter, "allow_abbrev": False}
@@ -20,6 +28,25 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         raise UsageError(f"{message} (see `{self.prog} --help`).")
+
+    def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
+        flags = super().parse_args(args, namespace)
+        for action in self._actions:
+            if action.metavar in PATH_METAVARS:
+                self._check_streams(action, flags)
+        return flags
+
+    def _check_streams(self, action: argparse.Action, flags: argparse.Namespace) -> None:
+        """Refuse a path that names a standard stream, unless the argument takes that stream."""
+        value, help_text = getattr(flags, action.dest, None), action.help or ""
+        if value in STDOUT_NAMES and "stdout" in help_text:
+            setattr(flags, action.dest, "-")
+            return
+        for path in value if isinstance(value, list) else [value]:
+            if path in STDOUT_NAMES and not (path == "-" and "stdin" in help_text):
+                name = next(iter(action.option_strings), action.metavar)
+                advice = "a path, such as ./- for the name -" if path == "-" else "another path"
+                self.error(f"{name} {path} cannot be a standard stream: give {advice}")
 
     def positional(self, name: str, metavar: str, help_text: str) -> None:
         """Add a positional argument."""
@@ -142,6 +169,19 @@ def cluster_flag(parser: Parser, cluster: str) -> None:
     parser.option("--cluster", "ENDPOINT", help_text, default=os.environ.get("ENGINE_CLUSTER"))
 
 
+def folder_flag(parser: Parser, help_text: str) -> None:
+    """Add the store of a verb as `dir`, which is required unless ENGINE_CLUSTER is set."""
+    store = os.environ.get("ENGINE_CLUSTER") or None
+    parser.add_argument(
+        "--dir",
+        "--cluster",
+        metavar="STORE",
+        help=f"{help_text} (default: $ENGINE_CLUSTER)",
+        default=store,
+        required=not store,
+    )
+
+
 def connection_flags(parser: Parser, made: str) -> None:
     keys_flag(parser, "token")  # both flags set the same value
     parser.option("--token", "FILE", f"token file for tcp{made}", default=argparse.SUPPRESS)
@@ -174,6 +214,22 @@ def ensure_token_file(listen: str, token: str | None) -> str | None:
 
         make_token(token)
     return token
+
+
+def standard_input() -> BinaryIO:
+    """Return stdin, for an argument `-`. Raises UsageError if it is closed."""
+    from errno import EBADF
+
+    try:
+        if sys.stdin is not None:
+            os.read(sys.stdin.fileno(), 0)  # `nohup` opens it for writing only
+    except OSError as error:
+        is_closed = error.errno == EBADF
+    else:
+        is_closed = sys.stdin is None
+    if is_closed:
+        raise UsageError("- is standard input, which is closed: redirect a file or a pipe to it.")
+    return sys.stdin.buffer
 
 
 def print_json(value: dict[str, Any]) -> None:

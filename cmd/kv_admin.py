@@ -12,6 +12,7 @@ from engine.errors import ConnectionFailed, EngineError
 from engine_cmd import health_flags, kv_redis
 from engine_cmd.flags import (
     Parser,
+    folder_flag,
     kv_parser,
     non_negative_int,
     print_json,
@@ -128,9 +129,11 @@ def _print_started(flags: Namespace, folder: str, supervisor: ReplicaSupervisor)
 def down(argv: list[str]) -> int:
     """stop a cluster that is up"""
     parser = kv_parser("down", "Stop the cluster that runs in a folder; its data stays.")
-    parser.option("--dir", "DIR", required=True)
+    folder_flag(parser, "folder of the cluster")
     parser.flag("--json", "one JSON object, errors too")
     flags = parser.parse_args(argv)
+    if "://" in flags.dir:
+        parser.error(f"{flags.dir} is not a folder: give --dir with the folder of `engine kv up`")
     from engine.kv.admin.cluster_control import stop_cluster
 
     pid = stop_cluster(flags.dir)

@@ -34,8 +34,13 @@ def get(argv: list[str]) -> int:
     )
     parser.add_argument("key", metavar="KEY", nargs="+")
     parser.flag("--raw", "print the value without a newline")
-    parser.option("--output", "FILE", "write the value to a file, which is replaced atomically")
+    help_text = "write the value to a file, which is replaced atomically; - is stdout, like --raw"
+    parser.option("--output", "FILE", help_text)
     flags = _parse_read_flags(parser, argv)
+    if flags.output == "-":
+        if flags.json:
+            raise UsageError("--output - and --json both write to stdout: leave out one of them.")
+        flags.raw, flags.output = True, None
     if flags.raw and (flags.json or flags.output is not None):
         raise UsageError("--raw prints the bytes of the value: leave out --json and --output.")
     if len(flags.key) > 1 or flags.escape or flags.null:

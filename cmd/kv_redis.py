@@ -105,7 +105,7 @@ def _redis_flags(parser: Parser, port: str) -> None:
     )
     for name, metavar, help_text in (
         ("", "CERT", "require TLS from Redis clients, with this certificate in PEM"),
-        ("-key", "KEY", "private key of the certificate in PEM, readable only by its owner"),
+        ("-key", "KEYFILE", "private key of the certificate in PEM, readable only by its owner"),
         ("-ca", "CA", "accept only client certificates that one of these authorities has signed"),
     ):
         parser.option(f"--redis-tls{name}", metavar, help_text, default="")

@@ -4,9 +4,12 @@ Modules are imported only when a command needs them: bare Python starts in 10 ms
 --version` should not take much longer. The commands parse flags, call the engine and print; results
 go to stdout, progress and warnings to stderr.
 
-Exit codes: 0 ok, 1 failed, 2 usage, 3 not found, 4 cannot connect, 5 timeout, 6 refused, 130
-interrupted (`engine.errors` has the classes). With `--json` an error is one object on stdout,
+Exit codes: 0 ok, 1 failed, 2 usage, 3 not found, 4 cannot connect, 5 timeout, 6 refused
+(`engine.errors` has the classes). With `--json` an error is one object on stdout,
 `{"error": sentence, "exit_code": code, "detail": text}`.
+
+After Ctrl-C the functions here return 130, but the process ends by SIGINT, which a shell also shows
+as 130: it continues a loop or a script after a command that has exited by itself.
 """
 
 from __future__ import annotations
@@ -59,10 +62,8 @@ def main(argv: list[str] | None = None) -> int:
     takes `sys.argv` and ends the process at once, without interpreter shutdown."""
     if argv is not None:
         return run(argv)
-    if sys.stdout is None:  # it was closed when the program started, so results are discarded
-        import os
+    import engine  # noqa: F401 (replaces closed standard streams)
 
-        sys.stdout = os.fdopen(os.open(os.devnull, os.O_WRONLY), "w")
     for stream in (sys.stdout, sys.stderr):  # for file names that the terminal cannot show
         if hasattr(stream, "reconfigure"):
             is_json = stream is sys.stdout and "--json" in sys.argv  # JSON has no \xNN escapes
@@ -79,12 +80,18 @@ def run(argv: list[str]) -> int:
     return run_guarded(dispatch, argv)
 
 
-def run_job(job: type[Job], argv: list[str]) -> int:
-    """Run the job of a program that calls `engine.mapreduce.main`; return the exit code."""
+def run_job(job: type[Job], argv: list[str], *, is_program: bool = False) -> int:
+    """Run the job of a caller of `engine.mapreduce.main`; return the exit code. If the caller is
+    the program itself, it ends by SIGINT after Ctrl-C."""
     from engine.mapreduce.loading.job_loader import check_not_importing
 
     check_not_importing(job)  # the engine itself may be importing the program's file
-    return run_guarded(lambda rest: run_mr(job, rest), argv)
+    code = run_guarded(lambda rest: run_mr(job, rest), argv)
+    if code == INTERRUPTED and is_program:
+        from engine.runtime.termination import interrupt_at_exit
+
+        interrupt_at_exit()
+    return code
 
 
 def run_mr(job: type[Job], argv: list[str]) -> int:
@@ -104,7 +111,7 @@ def run_guarded(call: Callable[[list[str]], int], argv: list[str]) -> int:
                 "Windows has no fork, POSIX signals or ipc sockets: use Linux, macOS or WSL 2."
             )
         code = call(argv)
-        if sys.stdout is not None:  # None: stdout was closed when the program started
+        if sys.stdout is not None:  # a program may have set it so
             sys.stdout.flush()
         return code
     except KeyboardInterrupt as end:
@@ -238,6 +245,11 @@ def exit_process(code: int) -> NoReturn:
             stream.flush()
         except (OSError, ValueError):  # the reader closed the pipe, or there is no such stream
             code = code or BROKEN_PIPE
+    if code == INTERRUPTED:
+        import signal
+
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGINT)  # has no effect on the first process of a container
     os._exit(code)
 
 

@@ -10,6 +10,9 @@ from __future__ import annotations
 from engine.record import Record
 from engine.static_typing import Any, Callable, Container, Iterator
 
+STDOUT_NAMES = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
+"""Paths that mean standard output; the full parser accepts or refuses them."""
+
 
 class _Option(Record):
     """An option with a value."""
@@ -123,7 +126,7 @@ class PlainParser:
         if not equals:
             text = next(rest, "")
         option = self._options.get(name)
-        if option is None or not text or text.startswith("-"):
+        if option is None or not text or text.startswith("-") or text in STDOUT_NAMES:
             return False
         try:
             value = option.convert(text)

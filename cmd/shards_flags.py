@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from argparse import Namespace
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from engine_cmd.flags import Parser, connection_flags, int_between, seconds
+from engine_cmd.flags import Parser, connection_flags, folder_flag, int_between, seconds
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
@@ -27,15 +26,7 @@ def folder_parser(
     parser = Parser(
         prog=f"engine shards {verb}", description=description, conflict_handler="resolve"
     )
-    store = os.environ.get("ENGINE_CLUSTER") or None
-    parser.add_argument(
-        "--dir",
-        "--cluster",
-        metavar="STORE",
-        help=f"{help_text} (default: $ENGINE_CLUSTER)",
-        default=store,
-        required=not store,
-    )
+    folder_flag(parser, help_text)
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
 

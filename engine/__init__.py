@@ -4,7 +4,7 @@ Every server and worker is a separate process. Protocol logic has no I/O (`sansi
 on real sockets and disks and in a simulator. The packages, lowest layer first; `tests/` check that
 imports run downwards only:
 
-0. `errors`; `record`: named tuples; `static_typing`; `json_text`;
+0. `errors`; `record`: named tuples; `static_typing`; `json_text`; `closed_streams`;
    `kernels`: compiled loops, from `ext/`; `old_names` and `deprecation`: names of earlier releases
 1. `sansio`: core, environment and server loop; `sessions`: duplicate-request table;
    `wire.codec` and `wire.envelope`: encoding of messages
@@ -17,7 +17,7 @@ imports run downwards only:
 6. `mapreduce`: jobs, scheduler, coordinator, workers; `redis`: gateway for Redis clients; `locks`,
    `views`, `backup`: small services
 7. `corpora`: input texts; `web`: dashboard and metrics
-8. `cmd/`, imported as `engine_cmd`: the command line
+8. `cmd/`, imported as `engine_cmd`: the command line, which `__main__` starts too
 
 `testing` has the simulator and the fault injection, and is never imported by production code.
 """
@@ -25,6 +25,11 @@ imports run downwards only:
 import sys
 
 __version__ = "0.3.0"
+
+if None in (sys.stdin, sys.stdout, sys.stderr):  # before any file of the engine is opened
+    from engine.closed_streams import replace_closed_streams
+
+    replace_closed_streams()
 
 
 class _OldModuleFinder:

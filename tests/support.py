@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import os
 import platform
+import signal
 import subprocess
 import sys
 import time
@@ -106,6 +107,11 @@ def is_running(process: psutil.Process | int) -> bool:
         return process.is_running() and bool(process.status() != psutil.STATUS_ZOMBIE)
     except psutil.NoSuchProcess:
         return False
+
+
+def status_after(number: int) -> int:
+    """Return the `returncode` of a command that has cleaned up after this signal."""
+    return -number if number == signal.SIGINT else 128 + number
 
 
 class CommandResult(NamedTuple):

@@ -11,7 +11,7 @@ import pytest
 from code_rules import Found, Source, called, imports, parsed_sources, python_files
 
 LAYERS = (
-    ("engine.static_typing", "engine.old_names"),
+    ("engine.static_typing", "engine.old_names", "engine.closed_streams"),
     ("engine.deprecation",),
     (
         "engine",
@@ -35,6 +35,7 @@ LAYERS = (
     ("engine.backup", "engine.web"),
     ("engine.testing",),
     ("engine_cmd",),
+    ("engine.__main__",),
 )
 """Modules and packages from the lowest layer to the highest. A module imports from lower layers and
 from its own package; the longest name that fits counts."""

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import engine, eventually, run, scaled_timeout
+from support import engine, eventually, run, scaled_timeout, status_after
 
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.mutants import MUTANTS
@@ -190,7 +190,7 @@ def test_signal_ends_all_replicas(number: signal.Signals, tmp_path: Path) -> Non
         journals = [j for j in Path("/dev/shm").glob("*.power") if _opened(process.pid, j)]
         process.send_signal(number)
         process.communicate(timeout=scaled_timeout(30))
-        assert process.returncode == 128 + number
+        assert process.returncode == status_after(number)
     eventually(
         lambda: not any(child.is_running() for child in children), description="the end of all"
     )

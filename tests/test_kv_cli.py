@@ -424,7 +424,7 @@ def test_watch_from_now_on(
         lines = eventually(events, description="an event").splitlines()
         assert all(re.fullmatch(r"\d+\tPUT\tnow\tafter", line) for line in lines)
         watch.interrupt()
-        assert watch.wait(20) == 130
+        assert watch.wait(20) == -signal.SIGINT
         assert re.fullmatch(r"engine: watching after revision \d+\n", watch.stderr())
 
 

@@ -18,7 +18,7 @@ from documented_examples import run_page
 from harness import Program, programs
 from kv.running_cluster import Cluster, cluster
 from shards.running_store import sharded_store
-from support import CommandResult, eventually, is_running, scaled_timeout
+from support import CommandResult, eventually, is_running, scaled_timeout, status_after
 
 from engine.kv import commands
 from engine.kv.client.store import Store
@@ -169,7 +169,7 @@ def test_signal_ends_the_command_and_its_children(store: Store, start: Start, nu
     os.kill(watch.pid, number)
     if number != signal.SIGKILL:
         assert (watch.wait(), watch.stdout(), watch.stderr()) == (
-            128 + number,
+            status_after(number),
             "runs\ncleaned\n",
             "",
         )

@@ -115,6 +115,7 @@ class LockedCommand:
         the terminal only if it tries to read from it.
         """
         self._terminal_lent = False
+        self._forwarded_interrupt = False
 
     def run(self) -> int:
         """Run the command, release the lock, and return the exit code. Raises LockLost,
@@ -131,6 +132,7 @@ class LockedCommand:
                     elif command.code is None:
                         self._run_once()
                 self._end_remaining()
+                has_terminal = self._terminal_lent
             finally:
                 self._take_terminal()
         if self._lease_signal:
@@ -138,6 +140,8 @@ class LockedCommand:
             raise self._renewer.failure or self._renewer.lock_lost_error()
         self._lock.release()
         command.check_started()
+        if command.code == -signal.SIGINT and has_terminal and not self._forwarded_interrupt:
+            os.killpg(os.getpgrp(), signal.SIGINT)  # a calling script has missed this Ctrl-C
         return command.code if command.code >= 0 else 128 - command.code
 
     def _run_once(self) -> None:
@@ -151,6 +155,7 @@ class LockedCommand:
             elif number == signal.SIGTSTP and self._command.stopped_by:
                 self._on_command_stopped(number)  # Ctrl-Z again, before it has continued
             elif number != signal.SIGCHLD:
+                self._forwarded_interrupt |= number == signal.SIGINT
                 self._command.send_signal(number)
         number = self._signal_due()
         if number and self._lease_signal not in (number, signal.SIGKILL):

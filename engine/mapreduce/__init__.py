@@ -55,10 +55,15 @@ def main(job: type[Job], argv: Sequence[object] | None = None) -> int:
     Call it under `if __name__ == "__main__"`, because workers import the file again under another
     name. Globals and class attributes that the program has set before the call, and that the job
     uses, have the same values in the workers. Paths and numbers in `argv` are converted to text.
+
+    After Ctrl-C it returns 130. A script then ends by SIGINT when it has finished, so that a shell
+    loop around it stops.
     """
     import importlib
 
     # The command line is a higher layer, so it is imported by name when it is needed.
     program = importlib.import_module("engine_cmd.main")
-    code: int = program.run_job(job, sys.argv[1:] if argv is None else [str(word) for word in argv])
+    words = sys.argv[1:] if argv is None else [str(word) for word in argv]
+    is_program = argv is None or sys._getframe(1).f_globals.get("__name__") == "__main__"
+    code: int = program.run_job(job, words, is_program=is_program)
     return code

@@ -7,6 +7,7 @@ texts.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from datetime import UTC, datetime
 from time import monotonic
@@ -29,6 +30,8 @@ def log_line(text: str) -> None:
 
     stderr is often a file on the disk that the process itself writes to, and that may be full.
     """
+    if sys.__stderr__ is None:  # it was closed, and a file of the program may have its descriptor
+        return
     line = f"engine: {text}\n".encode("utf-8", "backslashreplace")
     try:
         os.write(STDERR, line)

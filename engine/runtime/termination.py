@@ -1,4 +1,4 @@
-"""The end of a process: SIGTERM as an exception, so that a job cleans up, and buffered output."""
+"""The end of a process: SIGTERM as an exception, buffered output, and the status after Ctrl-C."""
 
 from __future__ import annotations
 
@@ -35,6 +35,21 @@ def flush_streams() -> None:
                 stream.flush()
             except (AttributeError, OSError, ValueError):
                 pass  # the pipe's reader has exited, or the job has closed or replaced the stream
+
+
+def interrupt_at_exit() -> None:
+    """Make this process end by SIGINT instead of an exit code, once its program has finished.
+
+    The C library raises the signal after Python's shutdown. A function of `atexit` would run before
+    those that were registered earlier, and before open files are flushed.
+    """
+    try:
+        import ctypes
+
+        libc = ctypes.CDLL(None)
+        libc["__cxa_atexit"](libc["raise"], ctypes.c_void_p(signal.SIGINT), None)
+    except (ImportError, OSError, AttributeError):
+        pass  # a Python without ctypes, or a static one: only the exit code shows the interruption
 
 
 class Termination:

@@ -15,7 +15,7 @@ import pytest
 from harness import Program, programs
 from kv.running_cluster import Cluster, cluster
 from locks.pseudo_terminal import Terminal, terminal
-from support import eventually, is_running, scaled_timeout
+from support import eventually, is_running, scaled_timeout, status_after
 
 from engine.kv.client import operations
 from engine.kv.client.store import Store
@@ -120,7 +120,7 @@ def test_signal_reaches_process_group(start: Start, store: Store) -> None:
     for number, lock in locks.items():
         processes = running(lock)
         lock.process.send_signal(number)
-        assert lock.wait(20) == 128 + number, lock.stderr()
+        assert lock.wait(20) == status_after(number), lock.stderr()
         assert all_exited(processes)
         assert lock.stderr() == ""
     assert holders(store, "sig") == 0
@@ -175,7 +175,7 @@ def test_signal_ends_wait_for_lock(start: Start, store: Store) -> None:
     eventually(lambda: holders(store, "wait") == 4, description="them to wait")
     for left, (number, lock) in zip((3, 2, 1), locks.items(), strict=True):
         lock.process.send_signal(number)
-        assert lock.wait(20) == 128 + number, lock.stderr()
+        assert lock.wait(20) == status_after(number), lock.stderr()
         assert holders(store, "wait") == left
     holder.process.terminate()
     assert holder.wait(20) == 143, holder.stderr()

@@ -224,6 +224,6 @@ def test_interrupted_job_has_a_report(folder):
         job = start("mr", "run", "jobs.py:Count", "in", "--out", "o", "--status")
         gate.wait_for_worker()
         job.interrupt()
-        assert job.wait() == 130
+        assert job.wait() == -signal.SIGINT
     assert "Interrupted after" in Path("o-report.html").read_text()
     assert "Traceback" not in job.stderr()

@@ -514,7 +514,7 @@ def test_interrupt_leaves_no_files(world):
     run = world.run(app, "--workers", 2)
     family = until(lambda: len(run.workers()) == 2 and run.family(), description="workers")
     run.interrupt()
-    assert run.wait() == 130
+    assert run.wait() == -signal.SIGINT
     until(
         lambda: not any(is_running(process) for process in family),
         description="all processes to exit",

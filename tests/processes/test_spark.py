@@ -409,7 +409,7 @@ def test_interrupted_job_leaves_no_process(cluster, project, number):
         assert command.communicate(timeout=scaled_timeout(START_SECONDS)) == ("", "")
     eventually(lambda: not any(map(is_running, below)), START_SECONDS, "the end of all processes")
     if number == signal.SIGINT:
-        assert (command.returncode, Path("spark").exists()) == (130, False)
+        assert (command.returncode, Path("spark").exists()) == (-signal.SIGINT, False)
         return
     flags = (*options, "--record-timeout", "2", "--resume", *flags_of(cluster))
     ran = engine("mr", "run", job("Bad"), "few", "--out", "spark", *flags, seconds=START_SECONDS)
@@ -423,7 +423,7 @@ def test_cluster_without_resources_gives_a_notice(cluster, project):
             assert "has no executor for this job" in command.stderr.readline()
         finally:
             command.send_signal(signal.SIGINT)
-    assert command.returncode == 130
+    assert command.returncode == -signal.SIGINT
 
 
 @in_soak

@@ -1,0 +1,37 @@
+"""Substitutes for standard streams that were closed when the program started, as by `2>&-`.
+
+Python sets such a stream to None, so `print(file=sys.stderr)` writes to stdout. Its descriptor is
+also free: the next file that is opened gets it, and with it all that is written to the stream.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+
+def replace_closed_streams() -> None:
+    """Occupy the closed ones of descriptors 0, 1 and 2, for this process and its children.
+
+    Output to them is discarded. `sys.stdin` stays None, and reading descriptor 0 fails.
+    """
+    for number in (0, 1, 2):
+        try:
+            os.fstat(number)
+        except OSError:  # it is the lowest free number, so the new descriptor gets it
+            os.set_inheritable(_null_output() if number else _unreadable_input(), True)
+    for name in ("stdout", "stderr"):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(_null_output(), "w", errors="replace", closefd=False))
+
+
+def _null_output() -> int:
+    return os.open(os.devnull, os.O_WRONLY)
+
+
+def _unreadable_input() -> int:
+    """Return a socket without a peer. /dev/null would be an empty input when it is opened again as
+    /dev/stdin."""
+    import socket
+
+    return socket.socket(socket.AF_UNIX).detach()
