@@ -24,6 +24,8 @@ class InputList:
         """Absolute path of each file or folder that was named or matched, and that name."""
         self.unfinished: list[str] = []
         """Output folders among the inputs that have no files yet, perhaps that of this job."""
+        self.queries: dict[str, str] = {}
+        """Digest of the query of each URL that has one, by its path."""
         self._warnings: list[str] = []
         self._more_warnings = 0
         self._pages: list[list[InputFile] | bytes] = []
@@ -34,7 +36,7 @@ class InputList:
         """Return an empty list with the same roots and warnings."""
         copy = InputList()
         copy.roots, copy._more_warnings = self.roots, self._more_warnings
-        copy._warnings = list(self._warnings)
+        copy._warnings, copy.queries = list(self._warnings), self.queries
         return copy
 
     def extend(self, entries: Iterable[InputFile]) -> None:

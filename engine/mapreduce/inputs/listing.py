@@ -86,6 +86,8 @@ class _Finder:
 
     def _find_other(self, name: str) -> Iterator[InputFile]:
         """Yield the inputs of `-` or a URL."""
+        from engine.mapreduce.inputs.url_names import query_digest
+
         if name == "-":
             entries = [stream_input(STDIN)]
         elif is_store_url(name):
@@ -93,7 +95,7 @@ class _Finder:
         else:
             from engine.mapreduce.inputs.remote_files import find_remote
 
-            entries = find_remote(name)
+            entries = find_remote(name, self._inputs.warn)
         for entry in entries:
             key = entry.path if name == "-" or is_store_url(name) else entry.source
             if key not in self._sources:
@@ -101,6 +103,8 @@ class _Finder:
                 if count > 1:  # URLs that differ only in their queries
                     entry = entry._replace(path=f"{entry.path}#{count}")
                 self._sources[key] = entry.path
+                if digest := query_digest(entry.source):
+                    self._inputs.queries[entry.path] = digest
                 yield entry
             elif name in ("-", entry.source):
                 raise _given_twice(entry.path, self._sources[key])

@@ -16,6 +16,7 @@ from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce.inputs.input_files import STDIN, InputFile, file_identity
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.record_formats import format_suffix
+from engine.mapreduce.inputs.url_names import query_digest, released_path
 from engine.mapreduce.job import Job
 from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.storage.files import is_disk_full, sync_directory, sync_file
@@ -43,7 +44,9 @@ def spool_streams(
 
 def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool) -> tuple[str, str]:
     """Return the file of a stream, which may exist already, and a warning or ""."""
-    path = os.path.join(folder, _file_name(entry, job))
+    path = os.path.join(folder, _file_name(entry.path, query_digest(entry.source), job))
+    if planned and not os.path.exists(path):
+        path = os.path.join(folder, _file_name(released_path(entry), "", job))
     warning = ""
     if os.path.exists(path):
         warning = f"{entry.path} was not read again: the job used the data from its first start."
@@ -72,12 +75,12 @@ def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool)
     return path, warning
 
 
-def _file_name(entry: InputFile, job: Job) -> str:
+def _file_name(path: str, query: str, job: Job) -> str:
     """Return a name that depends on the input, with the suffix that `records = "auto"` needs."""
-    digest = blake2b(os.fsencode(entry.path), digest_size=16).hexdigest()
-    if is_store_url(entry.path):
+    digest = blake2b(os.fsencode(path + query), digest_size=16).hexdigest()
+    if is_store_url(path):
         return digest + (".pairs" if job.records in ("pairs", "auto") else ".txt")
-    return digest + format_suffix(entry.path)[:20]
+    return digest + format_suffix(path)[:20]
 
 
 def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> str:
@@ -94,7 +97,7 @@ def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> 
     else:
         from engine.mapreduce.inputs.remote_files import download
 
-        download(entry.source, file.name)
+        return download(entry.source, file.name)
     return ""
 
 
