@@ -151,6 +151,7 @@ def make_plan(
                 options = (("words", "letters"), *options)  # the only rule at that time
     job = _create_checked_job(cls, app, options, request)
     extra = dict(_job_fingerprint(job, request, seeded, state))
+    extra["queries"] = _checksum(ascii(inputs.queries).encode())
     if records:
         _check_fingerprint(app, job, journaled, extra)
     elif resume:
@@ -344,6 +345,8 @@ def _check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[
         if journaled[name] != now.get(name):
             reason = _CHANGE_REASONS.get(name, "")
             what = f"{app} has changed since the job began{reason}"
+            if name == "queries":
+                what = "The URL of an input had another query when the job began"
             raise RefusedError(f"{what}; start over with --force.")
 
 
