@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from engine.errors import RefusedError
+from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import find_inputs, is_excluded
+from engine.mapreduce.inputs.url_names import released_path
 from engine.mapreduce.job import Job, Pipeline
 from engine.mapreduce.loading.job_loader import absolute_job_name, find_job_class, step_classes
 from engine.mapreduce.manifest import input_entries, inputs_digest
@@ -34,7 +36,7 @@ def check_same_job(request: Request, out: str, manifest: dict[str, Any]) -> None
         "app": manifest["app"] != absolute_job_name(request.app),
         "options": manifest["options"] != dict(request.options),
         "partitions": manifest["partitions"] != request.reducers,
-        "inputs": not _has_same_inputs(request, manifest["inputs"]),
+        "inputs": not _has_same_inputs(request, manifest),
         "--format or --compress": (
             format_of_manifest(manifest) != output_format_of(request, last_step(request))
         ),
@@ -47,8 +49,12 @@ def check_same_job(request: Request, out: str, manifest: dict[str, Any]) -> None
             )
 
 
-def _has_same_inputs(request: Request, recorded: Any) -> bool:
-    entries = input_entries(find_inputs(request.inputs))
+def _has_same_inputs(request: Request, manifest: dict[str, Any]) -> bool:
+    found, recorded = find_inputs(request.inputs), manifest["inputs"]
+    if manifest.get("engine") == "0.1.0":  # also 0.2, which has no queries and URLs with escapes
+        today, found = found, InputList()
+        found.extend(entry._replace(path=released_path(entry)) for entry in today)
+    entries = input_entries(found)
     if isinstance(recorded, str):
         return recorded == inputs_digest(entries)
     inputs = list(entries)

@@ -38,10 +38,12 @@ def describe_output(
     }
 
 
-def _inputs_text(inputs: InputList) -> str:
+def _inputs_text(inputs: InputList) -> str | list[dict[str, Any]]:
     """Return the digest of the inputs, or the JSON of their entries without building these."""
     if len(inputs) > LISTED_INPUTS_MAX:
         return inputs_digest(input_entries(inputs))
+    if inputs.queries:
+        return list(input_entries(inputs))
     entries = [
         f'\n  {{\n   "path": {quote(path)},\n   "bytes": {"null" if is_stream else found[0]}\n  }}'
         for path, found, _, is_stream in inputs
@@ -51,10 +53,9 @@ def _inputs_text(inputs: InputList) -> str:
 
 def input_entries(inputs: InputList) -> Iterable[dict[str, Any]]:
     """Return the entry of each input. Streams have no size to compare."""
-    return (
-        {"path": path, "bytes": None if is_stream else found[0]}
-        for path, found, _, is_stream in inputs
-    )
+    for path, found, _, is_stream in inputs:
+        entry = {"path": path, "bytes": None if is_stream else found[0]}
+        yield entry | {"query": inputs.queries[path]} if path in inputs.queries else entry
 
 
 def inputs_digest(entries: Iterable[dict[str, Any]] | str) -> str:
