@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine_cmd.flags import Parser, non_negative_int, print_json, to_float
+from engine_cmd.verdicts import run_check
 
 if TYPE_CHECKING:
     from engine.testing.chaos.fault_plan import Fault
@@ -28,7 +29,7 @@ examples:
 DIR must be new, and on a disk. It keeps everything needed to examine a failure: plan.json,
 history.jsonl (engine verify DIR/history.jsonl --model store), and the replicas' stderr in
 replicas/*.log. The exit code is 0 if the store kept its guarantees, 1 if it broke one, 5 if some
-of them could not be checked; docs/chaos.md lists the guarantees.
+of them could not be checked, 70 if the run itself failed; docs/chaos.md lists the guarantees.
 """
 EXIT_CODES = {"ok": 0, "failed": 1, "undecided": OutcomeUnknown.exit_code}
 """Exit codes by verdict."""
@@ -43,6 +44,11 @@ WINDOWS_PER_RUN = 40
 
 def main(argv: list[str]) -> int:
     """Do one run; the verdict is the exit code."""
+    code: int = run_check(_run, argv)
+    return code
+
+
+def _run(argv: list[str]) -> int:
     parser = _parser()
     flags = parser.parse_args(argv)
     if flags.list:

@@ -6,13 +6,14 @@ With `--trace`: check event traces of a Raft group against the safety rules.
 from __future__ import annotations
 
 import gc
-import sys
 from argparse import Namespace
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from engine.errors import NotFoundError, OutcomeUnknown, RefusedError, UsageError
-from engine_cmd.flags import Parser, print_json, seconds
+from engine_cmd.flags import Parser, print_json, seconds, standard_input
+from engine_cmd.verdicts import run_check
 
 if TYPE_CHECKING:
     from engine.verify.history import Operation, OperationCheck
@@ -29,7 +30,7 @@ examples:
 
 A history is JSON lines: {client, op, key, args, call, return, result, outcome}; docs/verify.md
 describes it, and the models. The exit code is 0 if it is linearizable, 1 if it is not, and 5 if the
-time or memory limit was reached without a verdict.
+time or memory limit was reached without a verdict. If the check itself fails, the code is 70.
 
 The traces are those of all members of one Raft group, one file each; their grammar is in
 `engine/replica/event_trace.py`. The exit code is 0 if all safety rules hold, 1 if one is broken.
@@ -41,13 +42,17 @@ VIOLATION_CODE = 1
 UNDECIDED_CODE = OutcomeUnknown.exit_code
 VIOLATIONS_SHOWN_MAX = 10
 """Number of violations to print; later ones are often consequences of the first."""
-READ_BYTES = 1 << 18
 CONFIGURATIONS_MAX = 50_000_000
 """Limit for one key: 5 to 10 GB of memory, and minutes of searching."""
 
 
 def main(argv: list[str]) -> int:
     """Check one history, or the traces of one group; the verdict is the exit code."""
+    code: int = run_check(_verify, argv)
+    return code
+
+
+def _verify(argv: list[str]) -> int:
     parser = Parser(
         prog="engine verify",
         description="Check whether a history is linearizable, or event traces of a Raft group.",
@@ -77,12 +82,14 @@ def main(argv: list[str]) -> int:
 
 
 def _check_history(flags: Namespace) -> int:
+    from engine.runtime.process_memory import within_available_memory
     from engine.verify.linearizable import NOT_LINEARIZABLE, Limits, check, overall_verdict
 
     model, validate = _load_model(flags.model)
-    operations = _read_operations(flags.history, validate)
     limits = Limits(None, CONFIGURATIONS_MAX, flags.timeout)
-    results = check(operations, model, limits, explain=True)
+    with within_available_memory():
+        operations = _read_operations(flags.history, validate)
+        results = check(operations, model, limits, explain=True)
     if flags.html and overall_verdict(results) == NOT_LINEARIZABLE:
         _draw(flags.html, flags.history, results, model)
     return _print_result(flags, len(operations), results)
@@ -101,9 +108,11 @@ def _load_model(name: str) -> tuple[TableModel | StoreModel, OperationCheck]:
 
 
 def _check_traces(files: Sequence[str], as_json: bool) -> int:
+    from engine.runtime.process_memory import within_available_memory
     from engine.verify.trace_checker import check_traces
 
-    report = check_traces(files)
+    with within_available_memory():
+        report = check_traces(files)
     names = ("events", "members", "lives", "elections", "entries")
     counts = {name: getattr(report, name) for name in names}
     violations = report.violations
@@ -123,17 +132,17 @@ def _check_traces(files: Sequence[str], as_json: bool) -> int:
 
 
 def _read_operations(path: str, validate: OperationCheck) -> list[Operation]:
-    from engine.verify.history import read_history
+    from engine.bounded_input import limited_lines
+    from engine.verify.history import LINE_BYTES_MAX, read_history
 
-    if path == "-":
-        return read_history(sys.stdin.buffer, "stdin", validate)
+    name = "stdin" if path == "-" else path
     try:
-        with open(path, "rb", buffering=READ_BYTES) as lines:
-            return read_history(lines, path, validate)
+        with nullcontext(standard_input()) if path == "-" else open(path, "rb") as file:
+            return read_history(limited_lines(file, LINE_BYTES_MAX, name), name, validate)
     except FileNotFoundError:
         raise NotFoundError(f"There is no history {path}.") from None
     except OSError as error:
-        raise UsageError(f"{path} cannot be read: {error.strerror}.") from None
+        raise UsageError(f"{name} cannot be read: {error.strerror}.") from None
 
 
 def _print_result(flags: Namespace, operations: int, results: Sequence[KeyResult]) -> int:
@@ -168,10 +177,19 @@ def _print_result(flags: Namespace, operations: int, results: Sequence[KeyResult
     elif verdict == UNDECIDED:
         print(f"undecided: {count}, {len(undecided)} of the keys not checked completely")
         for result in undecided[:10]:
-            print(f"  {result.key}: out of {result.bound} after {result.tries:,} tries")
+            print(f"  {result.key}: {_limit_reached(result, flags.timeout)}")
     else:
         print(f"linearizable: {count}")
     return {NOT_LINEARIZABLE: VIOLATION_CODE, UNDECIDED: UNDECIDED_CODE}.get(verdict, 0)
+
+
+def _limit_reached(result: KeyResult, timeout: float | None) -> str:
+    if result.bound == "memory":
+        from engine.runtime.limits import out_of_memory
+
+        return f"out of memory. {out_of_memory()}"
+    limit = f"--timeout {timeout:g}" if result.bound == "seconds" else f"{CONFIGURATIONS_MAX:,}"
+    return f"out of {result.bound} after {result.tries:,} tries; the limit is {limit}"
 
 
 def _draw(
@@ -179,9 +197,10 @@ def _draw(
 ) -> None:
     from engine.verify.visualization import render_page
 
+    page = render_page(results, model, "stdin" if name == "-" else name)
     try:
-        with open(path, "w", encoding="utf-8") as file:
-            file.write(render_page(results, model, "stdin" if name == "-" else name))
+        with open(path, "w", encoding="utf-8", errors="backslashreplace") as file:
+            file.write(page)
     except OSError as error:
         reason = f"{path} cannot be written: {error.strerror}; give --html a path."
         raise RefusedError(reason) from None

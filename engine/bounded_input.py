@@ -28,15 +28,20 @@ def over_limit(name: str, size: int | None, limit: int, unit: str = "bytes") -> 
 
 
 def read_limited(
-    file: BinaryIO, limit: int, name: str, error_class: type[EngineError] = UsageError
+    file: BinaryIO,
+    limit: int,
+    name: str,
+    error_class: type[EngineError] = UsageError,
+    hint: str = "",
 ) -> bytes:
-    """Return the rest of a file. Raises `error_class` if that has more than `limit` bytes."""
+    """Return the rest of a file. Raises `error_class` if that has more than `limit` bytes;
+    `hint` ends its sentence."""
     data = BytesIO()  # a single `read` would allocate the whole limit
     while block := file.read(min(_BLOCK_BYTES, limit + 1 - data.tell())):
         data.write(block)
         if data.tell() > limit:
             size = _size_of(file)
-            raise error_class(f"{over_limit(name, size if size > limit else None, limit)}.")
+            raise error_class(f"{over_limit(name, size if size > limit else None, limit)}{hint}.")
         if len(block) < _BLOCK_BYTES and file.isatty():
             break  # a terminal reports its end only once
     return data.getvalue()
@@ -77,9 +82,18 @@ def parse_json(text: str | bytes, **options: Any) -> Any:
         value = json.loads(text, **options)
     except RecursionError:
         raise ValueError(TOO_DEEP) from None
+    except ValueError as error:  # Python's advice for a long number is meant for programmers
+        if type(error) is ValueError:
+            error.args = (str(error).partition("; use sys.")[0],)
+        raise
     if len(text) > 2 * DEPTH_MAX:
         check_depth(value)
     return value
+
+
+def cause(error: Exception) -> str:
+    """Return the reason in parentheses if a file was refused for its nesting, and otherwise ""."""
+    return f" ({TOO_DEEP})" if error.args == (TOO_DEEP,) else ""
 
 
 def check_depth(value: Any) -> None:

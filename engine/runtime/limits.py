@@ -52,6 +52,22 @@ def available_memory(root: str = "") -> int:
     return max(available, 0)
 
 
+def out_of_memory() -> str:
+    """Return the message for a MemoryError."""
+    import resource
+
+    for kind, name in ((resource.RLIMIT_AS, "ulimit -v"), (resource.RLIMIT_DATA, "ulimit -d")):
+        if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+            return (
+                f"The command needs more than {limit:,} bytes of memory, which is the limit "
+                f"({name}): raise it, or give a smaller input."
+            )
+    return (
+        f"The command needs more than the {available_memory():,} bytes of memory that are "
+        "available: free some, or give a smaller input."
+    )
+
+
 def raise_descriptor_limit() -> int:
     """Raise the soft limit of open files (often 1024) to the hard limit, and return it."""
     import resource

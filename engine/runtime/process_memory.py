@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import resource
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from engine.record import Record
 from engine.runtime.limits import UNLIMITED, available_memory, own_memory_figures
@@ -12,6 +14,8 @@ _RLIMITS = {resource.RLIMIT_DATA: "VmData:", resource.RLIMIT_AS: "VmSize:"}
 THREAD_STACK_BYTES = 1 << 20
 MAPPED_BYTES = 1 << 18
 """Size from which a block is mapped by itself, so that it leaves no hole in the heap."""
+ALLOWANCE_MIN = 64 << 20
+"""Memory that `within_available_memory` always allows, since there may be swap."""
 _M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8
 
 
@@ -38,6 +42,20 @@ def _below_rlimits(figures: dict[str, int]) -> int:
     limits = {name: resource.getrlimit(kind)[0] for kind, name in _RLIMITS.items()}
     left = [limit - figures.get(name, 0) for name, limit in limits.items() if limit >= 0]
     return min([UNLIMITED, *left])
+
+
+@contextmanager
+def within_available_memory(root: str = "") -> Iterator[None]:
+    """Let allocations in the block raise MemoryError before the kernel would kill the process for
+    exceeding the memory of its cgroup or of the machine. Only Linux supports this."""
+    before = soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
+    if used := own_memory_figures(root).get("VmData:"):
+        limit = used + max(ALLOWANCE_MIN, available_memory(root) * 15 // 16)
+        resource.setrlimit(resource.RLIMIT_DATA, (limit if soft < 0 else min(limit, soft), hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_DATA, before)
 
 
 def economize_under_rlimit() -> None:

@@ -28,6 +28,7 @@ import json
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeGuard
 
+from engine.bounded_input import parse_json
 from engine.errors import UsageError
 from engine.kernels.history_parser import LineParser
 from engine.record import Record
@@ -39,6 +40,8 @@ REQUIRED = ("client", "op", "key", "args", "call", "outcome")
 FIELDS = (*REQUIRED, "return", "result")
 OUTCOMES = ("ok", "fail", "unknown")
 TIME_MAX = (1 << 63) - 1
+LINE_BYTES_MAX = 64 << 20
+"""Limit of a line in the file of a history or a trace."""
 
 
 class Operation(Record):
@@ -154,10 +157,10 @@ def _parse_line(line: str | bytes, position: str) -> Operation | None:
         text = line.decode() if isinstance(line, bytes) else line
         if not text.strip():
             return None
-        row = json.loads(text, parse_constant=_reject_constant)
+        row = parse_json(text, parse_constant=_reject_constant)
     except UnicodeDecodeError as error:
         raise UsageError(f"{position}: {error}: a history is UTF-8.") from None
-    except (ValueError, RecursionError) as error:
+    except ValueError as error:
         raise UsageError(f"{position} is not a JSON object: {error}.") from None
     if not isinstance(row, dict):
         raise UsageError(f"{position} is {_format_json(row)}, not a JSON object.")

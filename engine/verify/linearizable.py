@@ -5,7 +5,8 @@ key is (Herlihy and Wing, "Linearizability", 1990, theorem 1). The search is a k
 `engine.kernels.linearizability`. It runs the models of `engine.verify.models` itself and calls back
 for any other model.
 
-A search that reaches a limit has no verdict; it must not count as a pass.
+A search that reaches a limit, or runs out of memory, has no verdict; it must not count as a
+pass.
 """
 
 from __future__ import annotations
@@ -137,7 +138,12 @@ def check(
         seconds = None if deadline is None else deadline - monotonic()
         if seconds is not None and seconds <= 0:
             return KeyResult(key, UNDECIDED, groups[key], 0, 0, "seconds")
-        return _check_key(key, groups[key], model, (tries, limits.configurations, seconds), explain)
+        bounds = tries, limits.configurations, seconds
+        try:
+            return _check_key(key, groups[key], model, bounds, explain)
+        except MemoryError:
+            pass  # the traceback keeps the memory until this block ends
+        return KeyResult(key, UNDECIDED, groups[key], 0, 0, "memory")
 
     groups = group_by_key(operations)
     postpones = deadline is not None and limits.tries is None and len(groups) > 1

@@ -7,11 +7,13 @@ This module checks the format and orders the lines of several files by time.
 from __future__ import annotations
 
 import heapq
-import json
+import os
 from collections.abc import Iterator, Sequence
 from typing import Any, NoReturn
 
+from engine.bounded_input import limited_lines, parse_json
 from engine.errors import UsageError, unreadable_file
+from engine.verify.history import LINE_BYTES_MAX
 
 VERSION = 1
 CONFIG_ENTRY = 2
@@ -66,12 +68,20 @@ def merge_traces(paths: Sequence[str]) -> Iterator[Row]:
 
 def _read_starts(path: str) -> Iterator[dict[str, Any]]:
     """Return only the events in which a member starts; most lines need no second parse."""
+    for line in _read_lines(path):
+        row = _parse_event(line) if b'"life"' in line else ""
+        if isinstance(row, dict) and row["event"] == "life":
+            yield row
+
+
+def _read_lines(path: str) -> Iterator[bytes]:
     try:
         with open(path, "rb") as file:
-            for line in file:
-                row = _parse_event(line) if b'"life"' in line else ""
-                if isinstance(row, dict) and row["event"] == "life":
-                    yield row
+            if not os.path.isfile(path) and file.read(1):
+                raise UsageError(
+                    f"{path} is a pipe or a device, but a trace is read twice: save it in a file."
+                )
+            yield from limited_lines(file, LINE_BYTES_MAX, path)
     except OSError as error:
         raise unreadable_file(path, error, missing=f"There is no trace {path}.") from None
 
@@ -90,18 +100,17 @@ def _read_events(path: str) -> Iterator[tuple[int, dict[str, Any]]]:
     """Return number and event of each line, except those that a crash has cut."""
     invalid: tuple[int, str] | None = None
     has_start = False
-    with open(path, "rb") as file:
-        for number, line in enumerate(file, 1):
-            row = _parse_event(line)
-            if invalid is not None and (isinstance(row, str) or row["event"] != "life"):
-                _reject(path, *invalid)
-            if isinstance(row, str):
-                invalid = (number, row)
-                continue
-            if not has_start and row["event"] != "life":
-                _reject(path, number, "a trace begins with the start of a member (`life`)")
-            invalid, has_start = None, True
-            yield number, row
+    for number, line in enumerate(_read_lines(path), 1):
+        row = _parse_event(line)
+        if invalid is not None and (isinstance(row, str) or row["event"] != "life"):
+            _reject(path, *invalid)
+        if isinstance(row, str):
+            invalid = (number, row)
+            continue
+        if not has_start and row["event"] != "life":
+            _reject(path, number, "a trace begins with the start of a member (`life`)")
+        invalid, has_start = None, True
+        yield number, row
     if invalid is not None and not has_start:
         _reject(path, *invalid)
 
@@ -113,8 +122,8 @@ def _reject(path: str, number: int, reason: str) -> NoReturn:
 def _parse_event(line: bytes) -> dict[str, Any] | str:
     """Return an event, or the reason why the line is invalid."""
     try:
-        row = json.loads(line)
-    except (ValueError, RecursionError) as error:
+        row = parse_json(line)
+    except ValueError as error:
         return f"it is not JSON ({error})"
     if not isinstance(row, dict) or not _matches_shape(row.get("at"), int):
         return "it has no time"

@@ -5,13 +5,13 @@ from __future__ import annotations
 import io
 import json
 import sys
-import types
 from pathlib import Path
 from typing import Any
 
 import pytest
-from support import engine
+from support import engine, run
 
+from engine.errors import DamagedData
 from engine.verify.history import Operation, history_lines
 from engine_cmd import main as program
 from engine_cmd import verify
@@ -64,6 +64,7 @@ def test_timeout_is_undecided(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert code == 5
     assert output.startswith("undecided: 29 operations on 2 keys, 1 of the keys")
     assert "z: out of seconds after" in output
+    assert output.endswith("; the limit is --timeout 0.05\n")
     code, output, _ = call(capsys, path, *flags, "--json")
     assert (code, json.loads(output)["verdict"]) == (5, "undecided")
 
@@ -75,6 +76,78 @@ def test_configuration_limit_is_undecided(
     path = saved(tmp_path, HARD)
     code, output, _ = call(capsys, path, "--model", "register", "--json", "--timeout", "never")
     assert (code, json.loads(output)["undecided"]) == (5, [{"key": "z", "bound": "configurations"}])
+
+
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs limits of memory")
+
+
+def shell(script: str, *arguments: str) -> tuple[int, str, str]:
+    return run(["sh", "-c", script, "sh", sys.executable, "-m", "engine_cmd.main", *arguments])
+
+
+@linux_only
+@pytest.mark.parametrize(("others", "code"), [(GOOD, 5), (BAD, 1)])
+def test_search_without_memory_is_undecided_and_hides_no_violation(
+    tmp_path: Path, others: list[Operation], code: int
+) -> None:
+    path = saved(tmp_path, [*HARD, *others])
+    ran = shell('ulimit -d 40000; "$@"', "verify", path, "--model", "register", "--json")
+    assert (ran[0], json.loads(ran[1])["undecided"]) == (code, [{"key": "z", "bound": "memory"}])
+
+
+@linux_only
+def test_search_stays_within_the_available_memory(tmp_path: Path) -> None:
+    """Under the limit of a cgroup no allocation fails: the kernel kills the process."""
+    program_text = (
+        "from engine.runtime import limits, process_memory\n"
+        "from engine_cmd.main import main\n"
+        "process_memory.available_memory = lambda root: 0\n"
+        "print(main(['verify', 'history.jsonl', '--model', 'register', '--timeout', '20']))\n"
+        "assert limits.own_peak_memory() < 120 << 20\n"
+    )
+    saved(tmp_path, HARD)
+    ran = run([sys.executable, "-c", program_text], cwd=tmp_path)
+    assert (ran.code, ran.out.split()[-1]) == (0, "5")
+    assert "z: out of memory" in ran.out
+
+
+@pytest.mark.parametrize(
+    ("error", "code"), [(KeyError("x"), 70), (DamagedData("f", 0, "x"), 70), (MemoryError(), 5)]
+)
+@pytest.mark.parametrize(
+    ("function", "line"),
+    [
+        ("engine.verify.history.read_history", "verify history.jsonl --model register"),
+        ("engine.verify.trace_checker.check_traces", "verify --trace history.jsonl"),
+        ("engine.testing.chaos.runner.ChaosRun", "chaos --dir run"),
+    ],
+)
+def test_crash_has_not_the_exit_code_of_a_verdict(
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    function: str,
+    line: str,
+    error: Exception,
+    code: int,
+) -> None:
+    def crash(*_: object) -> None:
+        raise error
+
+    saved(tmp_path, GOOD)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(function, crash)
+    assert program.main(line.split()) == code
+    assert ("Traceback" in capsys.readouterr().err) == isinstance(error, KeyError)
+    assert program.main([*line.split(), "--json"]) == code
+    assert json.loads(capsys.readouterr().out)["exit_code"] == code
+
+
+@linux_only
+def test_full_stdout_is_no_violation(tmp_path: Path) -> None:
+    ran = shell('"$@" > /dev/full', "verify", saved(tmp_path, GOOD), "--model", "register")
+    assert ran[0] == 70
+    assert "cannot be written (No space left on device)" in ran[2]
 
 
 @pytest.mark.parametrize(("operations", "code"), [(GOOD, 0), (BAD, 1), ([], 0)])
@@ -96,7 +169,7 @@ def test_from_stdin(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.Monk
         ("".join(history_lines(GOOD)), 0),
         ("{", 2),
     ):
-        stdin = types.SimpleNamespace(buffer=io.BytesIO(text.encode()))
+        stdin = io.TextIOWrapper(io.BytesIO(text.encode()))
         monkeypatch.setattr(sys, "stdin", stdin)
         assert call(capsys, "-", "--model", "register")[0] == code
 

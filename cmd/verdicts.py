@@ -1,0 +1,52 @@
+"""Exit codes of commands whose code 1 is a verdict, such as "not linearizable"."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+
+from engine.errors import EngineError, OutcomeUnknown
+
+
+class CheckFailed(EngineError):
+    """The check itself has failed, which says nothing about its subject."""
+
+    exit_code = 70  # EX_SOFTWARE of sysexits.h
+
+
+def run_check(check: Callable[[list[str]], int], argv: list[str]) -> int:
+    """Return the exit code of a check. Its errors, bugs included, never have the code 0 or 1."""
+    try:
+        code = check(argv)
+        sys.stdout.flush()
+        return code
+    except MemoryError:
+        pass  # the traceback keeps the memory until this block ends
+    except BrokenPipeError:
+        raise
+    except EngineError as error:
+        if error.exit_code == EngineError.exit_code:
+            error.exit_code = CheckFailed.exit_code
+        raise
+    except Exception as error:
+        raise _failure(error) from None
+    from engine.runtime.limits import out_of_memory
+
+    raise OutcomeUnknown(f"There is no verdict. {out_of_memory()}")
+
+
+def _failure(error: Exception) -> CheckFailed:
+    import errno
+    import traceback
+
+    from engine import __version__
+
+    if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+        name = error.filename or "the output"
+        return CheckFailed(f"There is no verdict: {name} cannot be written ({error.strerror}).")
+    failure = CheckFailed(
+        f"There is no verdict: this is a bug in engine {__version__}; please report it with the "
+        "lines above."
+    )
+    failure.add_note("".join(traceback.format_exception(error)))
+    return failure
