@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine_cmd.flags import CommandGroup, Parser, print_result
+from engine_cmd.kv_values import read_bytes
 
 if TYPE_CHECKING:
     from engine.redis.users import User
@@ -112,7 +112,8 @@ def _read_secret(password: str) -> bytes:
         raise UsageError(
             "Other users can see command-line arguments: give --password - and the secret on stdin."
         )
-    secret = sys.stdin.buffer.read(SECRET_MAX + 3).removesuffix(b"\n").removesuffix(b"\r")
+    secret = read_bytes(None, SECRET_MAX + 2, hint=" for a secret and its line end")
+    secret = secret.removesuffix(b"\n").removesuffix(b"\r")
     try:
         text = secret.decode()
     except UnicodeDecodeError:
@@ -121,8 +122,9 @@ def _read_secret(password: str) -> bytes:
         raise UsageError("The secret on stdin is not one line of printable characters.")
     if len(text) < SECRET_MIN or len(secret) > SECRET_MAX:
         raise UsageError(
-            f"A secret has {SECRET_MIN} characters or more, and at most {SECRET_MAX} bytes; "
-            "without --password a random one is generated."
+            f"A secret has {SECRET_MIN} characters or more, and at most {SECRET_MAX} bytes, not "
+            f"{len(text)} characters in {len(secret)} bytes; without --password a random one is "
+            "generated."
         )
     return secret
 

@@ -1,15 +1,14 @@
-"""Values of `engine kv`, given as arguments or files, and written to files."""
+"""Values that are given as arguments, files or stdin, and that are written to files."""
 
 from __future__ import annotations
 
 import os
 import stat
-import sys
 from argparse import Namespace
 from collections.abc import Iterator
 
-from engine.errors import RefusedError, UsageError
-from engine_cmd.flags import Parser
+from engine.errors import EngineError, RefusedError, UsageError
+from engine_cmd.flags import Parser, standard_input
 
 
 def text_bytes(text: str) -> bytes:
@@ -31,22 +30,29 @@ def value_flags(parser: Parser, argv: list[str]) -> None:
 def read_value(flags: Namespace) -> bytes:
     """Return the value that the command line gives. Raises UsageError or RefusedError."""
     from engine.kv.client.core import REQUEST_BYTES_MAX
+    from engine.kv.state.limits import Limits
 
-    if flags.file is None:
-        if flags.value != "-":
-            return text_bytes(flags.value)
-        # One extra byte is enough for the client to reject the value.
-        return sys.stdin.buffer.read(REQUEST_BYTES_MAX + 1)
+    if flags.file is None and flags.value != "-":
+        return text_bytes(flags.value)
+    hint = f" for a request; a value has at most {Limits().value_bytes:,} by default"
+    return read_bytes(flags.file, REQUEST_BYTES_MAX, RefusedError, hint)
+
+
+def read_bytes(
+    path: str | None, limit: int, error_class: type[EngineError] = UsageError, hint: str = ""
+) -> bytes:
+    """Return the content of a file, or of stdin for None, as `read_limited` does. Raises UsageError
+    if it cannot be read."""
+    from contextlib import nullcontext
+
+    from engine.bounded_input import read_limited
+
+    name = "stdin" if path is None else path
     try:
-        with open(flags.file, "rb") as file:
-            value = file.read(REQUEST_BYTES_MAX + 1)
+        with nullcontext(standard_input()) if path is None else open(path, "rb") as file:
+            return read_limited(file, limit, name, error_class, hint)
     except OSError as error:
-        raise UsageError(f"{flags.file} cannot be read: {error.strerror}.") from None
-    if len(value) > REQUEST_BYTES_MAX:
-        raise RefusedError(
-            f"{flags.file} is too large for a value: it has more than {REQUEST_BYTES_MAX} bytes."
-        )
-    return value
+        raise UsageError(f"{name} cannot be read: {error.strerror}.") from None
 
 
 def write_value(path: str, value: bytes) -> None:

@@ -19,6 +19,7 @@ from engine_cmd.flags import (
     require_cluster,
     serve_flags,
 )
+from engine_cmd.kv_values import read_bytes
 
 if TYPE_CHECKING:
     from engine.backup.client import Store
@@ -90,7 +91,11 @@ def _change(verb: str, description: str, argv: list[str]) -> int:
     def write(store: Store, flags: Namespace) -> int:
         value = flags.value
         if value == "-":
-            value = sys.stdin.buffer.read().decode("utf-8", "surrogateescape")
+            from engine.backup.messages import VALUE_CHARACTERS_MAX
+
+            hint = f" for the {VALUE_CHARACTERS_MAX:,} characters that a value may have"
+            data = read_bytes(None, 4 * VALUE_CHARACTERS_MAX, hint=hint)
+            value = data.decode("utf-8", "surrogateescape")
         store.put(flags.key, value) if verb == "put" else store.append(flags.key, value)
         print_result(flags, {"key": flags.key}, "")
         return 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from argparse import Namespace
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +17,7 @@ from engine_cmd.flags import (
     print_result,
     require_cluster,
 )
+from engine_cmd.kv_values import read_bytes
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 
 if TYPE_CHECKING:
@@ -84,7 +84,9 @@ def submit(argv: list[str]) -> int:
     flags = parse_client_flags(parser, argv, CLIENT_ENDPOINTS)
     command = flags.command.encode("utf-8", "surrogateescape")
     if flags.command == "-":
-        command = sys.stdin.buffer.read()
+        from engine.replica.client_messages import COMMAND_BYTES_MAX
+
+        command = read_bytes(None, COMMAND_BYTES_MAX)
     with _connect(flags) as client:
         number = client.submit(command)
     print_result(flags, {"command": number}, str(number))

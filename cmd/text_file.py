@@ -6,12 +6,14 @@ import io
 import os
 import re
 import shutil
-import sys
 import tempfile
+from collections import deque
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import IO, Any
 
+from engine.bounded_input import over_limit
 from engine.closeable import Closeable
 from engine.errors import RefusedError, UsageError
 from engine.mapreduce.inputs.compression import DamagedInput
@@ -20,9 +22,14 @@ from engine.mapreduce.inputs.input_files import HEAD_BYTES
 from engine.mapreduce.inputs.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.text_encodings import detect_encoding
 from engine.mapreduce.inputs.unpacking import OpenInput, Unpacker
+from engine_cmd.flags import standard_input
 
 CHARACTERS_MAX = 128 << 20
 """Limit of the text that is in memory at once. The largest value fits, however it is escaped."""
+RESERVED_BYTES = 1 << 30
+"""Space that the copy of a pipe leaves free, or a tenth of the free space if that is less."""
+_IN_MEMORY_BYTES = 1 << 20
+_BLOCK_CHARACTERS = 1 << 16
 _UNDECODED = re.compile("[\udc80-\udcff]")
 
 
@@ -42,47 +49,79 @@ class _SourceFile(io.RawIOBase):
 
 
 class TextFile(Closeable):
-    """A text that can be read several times; a pipe is copied into a temporary file for that.
-    `path` is `-` for stdin. Raises UsageError, and EngineError for damaged compressed data."""
+    """A text that can be read several times; for that, a pipe is copied into a temporary file while
+    it is read. `path` is `-` for stdin. Raises UsageError, RefusedError beyond a limit, and
+    EngineError for damaged compressed data."""
 
     def __init__(self, path: str) -> None:
         self.name = "stdin" if path == "-" else path
-        self._file = self._open(path)
-
-    def _open(self, path: str) -> Any:
-        if path == "-":
-            return self._copy(io.BytesIO() if sys.stdin is None else sys.stdin.buffer)
+        self._files = ExitStack()
         try:
-            file = open(path, "rb")
+            file = standard_input() if path == "-" else self._files.enter_context(open(path, "rb"))
         except OSError as error:
             raise self._unreadable(error) from None
-        if os.path.isfile(path):
-            return file
-        with file:
-            return self._copy(file)
-
-    def _copy(self, source: IO[bytes]) -> IO[bytes]:
-        try:
-            copy = tempfile.SpooledTemporaryFile(1 << 20)
-            shutil.copyfileobj(source, copy)
-            copy.flush()
-        except OSError as error:
-            raise UsageError(
-                f"{self.name} cannot be copied into a temporary file ({error.strerror}): set "
-                "TMPDIR to a folder with enough space, or name a regular file."
-            ) from None
-        return copy
+        self._file: Any = file
+        self._pipe: Any = None
+        """The pipe, until all of it is in `_file`."""
+        self._copy_bytes_max = 0
+        if path == "-" or not os.path.isfile(path):
+            self._pipe = file
+            self._file = self._files.enter_context(tempfile.SpooledTemporaryFile(_IN_MEMORY_BYTES))
 
     def _unreadable(self, error: OSError) -> UsageError:
         return UsageError(f"{self.name} cannot be read: {error.strerror}.")
 
-    def lines(self) -> Iterator[str]:
-        """Yield the lines from the beginning, without byte-order marks."""
+    def _pieces(self) -> Iterator[bytes]:
         self._file.seek(0)
-        unpacker = Unpacker(None, lambda: None)
-        source = Source(b"", iter(partial(self._file.read, PIECE_BYTES), b""))
+        yield from iter(partial(self._file.read, PIECE_BYTES), b"")
+        while self._pipe is not None and (piece := self._pipe.read1(PIECE_BYTES)):
+            self._copy(piece)
+            yield piece
+        self._pipe = None
+
+    def _copy(self, piece: bytes) -> None:
+        advice = "set TMPDIR to a folder with enough space, or name a regular file"
         try:
-            for found in unpacker.unpack(OpenInput(self.name, "", source, lambda: self._file)):
+            if (size := self._file.tell() + len(piece)) > _IN_MEMORY_BYTES:
+                if not self._copy_bytes_max:
+                    free = shutil.disk_usage(tempfile.gettempdir()).free
+                    self._copy_bytes_max = free - min(free // 10, RESERVED_BYTES)
+                if size > self._copy_bytes_max:
+                    reason = over_limit(self.name, None, self._copy_bytes_max)
+                    raise UsageError(f"{reason} for its copy in {tempfile.gettempdir()}: {advice}.")
+            self._file.write(piece)
+            self._file.flush()
+        except OSError as error:
+            raise UsageError(
+                f"{self.name} cannot be copied into a temporary file ({error.strerror}): {advice}."
+            ) from None
+
+    def _whole_file(self) -> Any:
+        """Return a file with all bytes that can seek, as a zip file needs."""
+        if self._pipe is not None:
+            deque(self._pieces(), 0)
+        return self._file
+
+    def lines(self) -> Iterator[str]:
+        """Yield the lines from the beginning, without line ends and byte-order marks."""
+        for block in self._blocks():
+            yield from block.removesuffix("\n").split("\n")
+
+    def read(self) -> str:
+        """Return the whole text."""
+        blocks, size = [], 0
+        for block in self._blocks():
+            blocks.append(block)
+            if (size := size + len(block)) > CHARACTERS_MAX:
+                raise self._too_long(self.name)
+        return "".join(blocks)
+
+    def _blocks(self) -> Iterator[str]:
+        """Yield the text from the beginning, in blocks of whole lines."""
+        unpacker = Unpacker(None, lambda: None)
+        opened = OpenInput(self.name, "", Source(b"", self._pieces()), self._whole_file)
+        try:
+            for found in unpacker.unpack(opened):
                 if found.member:
                     raise UsageError(f"{self.name} is an archive; unpack it and give one file.")
                 head = found.source.fill(HEAD_BYTES)[:HEAD_BYTES]
@@ -95,34 +134,37 @@ class TextFile(Closeable):
             raise self._unreadable(error) from None
 
     def _decode(self, data: IO[bytes], encoding: str) -> Iterator[str]:
-        text = io.TextIOWrapper(data, encoding, "surrogateescape")
+        text, number = io.TextIOWrapper(data, encoding, "surrogateescape"), 1
         try:
-            for number, line in enumerate(iter(lambda: text.readline(CHARACTERS_MAX), ""), 1):
-                if len(line) == CHARACTERS_MAX:
-                    raise self._too_long(f"{self.name}, line {number},")
-                if not line.isascii() and _UNDECODED.search(line):
-                    raise UsageError(
-                        f"{self.name}, line {number}: not valid {encoding.upper()}; save the file "
-                        "as UTF-8."
-                    )
-                yield line.lstrip("\ufeff")  # files that were joined have several marks
+            while block := text.read(_BLOCK_CHARACTERS):
+                parts, size = [block], len(block) - block.rfind("\n") - 1
+                while not parts[-1].endswith("\n") and (part := text.readline(_BLOCK_CHARACTERS)):
+                    parts.append(part)
+                    if (size := size + len(part)) > CHARACTERS_MAX:
+                        number += block.count("\n")
+                        raise self._too_long(f"{self.name}, line {number}")
+                block = "".join(parts)
+                del parts
+                if not block.isascii():
+                    if found := _UNDECODED.search(block):
+                        number += block.count("\n", 0, found.start())
+                        raise UsageError(
+                            f"{self.name}, line {number}: not valid {encoding.upper()}; save the "
+                            "file as UTF-8."
+                        )
+                    if "\ufeff" in block:  # files that were joined have several marks
+                        block = re.sub("(?m)^\ufeff+", "", block)
+                number += block.count("\n")
+                yield block
         except UnicodeDecodeError:
             raise UsageError(
                 f"{self.name} begins as {encoding.upper()}, but is cut off or continues in another "
                 "encoding; save the file as UTF-8."
             ) from None
 
-    def read(self) -> str:
-        """Return the whole text."""
-        text = io.StringIO()
-        for line in self.lines():
-            text.write(line)
-            if text.tell() >= CHARACTERS_MAX:
-                raise self._too_long(self.name)
-        return text.getvalue()
-
     def _too_long(self, what: str) -> RefusedError:
-        return RefusedError(f"{what} is too long: the limit is {CHARACTERS_MAX:,} characters.")
+        return RefusedError(f"{over_limit(what, None, CHARACTERS_MAX, 'characters')}.")
 
     def close(self) -> None:
-        self._file.close()
+        with suppress(OSError):  # a copy that could not be written cannot be flushed either
+            self._files.close()

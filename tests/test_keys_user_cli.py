@@ -7,7 +7,6 @@ import json
 import os
 import stat
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from support import CommandResult
@@ -33,7 +32,7 @@ class Keys:
         self.home, self._capsys, self._patch = home, capsys, patch
 
     def __call__(self, *arguments: str, stdin: bytes = b"") -> CommandResult:
-        self._patch.setattr("sys.stdin", SimpleNamespace(buffer=io.BytesIO(stdin)))
+        self._patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin)))
         code = main(["keys", "user", *arguments, "--dir", self.home])
         return CommandResult(code, *self._capsys.readouterr())
 

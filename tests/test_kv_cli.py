@@ -247,7 +247,7 @@ def test_unusable_value_files_are_refused(
         assert_fails(capsys, 2, "unrecognized arguments: v", *verb, "v", "--file", none)
     with open(none, "wb") as file:
         file.truncate(10 << 30)  # takes no space on the disk, and no memory
-    assert_fails(capsys, 6, f"{none} is too large for a value", "put", "file", "--file", none)
+    assert_fails(capsys, 6, f"{none} has 10,737,418,240 bytes", "put", "file", "--file", none)
     assert_fails(capsys, 2, "cannot be written: Is a directory", "get", "file", "--output", folder)
     assert_fails(
         capsys, 2, "cannot be written: No such file", "get", "file", "--output", f"{folder}/x/y"
@@ -266,8 +266,7 @@ def test_values_that_are_too_long(three: Cluster, megabytes: int) -> None:
         bytes(megabytes << 20), "put", "big", "-", "--cluster", three.dir
     )
     assert (code, out) == (6, b"")
-    assert err.startswith(b"engine: Nothing was done: the ")
-    assert b"is too large" in err
+    assert (b"is too large" if megabytes == 2 else b"which is the limit for a request") in err
 
 
 def test_range(kv: Callable[..., CommandResult]) -> None:

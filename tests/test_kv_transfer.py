@@ -6,9 +6,13 @@ import bz2
 import gzip
 import json
 import os
+import shutil
+import subprocess
 import sys
+import zipfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from kv.running_cluster import cluster
@@ -18,7 +22,7 @@ from support import CommandResult, eventually, run, scaled_timeout
 from engine.errors import ConnectionFailed
 from engine.kv.client import key_import, operations
 from engine.kv.client.key_export import KeyExport
-from engine.kv.client.key_records import KeyRecord, parse_records
+from engine.kv.client.key_records import KeyRecord, format_records, parse_records
 from engine.kv.client.pipelined_store import PipelinedStore
 from engine.locks.fenced import FencedLock
 from engine_cmd import main as program
@@ -201,7 +205,7 @@ def test_import_leaves_a_held_lock_with_its_holder(kv: Kv, store: PipelinedStore
     ("line", "code", "message"),
     [
         ('{"key": "k", "value": "cut', 2, "not valid JSON at column"),
-        ("[" * 100_000, 2, "nested too deeply"),
+        ("[" * 100_000, 2, "nested more than 100 levels"),
         ('["k", "v"]', 2, "must be an object"),
         ('{"key": "k"}', 2, '"value" is missing'),
         ('{"key": "k", "value": 1}', 2, '"value" must be a string'),
@@ -264,6 +268,42 @@ def test_unreadable_file_names_the_cause(kv: Kv, verb: str, data: bytes, message
     ran = kv(verb, "in")
     assert ran.code
     assert message in ran.err
+
+
+@pytest.mark.parametrize("pack", ["gzip", "zip", "none"])
+def test_long_pipe_is_read_twice(kv: Kv, store: PipelinedStore, pack: str) -> None:
+    rows = {f"{n}".encode(): os.urandom(40_000).hex().encode() for n in range(40)}
+    data = format_records(KeyRecord(*row) for row in rows.items())
+    if pack == "zip":
+        with zipfile.ZipFile("in", "w") as archive:
+            archive.writestr("keys.jsonl", data)
+    else:
+        Path("in").write_bytes(gzip.compress(data, 1) if pack == "gzip" else data)
+    ran = run(["sh", "-c", 'cat in | "$0" -m engine_cmd.main kv import -', sys.executable])
+    assert (ran, values(store)) == ((0, "imported 40 keys\n", ""), rows)
+
+
+def test_copy_of_an_endless_pipe_leaves_free_space(
+    kv: Kv, store: PipelinedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=2_000_000))
+    line = json.dumps({"key": "k", "value": "v" * 1000})
+    with subprocess.Popen(["yes", line], stdout=subprocess.PIPE) as writer:
+        ran = kv("import", f"/dev/fd/{writer.stdout.fileno()}")
+    assert (ran.code, store.count()) == (2, 0)
+    assert "more than 1,800,000 bytes, which is the limit for its copy" in ran.err
+
+
+@pytest.mark.parametrize("name", ["-", "/dev/stdout", "/dev/fd/1"])
+@pytest.mark.parametrize("redirection", [">>", "| cat >>"])
+def test_export_to_stdout_has_only_the_keys(
+    store: PipelinedStore, name: str, redirection: str
+) -> None:
+    store.put("k", "v")
+    Path("out").write_text("before\n")
+    script = f'"$0" -m engine_cmd.main kv export {name} {redirection} out'
+    assert "exported 1 key" in run(["sh", "-c", script, sys.executable]).err
+    assert Path("out").read_text() == 'before\n{"key": "k", "value": "v"}\n'
 
 
 @pytest.mark.parametrize("words", ["get k", "range", "export"])

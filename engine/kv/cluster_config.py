@@ -36,6 +36,7 @@ import select
 from collections.abc import Sequence
 from time import monotonic
 
+from engine.bounded_input import cause, parse_json, read_limited
 from engine.errors import (
     ConnectionFailed,
     EngineError,
@@ -49,6 +50,7 @@ from engine.record import Record
 from engine.storage.files import DirectoryLock, write_atomically
 from engine.storage.member_dir import create_member_dir, read_member_id
 
+FILE_BYTES_MAX = 1 << 20
 VERSION = 1
 REPLICAS_MAX = 9
 SHUTDOWN_SECONDS = 10.0
@@ -172,7 +174,7 @@ def read_cluster(folder: str) -> tuple[list[ReplicaInfo], DirectoryIdentity | No
     name = os.path.join(folder, "cluster.json")
     try:
         with open(name, "rb") as file:
-            read = json.loads(file.read(1 << 20))
+            read = parse_json(read_limited(file, FILE_BYTES_MAX, name, RefusedError))
         if read["version"] != VERSION:
             raise RefusedError(
                 f"{name} has version {read['version']!r}; this release reads version {VERSION}."
@@ -197,8 +199,8 @@ def read_cluster(folder: str) -> tuple[list[ReplicaInfo], DirectoryIdentity | No
     except OSError as error:
         missing = f"{folder} has no cluster: create one with `engine kv up --dir`."
         raise unreadable_file(name, error, missing=missing) from None
-    except (ValueError, KeyError, TypeError, AttributeError):
-        raise RefusedError(f"{name} is damaged: restore it from a backup.") from None
+    except (ValueError, KeyError, TypeError, AttributeError, OverflowError) as error:
+        raise RefusedError(f"{name} is damaged{cause(error)}: restore it from a backup.") from None
 
 
 def write_cluster(folder: str, replicas: Sequence[ReplicaInfo]) -> None:

@@ -39,6 +39,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from engine.bounded_input import DEPTH_MAX, TOO_DEEP, check_depth, read_limited
 from engine.errors import NotFoundError, RefusedError, UsageError, unreadable_file
 from engine.kv.cluster_config import CLUSTER_FILE, REPLICAS_MAX
 from engine.kv.store_parts import CONTROLLER, part_name
@@ -50,6 +51,8 @@ PORTS = 3
 """Consecutive ports of a replica: for peers, clients and operators."""
 PORT_MAX = 65536 - PORTS
 FILE_BYTES_MAX = 1 << 18
+_DEEP_KEY = rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{DEPTH_MAX}}}"""
+"""A key `a.b.c…` with too many parts, for which `tomllib` needs quadratic time and memory."""
 GROUP_MAX = (1 << 31) - 1
 HEAD = """\
 # The replicas of a store. After a change, copy this file into the folder of every host and client.
@@ -258,7 +261,7 @@ def read_cluster_file(cluster: str) -> ClusterFile:
     path = os.path.join(cluster, CLUSTER_FILE) if os.path.isdir(cluster) else cluster
     try:
         with open(path, "rb") as file:
-            data, status = file.read(FILE_BYTES_MAX + 1), os.fstat(file.fileno())
+            data, status = read_limited(file, FILE_BYTES_MAX, path), os.fstat(file.fileno())
     except OSError as error:
         missing = f"There is no cluster file {path}: create one with `engine kv init`."
         raise unreadable_file(path, error, missing=missing) from None
@@ -274,8 +277,6 @@ def read_cluster_file(cluster: str) -> ClusterFile:
 
 
 def _decode(data: bytes) -> dict[str, Any]:
-    if len(data) > FILE_BYTES_MAX:
-        raise UsageError(f"It has more than {FILE_BYTES_MAX:,} bytes, so it is no cluster file.")
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
@@ -283,10 +284,17 @@ def _decode(data: bytes) -> dict[str, Any]:
         text = "\0"
     if "\0" in text:
         raise UsageError("It is compressed or has another encoding: save it as plain UTF-8 text.")
+    text = re.sub(r"\r\n?", "\n", text).replace("\N{NO-BREAK SPACE}", " ")
     try:
-        return tomllib.loads(re.sub(r"\r\n?", "\n", text).replace("\N{NO-BREAK SPACE}", " "))
-    except (ValueError, RecursionError) as error:
+        if re.search(_DEEP_KEY, text):
+            raise ValueError(TOO_DEEP)
+        document = tomllib.loads(text)
+        check_depth(document)
+    except RecursionError:
+        raise UsageError(f"It is not valid TOML: {TOO_DEEP}.") from None
+    except ValueError as error:
         raise UsageError(f"It is not valid TOML: {error}.") from None
+    return document
 
 
 def _parse(path: str, document: dict[str, Any]) -> ClusterFile:

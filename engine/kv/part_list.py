@@ -22,10 +22,12 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from engine.bounded_input import cause, parse_json, read_limited
 from engine.errors import RefusedError, UsageError
 from engine.record import Record
 from engine.storage.files import sync_directory, write_atomically
 
+FILE_BYTES_MAX = 1 << 24
 VERSION = 1
 STATES = NEW, JOINING, READY, REMOVED, UNVERIFIED = (
     "new",
@@ -64,7 +66,7 @@ def read_part_list(folder: str) -> PartList:
     path = part_list_path(folder)
     try:
         with open(path, "rb") as file:
-            document = json.loads(file.read(1 << 24))
+            document = parse_json(read_limited(file, FILE_BYTES_MAX, path, RefusedError))
         if document["version"] != VERSION:
             raise RefusedError(
                 f"{path} has version {document['version']!r}; this release reads version {VERSION}."
@@ -75,10 +77,10 @@ def read_part_list(folder: str) -> PartList:
         return PartList({})
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}.") from None
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except (ValueError, KeyError, TypeError, AttributeError, OverflowError) as error:
         raise RefusedError(
-            f"{path} is damaged: delete it, and `engine shards up` writes it again from the "
-            "records of the shard controller."
+            f"{path} is damaged{cause(error)}: delete it, and `engine shards up` writes it again "
+            "from the records of the shard controller."
         ) from None
 
 

@@ -14,10 +14,12 @@ import ssl
 import stat
 from typing import Any
 
+from engine.bounded_input import read_limited
 from engine.errors import NotFoundError, RefusedError, unreadable_file
 from engine.redis.networking import READ_BYTES, Client, RespListener
 from engine.wire.keyring import file_fingerprint
 
+FILE_BYTES_MAX = 16 << 20
 HANDSHAKE_TIMEOUT = 5.0
 """Seconds within which a handshake has to be complete."""
 HANDSHAKES_MAX = 256
@@ -132,6 +134,8 @@ def _check_file(path: str, *, private: bool) -> None:
     try:
         with open(path, "rb") as file:
             status = os.fstat(file.fileno())
+            if file.seekable():  # a pipe can be read only once, by OpenSSL, which has no limit
+                read_limited(file, FILE_BYTES_MAX, path, RefusedError)
     except OSError as error:
         missing = f"There is no certificate or key {path} for TLS."
         raise unreadable_file(path, error, missing=missing, error_class=RefusedError) from None

@@ -144,7 +144,7 @@ def test_stop_words_are_folded_like_the_text_and_end_ngrams(job):
         (b"# only a comment\n", "has no words"),
         ("été\n".encode("cp1252"), "is not UTF-8"),
         (b"%PDF-1.4", "is a PDF document"),
-        (compress(b"word\n" * (1 << 20), "gz"), "more than 4 MiB"),
+        (compress(b"word\n" * (1 << 20), "gz"), "more than 4,194,304 bytes"),
     ],
     ids=["missing", "empty", "cp1252", "pdf", "large"],
 )

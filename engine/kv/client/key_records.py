@@ -13,6 +13,7 @@ import json
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from engine.bounded_input import parse_json
 from engine.errors import UsageError
 from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
 from engine.kv.client.operations import LEASE_SECONDS_MAX
@@ -45,7 +46,7 @@ def format_records(records: Iterable[KeyRecord]) -> bytes:
 def parse_records(lines: Iterable[str], name: str) -> Iterator[tuple[int, KeyRecord]]:
     """Yield each record of the file `name` with the number of its line. Raises UsageError."""
     for number, line in enumerate(lines, 1):
-        if line.isspace():
+        if not line or line.isspace():
             continue
         try:
             for fields in _objects_of(line):
@@ -57,14 +58,12 @@ def parse_records(lines: Iterable[str], name: str) -> Iterator[tuple[int, KeyRec
 def _objects_of(line: str) -> list[Any]:
     """Return the object in a line, or those of `range --json`. Raises ValueError."""
     try:
-        document = json.loads(line)
+        document = parse_json(line)
     except json.JSONDecodeError as error:
         raise ValueError(
             f"not valid JSON at column {error.pos + 1} ({error.msg.removesuffix(' at')}); each "
             "line must be one complete object"
         ) from None
-    except (ValueError, RecursionError):
-        raise ValueError("the JSON is nested too deeply, or has too long a number") from None
     if isinstance(document, dict):
         if document.get("error"):
             raise ValueError(

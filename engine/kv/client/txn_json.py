@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from engine.bounded_input import parse_json
 from engine.errors import UsageError
 from engine.kv import commands
 from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
@@ -33,8 +34,8 @@ def parse_txn(text: str) -> tuple[list[Command], list[Command], list[Command]]:
     """Parse a transaction into (compares, then, else). Raises UsageError with the position of the
     mistake."""
     try:
-        document = json.loads(text)
-    except (ValueError, RecursionError) as error:
+        document = parse_json(text)
+    except ValueError as error:
         raise UsageError(f"The transaction is not valid JSON: {error}.") from None
     if not isinstance(document, dict) or not document.keys() <= _PARSERS.keys():
         raise UsageError('The transaction must be an object with "if", "then" and "else".')

@@ -18,9 +18,12 @@ import random
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from engine.bounded_input import parse_json, read_limited
 from engine.errors import UsageError, unreadable_file
 from engine.record import Record
 
+PLAN_BYTES_MAX = 32 << 20
+"""Limit of a plan file; that of a whole day has about 5 MB."""
 VERSION = 1
 NO_FAULT = "quiet"
 NO_FAULT_PROBABILITY = 1 / 3
@@ -213,7 +216,7 @@ def read_plan(path: str) -> FaultPlan:
     """Read a plan file. Raises NotFoundError, or UsageError for an invalid plan."""
     try:
         with open(path, "rb") as file:
-            data = json.loads(file.read())
+            data = parse_json(read_limited(file, PLAN_BYTES_MAX, path))
     except OSError as error:
         raise unreadable_file(path, error, missing=f"There is no plan {path}.") from None
     except ValueError as error:
