@@ -42,6 +42,8 @@ cdef extern from "Python.h":
     int PyList_Append(object, object) except -1
     bint PyUnicode_CheckExact(object)
     bint PyTuple_CheckExact(object)
+    int Py_EnterRecursiveCall(const char *) except *
+    void Py_LeaveRecursiveCall()
     Py_ssize_t Py_REFCNT(PyObject *)
     long long PyLong_AsLongLongAndOverflow(object, int *) except? -1
     Py_ssize_t PY_SSIZE_T_MAX

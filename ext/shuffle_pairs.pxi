@@ -28,9 +28,43 @@ cdef class Packed:
     cdef bytes data
 
 
+cdef object ParquetMap = shuffle_values.ParquetMap, ParquetStruct = shuffle_values.ParquetStruct
+cdef object MAP = shuffle_values.MAP, STRUCT = shuffle_values.STRUCT
+cdef object ExtType = msgpack.ExtType, Packer = msgpack.Packer, new_tuple = tuple.__new__
+cdef object to_extension = shuffle_values.to_extension
+cdef object from_extension = shuffle_values.from_extension
+
+
+cdef object new_packer(Py_ssize_t buffer_bytes):
+    # Without `strict_types`, msgpack would take the maps and structs of Parquet for plain dicts.
+    return Packer(default=_to_packable, strict_types=True, buf_size=buffer_bytes)
+
+
+def _to_packable(value):
+    """Return a value whose exact type msgpack lacks in a form that it can encode."""
+    if isinstance(value, (tuple, list)):
+        return list(value)
+    if isinstance(value, dict):
+        if type(value) is not ParquetMap and type(value) is not ParquetStruct:
+            return dict(value)
+        code = MAP if type(value) is ParquetMap else STRUCT
+        Py_EnterRecursiveCall(" in a map or struct")  # which may contain itself
+        try:
+            return new_tuple(ExtType, (code, new_packer(256).pack(dict(value))))
+        finally:
+            Py_LeaveRecursiveCall()
+    return to_extension(value)
+
+
+def _from_extension(code, data):
+    """Return the value of an extension type. Lists in maps and structs become tuples as well."""
+    if code == MAP or code == STRUCT:
+        return (ParquetMap if code == MAP else ParquetStruct)(unpack(data))
+    return from_extension(code, data)
+
+
 cdef object unpack(bytes data):
-    return msgpack.unpackb(
-        data, use_list=False, strict_map_key=False, ext_hook=shuffle_values.from_extension)
+    return msgpack.unpackb(data, use_list=False, strict_map_key=False, ext_hook=_from_extension)
 
 
 @cython.final

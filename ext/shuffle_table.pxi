@@ -207,7 +207,7 @@ cdef class GroupTable:
                     <char *>self.scratch.bytes, self.scratch.used)
             else:
                 if self.packer is None:
-                    self.packer = msgpack.Packer(default=shuffle_values.to_extension)
+                    self.packer = new_packer(256 << 10)
                 packed.data = self.packer.pack(value)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             self.packer = None  # one that raised may keep half a value

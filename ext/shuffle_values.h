@@ -2,7 +2,8 @@
  *
  * msgpack's own Packer and Unpacker cost a call and an object for every record; here a str is a
  * copy of its UTF-8. What is not str, bytes, int, float, bool, None, or lists and tuples of these, is
- * left to msgpack: `GROUPS_OTHER`. Arrays are read as tuples. Needs the GIL, except `groups_room`.
+ * left to msgpack: `GROUPS_OTHER`; dicts of these are written here, and read by msgpack. Arrays are
+ * read as tuples. Needs the GIL, except `groups_room`.
  */
 #ifndef ENGINE_SHUFFLE_VALUES_H
 #define ENGINE_SHUFFLE_VALUES_H
@@ -110,9 +111,9 @@ static inline int groups_put_head(groups_bytes *out, size_t size, int fixed, int
     if (fixed_max >= 0 && size <= (size_t)fixed_max) {
         *at++ = (uint8_t)(fixed | (int)size);
     } else {
-        /* `wide` is the code of the 8-bit length, or for arrays (which have none) one less than
-         * that of the 16-bit length. */
-        int bytes = size < 256 && fixed != 0x90 ? 1 : size < 65536 ? 2 : 4;
+        /* `wide` is the code of the 8-bit length, or for arrays and maps (which have none) one less
+         * than that of the 16-bit length. */
+        int bytes = size < 256 && fixed != 0x90 && fixed != 0x80 ? 1 : size < 65536 ? 2 : 4;
         *at++ = (uint8_t)(wide + bytes / 2);
         at = groups_store(at, size, bytes);
     }
@@ -160,6 +161,17 @@ static inline int groups_put_array(groups_bytes *out, PyObject *value, int depth
     return done;
 }
 
+static inline int groups_put_map(groups_bytes *out, PyObject *value, int depth) {
+    if (depth >= GROUPS_DEPTH_MAX)
+        return GROUPS_OTHER;
+    PyObject *key, *item;
+    int done = groups_put_head(out, (size_t)PyDict_GET_SIZE(value), 0x80, 15, 0xdd);
+    for (Py_ssize_t at = 0; done == GROUPS_DONE && PyDict_Next(value, &at, &key, &item);)
+        if ((done = groups_put(out, key, depth + 1)) == GROUPS_DONE)
+            done = groups_put(out, item, depth + 1);
+    return done;
+}
+
 /* Append the msgpack of a value: GROUPS_DONE, GROUPS_OTHER (leave it to msgpack; part of it may have
  * been appended), or GROUPS_ERROR with an exception. */
 static int groups_put(groups_bytes *out, PyObject *value, int depth) {
@@ -178,6 +190,8 @@ static int groups_put(groups_bytes *out, PyObject *value, int depth) {
         return groups_put_int(out, value);
     if (PyTuple_CheckExact(value) || PyList_CheckExact(value))
         return groups_put_array(out, value, depth);
+    if (PyDict_CheckExact(value))
+        return groups_put_map(out, value, depth);
     if (PyBytes_CheckExact(value)) {
         size_t size = (size_t)PyBytes_GET_SIZE(value);
         if (size > GROUPS_VALUE_MAX)

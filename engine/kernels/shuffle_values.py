@@ -10,6 +10,7 @@
 | 108, 109 | `Decimal`, `UUID` | its text, its 16 bytes |
 | 110 | dataclass | [`Name(field,field)`, value of each field] |
 | 111 | `tuple`, where an array is a list | an array |
+| 112, 113 | `ParquetMap`, `ParquetStruct` | a map |
 
 Equal values have equal bytes in every process. Decoding imports no module of the user and calls no
 constructor: a dataclass is looked up among the classes that the process has defined.
@@ -27,6 +28,7 @@ import msgpack  # type: ignore[import-untyped]
 INTEGER, SET, FROZENSET, DATE, DATETIME, TIME, TIMEDELTA, DECIMAL, UUID, DATACLASS, TUPLE = range(
     101, 112
 )
+MAP, STRUCT = 112, 113
 _BASES: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (str, str.__str__),
     (float, float.__float__),
@@ -45,6 +47,56 @@ def is_instance(value: Any, module: str, name: str) -> bool:
 def is_numpy_scalar(value: Any) -> bool:
     """Return whether a value is a NumPy number or boolean that has an equal Python value."""
     return is_instance(value, "numpy", "generic") and type(value.item()) in (int, float, bool)
+
+
+# --- nested values of Parquet --------------------------------------------------------------------
+
+
+class ParquetStruct(dict[str, Any]):
+    """A struct of a Parquet input: a dict that a Parquet output writes as a struct again."""
+
+    __slots__ = ()
+
+
+class ParquetMap(dict[Any, Any]):
+    """A map of a Parquet input: a dict that a Parquet output writes as a map again.
+
+    Release 0.2 gave jobs a list of (key, value) pairs, so a map also acts as that list where the
+    two cannot be confused, and in iteration: with keys of two letters, `for key, value in` a plain
+    dict would be wrong without an error.
+    """
+
+    __slots__ = ()
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.items())
+
+    def __reversed__(self) -> Iterator[Any]:
+        return reversed(self.items())
+
+    def __contains__(self, item: Any) -> bool:
+        if isinstance(item, tuple):  # no key is a tuple
+            return item in self.items()
+        return super().__contains__(item)
+
+    def __getitem__(self, key: Any) -> Any:
+        if isinstance(key, slice) or (type(key) is int and not self._has_number_keys()):
+            return list(self.items())[key]
+        return super().__getitem__(key)
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, list | tuple):
+            return list(self.items()) == list(other)
+        return isinstance(other, dict) and self.items() == other.items()
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def _has_number_keys(self) -> bool:
+        return hasattr(next(iter(self.keys()), 0), "as_integer_ratio")
+
+
+_NESTED_CODES: dict[type, int] = {ParquetMap: MAP, ParquetStruct: STRUCT}
 
 
 # --- dataclasses ---------------------------------------------------------------------------------
@@ -115,6 +167,8 @@ def to_extension(value: Any) -> Any:
     if isinstance(value, tuple):
         return _extension(TUPLE, list(value))
     cls: type = type(value)
+    if cls in _NESTED_CODES:
+        return _extension(_NESTED_CODES[cls], dict(value))
     if hasattr(cls, "__dataclass_fields__"):
         name, fields = dataclass_layout(cls)
         return _extension(DATACLASS, [name, *(getattr(value, field) for field in fields)])
@@ -150,7 +204,7 @@ def _library_extension(value: Any) -> Any:
     raise TypeError(f"{type(value).__name__} is not a supported type")
 
 
-def _extension(code: int, items: list[Any]) -> Any:
+def _extension(code: int, items: list[Any] | dict[Any, Any]) -> Any:
     return msgpack.ExtType(code, pack_exactly(items))
 
 
@@ -180,6 +234,8 @@ def from_extension(code: int, data: bytes) -> Any:
     if code == DATACLASS:
         name, *values = unpack_exactly(data)
         return make_dataclass_object(name, values)
+    if code in (MAP, STRUCT):
+        return (ParquetMap if code == MAP else ParquetStruct)(unpack_exactly(data))
     if code in (SET, FROZENSET):
         return (set if code == SET else frozenset)(unpack_exactly(data))
     if code == INTEGER:

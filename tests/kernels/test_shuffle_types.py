@@ -23,7 +23,13 @@ from hypothesis import strategies as st
 from support import ci_or_full
 
 from engine.kernels.shuffle import GroupReader, GroupTable, decode_key, encode_key
-from engine.kernels.shuffle_values import forget_dataclasses, pack_exactly, unpack_exactly
+from engine.kernels.shuffle_values import (
+    ParquetMap,
+    ParquetStruct,
+    forget_dataclasses,
+    pack_exactly,
+    unpack_exactly,
+)
 from engine.mapreduce.outputs.pair_files import decode_pairs, pair_encoder
 
 EXAMPLES = settings(max_examples=ci_or_full(40, 2000), derandomize=True)
@@ -143,6 +149,28 @@ def test_values_keep_their_details():
 def test_subclasses_are_stored_as_their_base_types():
     value = [namedtuple("Two", "a b")(1, 2), Counter("aa"), IntEnum("Level", "low").low]
     assert repr(unpack_exactly(pack_exactly(value))) == "[(1, 2), {'a': 2}, 1]"
+
+
+@pytest.mark.parametrize("size", [0, 15, 16, 255, 256, 70_000])
+def test_dicts_of_any_size_come_back_equal(size):
+    value = dict.fromkeys(range(size), "a")
+    assert shuffled([("k", value)]) == [[("k", [value])]]
+
+
+def test_maps_and_structs_of_parquet_keep_their_classes():
+    value = {"m": ParquetMap({date.min: ParquetStruct(a=[1])})}
+    ((_, (from_table,)),) = shuffled([("k", value)])[0]
+    for found, items in ((from_table, (1,)), (unpack_exactly(pack_exactly(value)), [1])):
+        assert found == {"m": {date.min: {"a": items}}}
+        classes = type(found), type(found["m"]), type(found["m"][date.min])
+        assert classes == (dict, ParquetMap, ParquetStruct)
+
+
+def test_struct_that_contains_itself_is_refused():
+    value = ParquetStruct()
+    value["self"] = value
+    with pytest.raises(TypeError, match="cannot be stored"):
+        shuffled([("k", value)])
 
 
 def test_equal_sets_have_equal_bytes():
