@@ -135,7 +135,7 @@ class _Cursor:
 
     def __init__(self, documents: DocumentReader, task: Map) -> None:
         self.entry, self.number, self.has_ended = _input_of(task), 0, False
-        self.opener = _Opener(self.entry, documents.reading.beat)
+        self.opener = _Opener(self.entry, documents.reading)
         self._sizes = task.chunk_bytes, documents.reading.split_bytes
         self.opener.check_unchanged()
         size = _block_size(task, documents.reading)
@@ -162,8 +162,9 @@ class _Cursor:
 class _Opener:
     """Opens a local or remote input, as often as needed, and closes it."""
 
-    def __init__(self, entry: InputFile, beat: Callable[[], None]) -> None:
-        self._entry, self._beat = entry, beat
+    def __init__(self, entry: InputFile, reading: Reading) -> None:
+        self._entry, self._beat, self._scratch = entry, reading.beat, reading.scratch
+        self.check_unchanged: Callable[[], None] = partial(check_unchanged, *entry[:2])
         self._files: list[BinaryIO] = []
 
     def tell(self) -> int:
@@ -177,7 +178,8 @@ class _Opener:
         if is_url(entry.source):
             from engine.mapreduce.inputs.remote_files import RemoteFile
 
-            remote = RemoteFile(entry.source, entry.identity)
+            remote = RemoteFile(entry.source, entry.identity, self._scratch)
+            self.check_unchanged = remote.check_unchanged
             file: BinaryIO = BufferedReader(remote, PIECE_BYTES)
             can_seek, tail = remote.has_ranges, b""
         else:
@@ -193,15 +195,6 @@ class _Opener:
             self._beat()
             yield piece
 
-    def check_unchanged(self) -> None:
-        if is_url(self._entry.source):
-            from engine.mapreduce.inputs.remote_files import RemoteFile
-
-            with RemoteFile(self._entry.source, self._entry.identity) as remote:
-                remote.check_unchanged()
-        else:
-            check_unchanged(self._entry.path, self._entry.identity)
-
     def close(self) -> None:
         for file in self._files:
             file.close()
@@ -212,7 +205,7 @@ def read_whole(
 ) -> Iterator[Block]:
     """Yield all blocks of a file."""
     check_unchanged(entry.path, entry.identity)
-    with closing(_Opener(entry, documents.reading.beat)) as opener:
+    with closing(_Opener(entry, documents.reading)) as opener:
         yield from documents.read(entry, name, opener.open, size)
         opener.check_unchanged()
 
