@@ -24,7 +24,7 @@ def last_step(request: Request) -> type[Job]:
 def finished_summary(out: str, manifest: dict[str, Any]) -> Summary:
     """Return the summary of a finished job from its manifest."""
     read, records, skipped = manifest["bytes"], manifest["records"], manifest["skipped"]
-    keys = sum(file["keys"] for file in manifest["files"]) or manifest.get("keys", 0)
+    keys = manifest.get("keys") or sum(file["keys"] for file in manifest["files"])
     notes = {"complete": True}
     summary = Summary(0.0, read, records, keys, 0, {}, 0, out, skipped, (), 0, notes)
     return summary._replace(counters=manifest.get("counters", {}))
@@ -37,6 +37,7 @@ def check_same_job(request: Request, out: str, manifest: dict[str, Any]) -> None
         "options": manifest["options"] != dict(request.options),
         "partitions": manifest["partitions"] != request.reducers,
         "inputs": not _has_same_inputs(request, manifest),
+        "--manifest": manifest.get("manifest", "") != request.manifest,
         "--format or --compress": (
             format_of_manifest(manifest) != output_format_of(request, last_step(request))
         ),

@@ -31,9 +31,10 @@ def describe_output(
         "options": dict(request.options),
         "partitions": request.reducers,
         "letters": letters_table(job),
-        **{name: value for name, value in totals if name not in ("tasks", "malformed")},
+        **{name: value for name, value in totals if name not in ("tasks", "malformed", "notes")},
         **({"sorted": True} if job.total_order is True else {}),
         **({"output": form._asdict()} if form != OutputFormat() else {}),
+        **({"manifest": request.manifest} if request.manifest else {}),
         "inputs": _inputs_text(inputs),
     }
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import csv
 import re
 import sys
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, BinaryIO
 
 from engine.mapreduce.job import Job
+from engine.mapreduce.outputs.output_notes import FORMULA, notes_of
 from engine.mapreduce.outputs.output_rows import (
     DEFAULT_COLUMNS,
     JobOrClass,
@@ -20,62 +22,117 @@ from engine.mapreduce.outputs.output_rows import (
     row_builder,
 )
 from engine.mapreduce.outputs.pair_files import pair_encoder
+from engine.mapreduce.outputs.spreadsheet_cells import protect_text, restore_text, spreadsheet_cell
 
 Columns = tuple[str, ...]
 
-# The csv module quotes a carriage return only in some versions of Python.
-_needs_quotes = re.compile('[",\r\n]').search
+_is_formula = re.compile(r"\s*(?![-+]\d*\.?\d+(?:[eE][-+]?\d+)?\s*\Z)[-=+@]\s*\S", re.ASCII).match
+_CLASSES = bytes.maketrans(b"\n+@", b",==")
+_may_have_formula = re.compile(rb',(?:=|-(?!\d+(?:\.\d+)?,)|"[\s,]*[-=]|\s+[-=])').search
 
 
-def row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
-    """Return the function that makes the plain row of a pair: its cells by column."""
-    build_row, encode_pair = row_builder(job), pair_encoder()
+class CsvTable:
+    """Writes and reads plain CSV, with the functions that `parquet_output` has for Parquet."""
 
-    def encode_row(key: Any, value: Any) -> bytes:
-        row = build_row(key, value)
-        return encode_pair(None, {name: cell_text(cell) for name, cell in row.items()})
+    _start = b""
+    _cell = staticmethod(cell_text)
+    # The csv module quotes a carriage return only in some versions of Python.
+    _needs_quotes = re.compile('[",\r\n]').search
 
-    return encode_row
+    def row_function(self, job: JobOrClass) -> Callable[[Any, Any], bytes]:
+        """Return the function that makes the plain row of a pair: its cells by column."""
+        build_row, encode_pair, text_of = row_builder(job), pair_encoder(), self._cell
+
+        def encode_row(key: Any, value: Any) -> bytes:
+            row = build_row(key, value)
+            return encode_pair(None, {name: text_of(cell) for name, cell in row.items()})
+
+        return encode_row
+
+    def write_table(self, job: Job, path: str, target: BinaryIO, compression: str) -> None:
+        """Write the rows of a plain file as CSV. `target` applies the compression."""
+        columns = declared_columns(job) or self.merge_columns(
+            row for batch in read_batches(path) for row in batch
+        )
+        target.write(self._header(columns))
+        formula = None if self._start else next(filter(_is_formula, columns), None)
+        for batch in read_batches(path):
+            lines = [self._line([row.get(name, "") for name in columns]) for row in batch]
+            target.write(data := b"".join(lines))
+            if formula is None and not self._start:
+                formula = _find_formula(batch, data)
+        if formula is not None:
+            notes_of(job)[FORMULA + formula] = 1
+
+    def read_layout(self, source: BinaryIO) -> tuple[Columns, bool]:
+        """Return the columns of a CSV file, and whether it has rows."""
+        columns, lines = self._read(source)
+        return columns, next(lines, None) is not None
+
+    def merge_columns(self, tables: Iterable[Iterable[str]]) -> Columns:
+        """Return all names in the order in which they first appear. Raises JobFailed."""
+        names: dict[str, None] = {}
+        for columns in tables:
+            names.update(dict.fromkeys(columns))
+            check_column_count(len(names))
+        return tuple(names) or DEFAULT_COLUMNS
+
+    def copy_table(
+        self, source: BinaryIO, target: BinaryIO, columns: Columns, compression: str
+    ) -> None:
+        """Copy a CSV file with other columns; new ones are empty."""
+        target.write(self._header(columns))
+        for row in CsvTable.read_rows(self, source):
+            target.write(self._line([row.get(name, "") for name in columns]))
+
+    def read_rows(self, source: BinaryIO) -> Iterator[Row]:
+        """Yield the rows of a CSV file that a job has written."""
+        columns, lines = self._read(source)
+        for cells in lines:
+            yield dict(zip(columns, cells, strict=True))
+
+    def _read(self, source: BinaryIO) -> tuple[Columns, Iterator[list[str]]]:
+        lines = _read_cells(source)
+        return tuple(next(lines)), lines
+
+    def _header(self, columns: Columns) -> bytes:
+        return self._line(columns)
+
+    def _line(self, cells: Sequence[str]) -> bytes:
+        needs_quotes = self._needs_quotes
+        if needs_quotes("".join(cells)):
+            cells = ['"' + c.replace('"', '""') + '"' if needs_quotes(c) else c for c in cells]
+        return (",".join(cells) or '""').encode() + b"\n"  # readers skip an empty line
 
 
-def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None:
-    """Write the rows of a plain file as CSV. `target` applies the compression."""
-    columns = declared_columns(job) or merge_columns(
-        row for batch in read_batches(path) for row in batch
-    )
-    target.write(_line(columns))
-    for batch in read_batches(path):
-        target.write(b"".join([_line([row.get(name, "") for name in columns]) for row in batch]))
+class SpreadsheetTable(CsvTable):
+    """CSV of `--spreadsheet`: with a byte-order mark, and the cells of `spreadsheet_cells`."""
+
+    _start = BOM_UTF8
+    _cell = staticmethod(spreadsheet_cell)
+    # The import of LibreOffice also splits at semicolons and tabs by default.
+    _needs_quotes = re.compile('[",;\t\r\n]').search
+
+    def read_rows(self, source: BinaryIO) -> Iterator[Row]:
+        """Yield the rows as plain CSV has them."""
+        for row in super().read_rows(source):
+            yield {name: restore_text(cell) for name, cell in row.items()}
+
+    def _read(self, source: BinaryIO) -> tuple[Columns, Iterator[list[str]]]:
+        source.read(len(self._start))
+        columns, lines = super()._read(source)
+        return tuple(map(restore_text, columns)), lines
+
+    def _header(self, columns: Columns) -> bytes:
+        return self._start + self._line([protect_text(name) for name in columns])
 
 
-def read_layout(source: BinaryIO) -> tuple[Columns, bool]:
-    """Return the columns of a CSV file, and whether it has rows."""
-    lines = _read_cells(source)
-    return tuple(next(lines)), next(lines, None) is not None
-
-
-def merge_columns(tables: Iterable[Iterable[str]]) -> Columns:
-    """Return all names in the order in which they first appear. Raises JobFailed."""
-    names: dict[str, None] = {}
-    for columns in tables:
-        names.update(dict.fromkeys(columns))
-        check_column_count(len(names))
-    return tuple(names) or DEFAULT_COLUMNS
-
-
-def copy_table(source: BinaryIO, target: BinaryIO, columns: Columns, compression: str) -> None:
-    """Copy a CSV file with other columns; new ones are empty."""
-    target.write(_line(columns))
-    for row in read_rows(source):
-        target.write(_line([row.get(name, "") for name in columns]))
-
-
-def read_rows(source: BinaryIO) -> Iterator[Row]:
-    """Yield the rows of a CSV file that a job has written."""
-    lines = _read_cells(source)
-    columns = next(lines)
-    for cells in lines:
-        yield dict(zip(columns, cells, strict=True))
+def _find_formula(rows: list[Row], data: bytes) -> str | None:
+    """Return the column of a cell that looks like a formula. `data` is the CSV of the rows."""
+    # This search is many times faster than a look at each cell.
+    if not _may_have_formula(b"," + data.translate(_CLASSES)):
+        return None
+    return next((name for row in rows for name, cell in row.items() if _is_formula(cell)), None)
 
 
 def _read_cells(source: BinaryIO) -> Iterator[list[str]]:
@@ -89,9 +146,3 @@ def _read_cells(source: BinaryIO) -> Iterator[list[str]]:
         if cells is None:
             return
         yield cells
-
-
-def _line(cells: Sequence[str]) -> bytes:
-    if _needs_quotes("".join(cells)):
-        cells = ['"' + c.replace('"', '""') + '"' if _needs_quotes(c) else c for c in cells]
-    return (",".join(cells) or '""').encode() + b"\n"  # readers skip an empty line

@@ -4,7 +4,7 @@
 
     OUT/mr-out-0 … mr-out-(R-1)   with the suffix of their format; there only when complete
     OUT/manifest.json             written last: if it exists, all outputs are complete
-                                  (`_manifest.json` beside Parquet files)
+                                  (or at another of `manifest_paths`)
     OUT/.job/                     while a job runs, or after it was killed:
         lock                        held by the coordinator
         journal                     accepted files (engine.storage.journal); empty for a small job
@@ -22,6 +22,7 @@ journal is durable before the first rename, since it shows that outputs without 
 from __future__ import annotations
 
 import os
+from errno import EXDEV
 
 from engine.errors import EngineError, RefusedError
 from engine.json_text import json_text
@@ -43,6 +44,8 @@ if TYPE_CHECKING:
 MANIFEST = "manifest.json"
 MANIFESTS = (MANIFEST, f"_{MANIFEST}")
 """Readers of a Parquet dataset fail on any other file, unless its name begins with "_" or "."."""
+HIDDEN, BESIDE = "hidden", "beside"
+"""Values of `--manifest`."""
 OUTPUT_PREFIX = "mr-out-"
 FORMAT = "engine.mapreduce/1"
 SCRATCH_PREFIX = ".engine-mr-"
@@ -264,7 +267,15 @@ class OutputDirectory:
     def publish(
         self, work: Publish, manifest: dict[str, Any], crash_point: Callable[[str], None]
     ) -> tuple[int, ...]:
-        """Carry out a `Publish` job of the scheduler; see `publish_parts`."""
+        """Carry out a `Publish` job of the scheduler; see `publish_parts`.
+
+        All parts count as lost if their rows disagree about the layout of the columns.
+        """
+        if notes := dict(work.totals).get("notes"):
+            from engine.mapreduce.outputs.output_notes import revise_layout
+
+            if revise_layout(notes, self.parts_path):
+                return tuple(part.partition for part in work.parts)
         return self.publish_parts([Part(*part) for part in work.parts], manifest, crash_point)
 
     def publish_parts(
@@ -279,7 +290,7 @@ class OutputDirectory:
         if not all(paths):
             return tuple(p.partition for p, path in zip(parts, paths, strict=True) if not path)
         crash_point("publish verified")
-        parts = _align(form, parts, paths)
+        parts = _align(form, parts, paths, only_filled="manifest" in manifest)
         files = [_manifest_entry(part, form) for part in parts]
         next_manifest = os.path.join(self.parts_path, MANIFEST)
         with open(next_manifest, "wb") as new:
@@ -297,11 +308,20 @@ class OutputDirectory:
         self._remove_old_outputs(keep=names)
         sync_directory(self.path)
         crash_point("publish placed")
-        os.rename(next_manifest, os.path.join(self.path, manifest_name(manifest)))
-        sync_directory(self.path)
+        self._place_manifest(next_manifest, manifest_path(self.path, manifest))
         self.interrupted = False
         crash_point("publish complete")
         return ()
+
+    def _place_manifest(self, new: str, path: str) -> None:
+        try:
+            os.rename(new, path)
+        except OSError as error:
+            if error.errno != EXDEV:  # the directory is a mount point, with the manifest beside it
+                raise
+            with open(new, "rb") as file:
+                write_atomically(path, file.read())
+        sync_directory(os.path.dirname(path))
 
     def describe_publish_error(self, error: OSError) -> str:
         """Return the message for an error of the disk while publishing."""
@@ -346,11 +366,10 @@ class OutputDirectory:
 
     def _remove_manifest(self) -> None:
         """Delete the old manifest: from now on, the outputs are incomplete."""
-        for name in MANIFESTS:
-            path = os.path.join(self.path, name)
+        for path in manifest_paths(self.path):
             if _read_manifest_file(path) is not None:
                 os.unlink(path)
-                sync_directory(self.path)
+                sync_directory(os.path.dirname(path))
 
     def _remove_old_outputs(self, keep: Container[str] = ()) -> None:
         recorded = self._recorded_names()
@@ -389,12 +408,17 @@ def _is_plain_output(name: str) -> bool:
     return name.startswith(OUTPUT_PREFIX) and name.removeprefix(OUTPUT_PREFIX).isdecimal()
 
 
-def _align(form: OutputFormat, accepted: list[Part], paths: list[str]) -> list[Part]:
+def _align(
+    form: OutputFormat, accepted: list[Part], paths: list[str], only_filled: bool
+) -> list[Part]:
     """Return the parts in their order, with copies for those that lack the common columns.
 
     The originals stay in `.job/parts`, so a later coordinator makes the same copies again.
+    `only_filled` leaves out the files from which other programs would infer wrong types.
     """
     ordered = sorted(zip(accepted, paths, strict=True))
+    if only_filled:
+        ordered = [one for one in ordered if not form.is_surplus(one[1])] or ordered[:1]
     parts = [part for part, _ in ordered]
     copies = [f"{part.path}.aligned" for part in parts]
     for index in form.align([path for _, path in ordered], copies):
@@ -417,8 +441,26 @@ def _manifest_entry(part: Part, form: OutputFormat) -> dict[str, Any]:
 
 
 def manifest_name(manifest: dict[str, Any]) -> str:
-    """Return the name of the file for a manifest."""
-    return MANIFESTS[format_of_manifest(manifest).name == "parquet"]
+    """Return the name of the file for a manifest that is inside its folder."""
+    return MANIFESTS["manifest" in manifest or format_of_manifest(manifest).name == "parquet"]
+
+
+def path_beside(folder: str) -> str:
+    """Return the path of `--manifest beside`, whose dot hides it from readers of the parent."""
+    parent, name = os.path.split(folder.rstrip("/"))
+    return os.path.join(parent, f".{name}.{MANIFEST}")
+
+
+def manifest_paths(out: str) -> list[str]:
+    """Return the places that the manifest of a local directory can have."""
+    return [*(os.path.join(out, name) for name in MANIFESTS), path_beside(os.path.realpath(out))]
+
+
+def manifest_path(out: str, manifest: dict[str, Any]) -> str:
+    """Return the place of this manifest of a local directory."""
+    if manifest.get("manifest") == BESIDE:
+        return manifest_paths(out)[-1]
+    return os.path.join(out, manifest_name(manifest))
 
 
 def listed_outputs(manifest: dict[str, Any] | None) -> set[str]:
@@ -429,7 +471,7 @@ def listed_outputs(manifest: dict[str, Any] | None) -> set[str]:
 
 def write_manifest(out: str, manifest: dict[str, Any]) -> None:
     """Write or replace the manifest of an output directory, durably."""
-    write_atomically(os.path.join(out, manifest_name(manifest)), _manifest_bytes(manifest))
+    write_atomically(manifest_path(out, manifest), _manifest_bytes(manifest))
 
 
 def _manifest_bytes(manifest: dict[str, Any]) -> bytes:
@@ -438,13 +480,23 @@ def _manifest_bytes(manifest: dict[str, Any]) -> bytes:
 
 def read_manifest(out: str) -> dict[str, Any] | None:
     """Return the manifest of a complete output directory, or None if it has none of ours."""
-    for name in MANIFESTS:
-        if (manifest := _read_manifest_file(os.path.join(out, name))) is not None:
+    *inside, beside = manifest_paths(out)
+    for path in inside:
+        if (manifest := _read_manifest_file(path)) is not None:
             return manifest
-    return None
+    # A manifest beside a directory outlives it, so it counts only while its files are there.
+    manifest = _read_manifest_file(beside)
+    try:
+        files = manifest["files"] if manifest else ()
+        found = all(os.stat(f"{out}/{file['name']}").st_size == file["bytes"] for file in files)
+    except OSError:
+        return None
+    return manifest if found else None
 
 
 def _read_manifest_file(path: str) -> dict[str, Any] | None:
+    if os.path.basename(path) not in MANIFESTS and not os.access(path, os.R_OK):
+        return None  # the parent may be another user's, or the name too long
     try:
         with open(path, "rb") as file:
             return parse_manifest(file)
@@ -461,7 +513,7 @@ def parse_manifest(file: BinaryIO) -> dict[str, Any] | None:
 
     try:
         manifest = json.loads(head + file.read())
-    except ValueError:
+    except (ValueError, RecursionError):
         return None
     if isinstance(manifest, dict) and manifest.get("format") == FORMAT:
         return manifest

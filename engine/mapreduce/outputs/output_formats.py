@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
 FORMATS = ("text", "csv", "jsonl", "parquet", "pairs")
+SPREADSHEET = "spreadsheet"
+"""Name of the format of `--spreadsheet`, a kind of CSV."""
+_TABLES = ("csv", SPREADSHEET, "parquet")
 ZSTD_MODULE = "compression.zstd" if version_info >= (3, 14) else "backports.zstd"
 """Module that reads and writes zstd; the backport is installed by the extra `zstd`."""
 COMPRESSIONS = {
@@ -50,7 +53,7 @@ class OutputFormat(Record):
     @property
     def suffix(self) -> str:
         """Return the end of the names of the files, after `mr-out-N`."""
-        suffix = "" if self.name == "text" else f".{self.name}"
+        suffix = {"text": "", SPREADSHEET: ".csv"}.get(self.name, f".{self.name}")
         return suffix + (COMPRESSIONS[self.compression][0] if self._is_compressed_stream else "")
 
     @property
@@ -65,7 +68,7 @@ class OutputFormat(Record):
 
     def check(self, job: Job | type[Job]) -> None:
         """Raise UsageError if the job cannot be written in this format here."""
-        if self.name not in FORMATS:
+        if self.name not in (*FORMATS, SPREADSHEET):
             raise UsageError(f"--format {self.name}: give one of {', '.join(FORMATS)}.")
         if self.compression and self.compression not in COMPRESSIONS:
             known = ", ".join(COMPRESSIONS)
@@ -97,7 +100,7 @@ class OutputFormat(Record):
             from engine.mapreduce.outputs.output_rows import json_row_function
 
             return json_row_function(job)
-        function: RowFunction = self._table_module().row_function(job)
+        function: RowFunction = self.table().row_function(job)
         return function
 
     def convert(self, job: Job, path: str) -> tuple[int, int] | None:
@@ -107,13 +110,13 @@ class OutputFormat(Record):
         error only `path` is left, which the caller deletes.
         """
         needs_rows = bool(job.native) and self.name != "text"
-        is_table = self.name in ("csv", "parquet")
+        is_table = self.name in _TABLES
         if needs_rows:
             with _Replacement(path) as file:
                 self._write_native_rows(job, path, file)
         if is_table:
             with _Replacement(path) as file, self.stream(file, "wb") as stream:
-                self._table_module().write_table(job, path, stream, self.compression)
+                self.table().write_table(job, path, stream, self.compression)
         elif self.compression:
             with _Replacement(path) as file, self.stream(file, "wb") as stream:
                 for chunk in _chunks(path):
@@ -125,9 +128,9 @@ class OutputFormat(Record):
 
         A file that has to change is written to its path in `copies`. Returns the indexes of these.
         """
-        if self.name not in ("csv", "parquet") or len(paths) < 2:
+        if self.name not in _TABLES or len(paths) < 2:
             return []
-        module, layouts = self._table_module(), []
+        module, layouts = self.table(), []
         for path in paths:
             with open(path, "rb") as file, self.stream(file, "rb") as source:
                 layouts.append(module.read_layout(source))
@@ -143,6 +146,15 @@ class OutputFormat(Record):
             ):
                 module.copy_table(source, target, common, self.compression)
         return changed
+
+    def is_surplus(self, path: str) -> bool:
+        """Return whether a file is CSV or JSON lines without rows, which misleads other readers."""
+        if self.name not in ("csv", SPREADSHEET, "jsonl"):
+            return False
+        with open(path, "rb") as file, self.stream(file, "rb") as source:
+            return not (
+                source.read(1) if self.name == "jsonl" else self.table().read_layout(source)[1]
+            )
 
     def stream(self, file: BinaryIO, mode: str) -> AbstractContextManager[BinaryIO]:
         """Return a stream that compresses into an open file ("wb") or decompresses it ("rb").
@@ -171,14 +183,18 @@ class OutputFormat(Record):
         try:
             return import_module(name)
         except ImportError as error:
-            needed = "engine[zstd]" if name == "backports.zstd" else f"a Python with {name}"
-            raise UsageError(f"--compress {self.compression}: install {needed}.") from error
+            from engine.extras import install_advice
 
-    def _table_module(self) -> Any:
-        if self.name == "csv":
-            from engine.mapreduce.outputs import csv_output
+            is_extra = name == "backports.zstd"
+            advice = install_advice("zstd") if is_extra else "use a Python that has it."
+            raise UsageError(f"--compress {self.compression} needs {name}; {advice}") from error
 
-            return csv_output
+    def table(self) -> Any:
+        """Return the object whose functions write and read the files of CSV or Parquet."""
+        if self.name != "parquet":
+            from engine.mapreduce.outputs.csv_output import CsvTable, SpreadsheetTable
+
+            return SpreadsheetTable() if self.name == SPREADSHEET else CsvTable()
         from engine.mapreduce.outputs import parquet_output
 
         return parquet_output
@@ -204,7 +220,9 @@ def require_parquet() -> None:
     from importlib.util import find_spec
 
     if find_spec("pyarrow") is None:
-        raise UsageError("Parquet needs pyarrow: install engine[parquet].")
+        from engine.extras import install_advice
+
+        raise UsageError(f"Parquet needs pyarrow; {install_advice('parquet')}")
 
 
 def measure_file(path: str) -> tuple[int, int]:

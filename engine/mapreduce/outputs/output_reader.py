@@ -62,15 +62,10 @@ def _parse(form: OutputFormat, source: BinaryIO) -> Iterator[Any]:
         import json
 
         yield from map(json.loads, source)
-    elif form.name == "csv":
-        from engine.mapreduce.outputs import csv_output
-
-        yield from csv_output.read_rows(source)
     else:
-        from engine.mapreduce.outputs import parquet_output
-
-        require_parquet()
-        yield from parquet_output.read_rows(source)
+        if form.name == "parquet":
+            require_parquet()
+        yield from form.table().read_rows(source)
 
 
 def _whole_lines(source: BinaryIO) -> Iterator[bytes]:

@@ -17,6 +17,7 @@ from typing import Any, get_origin
 from engine.errors import JobFailed, UsageError
 from engine.kernels.shuffle_values import dataclass_layout, is_instance, is_numpy_scalar
 from engine.mapreduce.job import Job
+from engine.mapreduce.outputs import output_notes as notes
 from engine.mapreduce.outputs.pair_files import decode_pairs
 
 Row = dict[str, Any]
@@ -55,21 +56,123 @@ def declared_columns(job: JobOrClass) -> tuple[str, ...]:
 def row_builder(job: JobOrClass) -> Callable[[Any, Any], Row]:
     """Return the function that distributes a pair over the columns."""
     columns = declared_columns(job)
-    if not columns:
-        return _default_row
-    known = frozenset(columns)
-    last = job.output_columns[columns[-1]] if isinstance(job.output_columns, Mapping) else None
-    keeps_dict = (get_origin(last) or last) is dict
+    return _Layout(job, columns).build_row if columns else _default_row
 
-    def build_row(key: Any, value: Any) -> Row:
+
+class _Layout:
+    """Distributes pairs over `output_columns`. `output_notes` keeps that the same in all rows."""
+
+    def __init__(self, job: JobOrClass, columns: tuple[str, ...]) -> None:
+        self._columns, self._known, self._is_pair = columns, frozenset(columns), len(columns) == 2
+        last = job.output_columns[columns[-1]] if isinstance(job.output_columns, Mapping) else None
+        last = get_origin(last) or last
+        self._keeps_dict = last is dict
+        self._may_be_whole = last is dict or hasattr(last, "__dataclass_fields__")
+        self._notes, shown = notes.notes_of(job), notes.shown_layout(job)
+        width = notes.key_width_max(shown)
+        self._is_named, self._is_keyed = width is not None, notes.KEYED in shown
+        self._key_columns = columns[:width]
+        widths = range(len(columns) + 1)
+        self._named = [f"{notes.NAMED}{width}" for width in widths]
+        self._key_widths = [f"{notes.KEY_WIDTH}{width}" for width in widths]
+
+    def build_row(self, key: Any, value: Any) -> Row:
         fields = _fields_of(value)
-        if fields is not None and fields.keys() <= known:
-            is_one_value = len(columns) == 2 and (keeps_dict or not fields)
-            if not is_one_value:
-                return _row_by_names(columns, key, fields)
-        return _row_by_position(columns, key, value)
+        if fields is None:
+            return self._row_by_position(key, value)
+        if self._is_pair and self._keeps_dict:
+            return self._row_by_position(key, value)
+        if fields.keys() <= self._known and (fields or self._is_named or not self._is_pair):
+            return self._row_by_names(key, fields)
+        try:
+            row = self._row_by_position(key, value)
+        except ValueError:
+            raise self._unknown_fields(fields) from None
+        if row[self._columns[-1]] is value:
+            self._check_whole(key, fields)
+        else:
+            self._check_places(value, len(self._columns) - len(value))
+        return row
 
-    return build_row
+    def _row_by_names(self, key: Any, fields: Mapping[str, Any]) -> Row:
+        """Return a row with the key in the columns before the first field that is not the key."""
+        columns = self._columns
+        parts = key if isinstance(key, tuple) else (key,)
+        free = 0
+        for name in self._key_columns:
+            if name in fields and (free >= len(parts) or fields[name] != parts[free]):
+                if not free and fields[name] == key:
+                    free = 1
+                break
+            free += 1
+        if len(parts) > free:
+            parts = (key,)[:free]
+        elif type(parts) is not tuple:
+            self._check_places(parts, 0)
+        if fields:
+            self._notes[self._named[free]] = 1
+        if key is not None:
+            self._notes[self._key_widths[len(parts)]] = 1
+        row: Row = dict.fromkeys(columns)
+        row.update(zip(columns, parts, strict=False))
+        row.update(fields)
+        return row
+
+    def _row_by_position(self, key: Any, value: Any) -> Row:
+        columns = self._columns
+        if self._is_pair:
+            if isinstance(value, tuple) and len(value) == 2:
+                if key is None and not self._is_keyed:
+                    self._notes[notes.KEYLESS] = 1
+                    return dict(zip(columns, value, strict=True))
+                self._notes[notes.KEYED] = 1
+            if key is not None or self._is_keyed:
+                return {columns[0]: key, columns[1]: value}
+        keys = key if isinstance(key, tuple) else (key,)
+        values = value if isinstance(value, tuple) else (value,)
+        choices = [(*keys, *values), (*keys, value), (key, *values)]
+        if key is None:
+            choices.insert(0, values)
+        if value is None:
+            choices.append(keys)
+        for cells in choices:
+            if len(cells) == len(columns):
+                if type(keys) is not tuple and cells[0] is not key:
+                    self._check_places(keys, 0)
+                return dict(zip(columns, cells, strict=True))
+        raise ValueError(
+            f"the value {value!r:.80} and its key do not fit output_columns "
+            f"({', '.join(columns)}); yield one item for each column, or fields with these names"
+        )
+
+    def _check_whole(self, key: Any, fields: Mapping[Any, Any]) -> None:
+        """Raise ValueError if a value in the last column is a record with unknown fields."""
+        first, last = self._columns[0], self._columns[-1]
+        has_field = last in fields and not self._may_be_whole
+        part = key[0] if isinstance(key, tuple) and key else key
+        has_key = key is None or (first in fields and fields[first] == part)
+        if self._is_named or (has_field and has_key):
+            raise self._unknown_fields(fields)
+        self._notes[notes.WHOLE_WITH_FIELD + last if has_field else notes.WHOLE] = 1
+
+    def _check_places(self, items: Any, start: int) -> None:
+        """Raise ValueError if a named tuple from this column on has a column's name elsewhere."""
+        for name, column in zip(getattr(items, "_fields", ()), self._columns[start:], strict=False):
+            if name != column and name in self._known:
+                raise ValueError(
+                    f"the field {name!r} of {items!r:.80} would be written to the column "
+                    f"{column!r}; give output_columns the order of the fields"
+                )
+
+    def _unknown_fields(self, fields: Mapping[Any, Any]) -> ValueError:
+        unknown = ", ".join(repr(name) for name in fields if name not in self._known)
+        last = self._columns[-1]
+        whole = f"declare {last!r} as dict" if self._is_pair else f"yield {{{last!r}: value}}"
+        return ValueError(
+            f"the fields of the value do not fit output_columns ({', '.join(self._columns)}), "
+            f"which lacks {unknown:.200}; name all fields there, leave the others out, or {whole} "
+            "to write the value as one cell"
+        )
 
 
 def _fields_of(value: Any) -> Mapping[Any, Any] | None:
@@ -95,35 +198,6 @@ def _default_row(key: Any, value: Any) -> Row:
     if "key" in fields and fields["key"] != key:
         raise ValueError(f'the value has a field "key" that is not its key; {_AS_ONE_VALUE}')
     return {"key": key, **fields}
-
-
-def _row_by_names(columns: tuple[str, ...], key: Any, fields: Mapping[str, Any]) -> Row:
-    """Return a row with the key in the first columns, unless the value has fields for them."""
-    row: Row = dict.fromkeys(columns)
-    free = next((n for n, name in enumerate(columns) if name in fields), len(columns))
-    parts = key if isinstance(key, tuple) and len(key) <= free else (key,)
-    row.update(zip(columns, parts, strict=False))
-    row.update(fields)
-    return row
-
-
-def _row_by_position(columns: tuple[str, ...], key: Any, value: Any) -> Row:
-    if len(columns) == 2 and key is not None:
-        return {columns[0]: key, columns[1]: value}
-    keys = key if isinstance(key, tuple) else (key,)
-    values = value if isinstance(value, tuple) else (value,)
-    choices = [(*keys, *values), (*keys, value), (key, *values)]
-    if key is None:
-        choices.insert(0, values)
-    if value is None:
-        choices.append(keys)
-    for cells in choices:
-        if len(cells) == len(columns):
-            return dict(zip(columns, cells, strict=True))
-    raise ValueError(
-        f"the value {value!r:.80} and its key do not fit output_columns ({', '.join(columns)}); "
-        "yield one item for each column, or fields with these names"
-    )
 
 
 def check_column_count(count: int) -> None:

@@ -17,6 +17,9 @@ from engine.mapreduce.messages import (
 )
 from engine.static_typing import Any
 
+NOTE_PREFIX = "\0"
+"""Begins the names of the counters that are notes about the output; see `outputs.output_notes`."""
+
 
 class JobState:
     """The accepted runs and outputs, as the result of all journal records.
@@ -108,6 +111,9 @@ class JobState:
 
     def job_counters(self) -> dict[str, int]:
         """Return the sums of the job's own counters over all accepted files, sorted by name."""
+        return {name: n for name, n in self._sums().items() if not name.startswith(NOTE_PREFIX)}
+
+    def _sums(self) -> dict[str, int]:
         sums: dict[str, int] = {}
         for path in self.accepted_paths & self._job_counters.keys():
             for name, amount in self._job_counters[path]:
@@ -129,9 +135,10 @@ class JobState:
         """Return the number of skipped records and keys in all accepted files."""
         return self.counters().skipped + sum(record.keys for record in self.accepted_skipped_keys())
 
-    def totals(self) -> tuple[tuple[str, int], ...]:
+    def totals(self) -> tuple[tuple[str, Any], ...]:
         """Return the counters of the whole job, which do not depend on retries."""
         read = self.counters()
+        notes = tuple(name for name in self._sums() if name.startswith(NOTE_PREFIX))
         return (
             ("tasks", len(self.run_of) - read.empty_tasks),
             ("partitions", self.partitions),
@@ -141,6 +148,7 @@ class JobState:
             ("malformed", read.malformed),
             ("keys", sum(output.keys for output in self.outputs.values())),
             ("total", sum(output.total for output in self.outputs.values())),
+            *([("notes", notes)] if notes else []),
         )
 
     def check(self) -> None:

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from engine.mapreduce.messages import Reduced
+from engine.mapreduce.scheduling.job_state import NOTE_PREFIX
 
 
 class OutputComparison:
     """Size and digest of the first output of each partition, and the partitions that differed."""
 
     def __init__(self) -> None:
-        self._first: dict[tuple[int, int], tuple[int, int]] = {}
+        self._first: dict[tuple[int, int, frozenset[str]], tuple[int, int]] = {}
         self._differing: set[int] = set()
 
     def add(self, partition: int, report: Reduced) -> None:
-        """Compare an output, accepted or not, with earlier ones that have skipped as many keys."""
+        """Compare an output, accepted or not, with earlier ones of the same skips and layout."""
         content = (report.size, report.digest)
-        if self._first.setdefault((partition, report.skipped), content) != content:
+        notes = frozenset(name for name, _ in report.job_counters if name.startswith(NOTE_PREFIX))
+        if self._first.setdefault((partition, report.skipped, notes), content) != content:
             self._differing.add(partition)
 
     def warnings(self) -> tuple[str, ...]:

@@ -53,7 +53,7 @@ class JobResult(Record):
     """Error message of one sentence, or "" on success."""
     detail: str = ""
     """A traceback, or ""."""
-    counters: tuple[tuple[str, int], ...] = ()
+    counters: tuple[tuple[str, Any], ...] = ()
     """Totals of the job, then the number of runs, deaths, copies, and attempts by outcome."""
     samples: tuple[str, ...] = ()
     """Some of the records that were skipped."""

@@ -62,6 +62,8 @@ class StoreSink:
 
     def prepare(self, request: Request) -> Request:
         """Return the request with the format of pairs. Raises UsageError for another one."""
+        if request.spreadsheet or request.manifest:
+            raise UsageError(f"--spreadsheet and --manifest are for files, not for {self.name}.")
         if request.output_format not in ("", "pairs") or request.compress:
             raise UsageError(f"--format and --compress are for files; {self.name} takes the pairs.")
         return request._replace(output_format="pairs")
