@@ -20,16 +20,18 @@ def print_summary(
 ) -> None:
     """Print the result of a finished job, with its `top` largest values."""
     table = []
+    warnings = list(summary.warnings)
     if top:
         from engine.mapreduce.top_k import top_k
 
         try:
-            table = top_k(summary.output, top)
+            table = top_k(summary.output, top, warnings.append)
         except JobFailed as error:
             if keeps_output:
                 raise
             advice = "name a directory for the output with --out"
             raise JobFailed(f"{job_title(request)} has no counts for --top; {advice}.") from error
+    summary = summary._replace(warnings=tuple(warnings))
     if not keeps_output:
         summary = summary._replace(output="")
     for warning in summary.warnings:
@@ -45,7 +47,8 @@ def print_summary(
         print(f"  {name}: {value:,}")
     width = max((len(f"{value:,}") for _, value in table), default=0)
     for key, value in table:
-        print(f"{value:>{width},}  {key}")
+        shown = key.replace("\n", "\\n").replace("\r", "\\r")
+        print(f"{value:>{width},}  {shown}")
 
 
 def job_title(request: Request) -> str:

@@ -7,65 +7,131 @@ pair; the rest is its key. The memory used depends on k, not on the size of the 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from engine.errors import JobFailed, NotFoundError
 from engine.mapreduce.inputs.input_files import is_url
 from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX, read_manifest
+from engine.mapreduce.outputs.output_formats import OutputFormat, format_of_manifest
 from engine.static_typing import Any
 
+Files = Iterable[tuple[str, Iterable[Any]]]
+"""The path of each file with its records."""
 
-def top_k(out: str, k: int) -> list[tuple[str, int]]:
+KEY_BYTES_MAX = 1 << 20
+"""Lines without a count are taken for the beginning of a key up to this size."""
+
+
+def top_k(out: str, k: int, warn: Callable[[str], None] = lambda _: None) -> list[tuple[str, int]]:
     """Return the `k` keys with the largest values, largest first, ties in the order of their bytes.
 
     Raises JobFailed if a value is not an integer.
     """
     from heapq import nsmallest
 
-    is_plain = not is_url(out) and "output" not in (read_manifest(out) or {})
-    best = nsmallest(k, _candidates(out, k) if is_plain else _counts(out))
+    manifest, files = _open_output(out)
+    if format_of_manifest(manifest).name == "text":
+        best = nsmallest(k, _candidates(files, k, manifest.get("total"), warn))
+    else:
+        best = nsmallest(k, _counts(files))
     return [(key.decode("utf-8", "replace"), -value) for value, key in best]
 
 
-def _candidates(out: str, k: int) -> Iterator[tuple[int, bytes]]:
-    """Yield (-value, key) of all plain lines that can still be among the `k` largest.
+def _open_output(out: str) -> tuple[dict[str, Any], Files]:
+    """Return the manifest, and the records of the files; those of text are bytes with line ends."""
+    files: Files
+    if is_url(out):
+        from engine.mapreduce.sinks.staging import open_sink
+
+        sink = open_sink(out)
+        manifest, files = sink.inspect().manifest or {}, sink.read_files()
+    else:
+        manifest = read_manifest(out) or {}
+        if format_of_manifest(manifest) == OutputFormat():
+            return manifest, _plain_files(out, manifest)
+        from engine.mapreduce.outputs.output_reader import read_files
+
+        files = read_files(out)
+    if format_of_manifest(manifest).name == "text":
+        files = (
+            (path, (f"{line}\n".encode("utf-8", "surrogateescape") for line in lines))
+            for path, lines in files
+        )
+    return manifest, files
+
+
+def _plain_files(out: str, manifest: dict[str, Any]) -> Files:
+    try:
+        names = [entry["name"] for entry in manifest.get("files", ())] or sorted(os.listdir(out))
+    except OSError as error:
+        raise NotFoundError(f"{out}: cannot be listed ({error.strerror}).") from error
+    for name in names:
+        if name.startswith(OUTPUT_PREFIX):
+            with open(path := os.path.join(out, name), "rb") as lines:
+                yield path, lines
+
+
+def _candidates(
+    files: Files, k: int, pairs: int | None, warn: Callable[[str], None]
+) -> Iterator[tuple[int, bytes]]:
+    """Yield (-value, key) of all lines of text that can still be among the `k` largest.
 
     `floor` is the k-th largest value so far. Most lines are below it and need only one comparison,
     which is three times as fast as passing all of them to the heap.
+
+    A line without a count begins a key with a line break, if that gives the number of `pairs`. For
+    a word count that number is the sum of the counts, which is no less.
     """
     from heapq import heappush, heappushpop
 
     values: list[int] = []
     floor: int | None = None
-    for path in _output_paths(out):
-        with open(path, "rb") as lines:
-            for number, line in enumerate(lines, 1):
-                key, _, text = line.rpartition(b" ")
-                try:
-                    value = int(text)
-                except ValueError:
-                    shown = text[:40].decode("utf-8", "replace").rstrip("\n")
-                    raise _not_a_count(f"{path}: line {number}", shown) from None
-                if floor is not None and value < floor:
-                    continue
-                yield -value, key
-                if len(values) < k:
-                    heappush(values, value)
-                else:
-                    heappushpop(values, value)
-                if len(values) == k:
-                    floor = values[0]
+    error: JobFailed | None = None
+    counts, start = 0, bytearray()
+    for path, lines in files:
+        number = 0
+        for number, line in enumerate(lines, 1):
+            key, _, text = line.rpartition(b" ")
+            try:
+                value = int(text)
+            except ValueError:
+                shown = text[:40].decode("utf-8", "replace").rstrip("\n")
+                error = error or _not_a_count(f"{path}: line {number}", shown)
+                start += line
+                counts -= 1
+                if len(start) > KEY_BYTES_MAX:
+                    raise error from None
+                continue
+            if start:
+                key, start = bytes(start) + key, bytearray()
+            if floor is not None and value < floor:
+                continue
+            yield -value, key
+            if len(values) < k:
+                heappush(values, value)
+            else:
+                heappushpop(values, value)
+            if len(values) == k:
+                floor = values[0]
+        counts += number
+        if error and start:
+            raise error
+    if error and (pairs is None or counts < pairs):
+        raise error
+    if pairs is not None and counts > pairs:
+        warn(
+            "the output has more lines with a count than pairs, so the top list is wrong if keys "
+            "have line breaks; --format csv keeps such keys whole."
+        )
 
 
-def _counts(out: str) -> Iterator[tuple[int, bytes]]:
-    """Yield (-value, key) of all records of an output in any format."""
-    from engine.mapreduce.outputs.output_reader import read_files
+def _counts(files: Files) -> Iterator[tuple[int, bytes]]:
+    """Yield (-value, key) of all records of an output that is not text."""
     from engine.mapreduce.outputs.output_rows import cell_text
-    from engine.mapreduce.sinks.staging import open_sink
 
-    for path, records in open_sink(out).read_files() if is_url(out) else read_files(out):
+    for path, records in files:
         for number, record in enumerate(records, 1):
-            *keys, value = _cells(record)
+            *keys, value = (record.values() or (None,)) if isinstance(record, dict) else record
             try:
                 count = int(value if isinstance(value, bytes) else cell_text(value))
             except ValueError:
@@ -77,22 +143,8 @@ def _counts(out: str) -> Iterator[tuple[int, bytes]]:
             yield -count, b" ".join(parts)
 
 
-def _cells(record: Any) -> tuple[Any, ...]:
-    if isinstance(record, str):
-        return record.rpartition(" ")[::2]
-    return (tuple(record.values()) or (None,)) if isinstance(record, dict) else tuple(record)
-
-
 def _not_a_count(place: str, value: Any) -> JobFailed:
     return JobFailed(
         f"{place} ends in {value!r:.60}, not in an integer, so there is no top list; "
         "the output itself is complete."
     )
-
-
-def _output_paths(out: str) -> list[str]:
-    try:
-        names = os.listdir(out)
-    except OSError as error:
-        raise NotFoundError(f"{out}: cannot be listed ({error.strerror}).") from error
-    return [os.path.join(out, name) for name in sorted(names) if name.startswith(OUTPUT_PREFIX)]
