@@ -68,7 +68,7 @@ def job_arguments(parser: Parser | PlainParser, *, parallel: bool = True, app: b
     parser.option("--format", "NAME", help_text, dest="output_format", default="")
     parser.option("--compress", "NAME", "compress the output: gzip, bz2, xz or zstd", default="")
     parser.flag("--spreadsheet", "write CSV for Excel and LibreOffice, in which text stays text")
-    help_text = "hidden, for a name that Spark and pyarrow skip; or a file outside of OUT"
+    help_text = "hidden (Spark and pyarrow skip it), or beside OUT (also for Polars)"
     parser.option("--manifest", "WHERE", help_text, default="")
     parser.option("--top", "K", "print the K largest values", type=_positive_int)
     parser.option("--scratch", "DIR", "directory for temporary run files (default: in --out)")

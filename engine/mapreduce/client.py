@@ -46,6 +46,10 @@ def run(request: Request) -> Summary:
 
         path = request.out.removeprefix("file://").removeprefix("localhost")
         request = request._replace(out=unquote(path))
+    if request.spreadsheet or request.manifest:
+        from engine.mapreduce.outputs.output_flags import apply_output_flags
+
+        request = apply_output_flags(request)
     try:
         with Termination():
             if not is_url(request.out):

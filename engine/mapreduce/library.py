@@ -89,7 +89,7 @@ def run(
     resume: bool = False,
     conf: Mapping[str, object] | None = None,
     spreadsheet: bool = False,
-    manifest: Path = "",
+    manifest: str = "",
 ) -> Result:
     """Run a job on every core and return its result.
 
@@ -127,7 +127,7 @@ def run(
         resume=resume,
         spark_settings=_as_text(conf),
         spreadsheet=spreadsheet,
-        manifest=os.fspath(manifest),
+        manifest=manifest,
     )
     with _registered_module(job):
         if out is None:

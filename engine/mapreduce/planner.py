@@ -292,6 +292,7 @@ _CHANGE_REASONS = {
     "modules": ": a module that it imports has changed",
     "encoding": ": its --encoding was different",
     "output": ": its --format or --compress was different",
+    "manifest": ": its --manifest was different",
     "files": ": one of its shipped files has changed",
     "stop words": ": its --stop-words were different",
 }
@@ -321,6 +322,7 @@ def _job_fingerprint(
     if stop_words := _stop_words_text(job):
         extra.append(("stop words", _checksum(stop_words.encode())))
     extra.append(("output", " ".join(output_format_of(request, job))))
+    extra.append(("manifest", request.manifest))
     encoding = request.encoding
     if encoding:
         from engine.mapreduce.inputs.text_encodings import check_encoding

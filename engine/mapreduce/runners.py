@@ -310,6 +310,10 @@ def _summary_of(
     counters = dict(result.counters)
     attempts = {name: counters.get(name, 0) for name in ATTEMPT_OUTCOMES}
     warnings = (*plan.inputs.warnings(), *input_warnings(result.notes, counters["malformed"] > 0))
+    if notes := counters.get("notes"):
+        from engine.mapreduce.outputs.output_notes import output_warnings
+
+        warnings += tuple(output_warnings(notes))
     job_counters = result.job_counters
     if is_join(type(plan.job)):
         from engine.mapreduce.join import JoinJob, join_report

@@ -31,12 +31,17 @@ class PartitionReducer:
         """Descriptions of the skipped keys, each with its reason."""
         self._job, self._reader = job, reader
         self._skip, self._skip_bad = frozenset(skip), config.skip_bad
+        self._parts_path = config.parts_path
         self._sorter = ValueSorter(job, config)
         self._saved_counters: dict[str, int] = {}
 
     def write(self, out: int, form: OutputFormat) -> MergedPart:
         """Write the rows of all groups to a file. Raises AttemptFailed, DamagedBlock, OSError."""
         writer = self._writer = RowWriter(out)
+        if form.name != "text" and self._job.output_columns:
+            from engine.mapreduce.outputs.output_notes import load_layout
+
+            load_layout(self._job, self._parts_path)
         row = form.row_function(self._job)
         loop = ReduceLoop(
             self._reader,

@@ -20,6 +20,7 @@ from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.inputs.splits import REST, chunk_size
 from engine.mapreduce.job import split_bytes_of
 from engine.mapreduce.outputs.output_committer import OutputDirectory
+from engine.mapreduce.outputs.output_notes import revise_layout
 from engine.mapreduce.planner import Plan, build_manifest, make_job_config
 from engine.mapreduce.request import Request
 from engine.mapreduce.scheduling.job_state import JobState
@@ -82,6 +83,8 @@ class SparkJob:
         if skipped > allowed:
             text = f"{skipped} bad records, more than the {allowed} that --skip-bad allows"
             return JobResult(False, text, "\n".join(samples))
+        if revise_layout(dict(state.totals()).get("notes", ()), self._output.parts_path):
+            return self.run(plan)
         self._publish(plan, state)
         self.peak_memory = max(report.peak_memory for report in reports)
         counters = (
