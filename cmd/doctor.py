@@ -26,13 +26,6 @@ SYNC_SLOW_SECONDS = 0.020
 SYNCS = 21
 VOLATILE = ("tmpfs", "ramfs", "devtmpfs")
 REMOTE = ("nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs")
-EXTRAS = {
-    "parquet": ("pyarrow",),
-    "remote": ("fsspec", "s3fs"),
-    "spark": ("pyspark", "pandas"),
-    "peers": ("duckdb", "polars", "dask", "pyspark", "mrjob"),
-    "bench": ("matplotlib",),
-}
 
 
 class Finding(NamedTuple):
@@ -141,16 +134,34 @@ def zeromq() -> Finding:
     return Finding(OK, found)
 
 
-def extras() -> Finding:
-    from importlib.util import find_spec
+def packages() -> Finding:
+    """Check the versions of the required packages, and the modules that engine uses."""
+    from engine_cmd.installation import REQUIRED, dependency_problem, installed_version, package_of
 
+    if (problem := dependency_problem()) is not None:
+        return Finding(FAIL, *problem)
+    return Finding(OK, ", ".join(f"{package_of(one)} {installed_version(one)}" for one in REQUIRED))
+
+
+def extras() -> Finding:
+    """Check the optional packages: a missing one is no fault, but one that is too old is."""
+    from engine.extras import PACKAGES, install_command
+    from engine_cmd.installation import installed_version, is_too_old, package_of
+
+    wanted = dict(PACKAGES)
+    if sys.version_info >= (3, 14):
+        del wanted["zstd"]  # the standard library has it
+    requirements = dict.fromkeys(one for extra in wanted.values() for one in extra)
+    if old := list(filter(is_too_old, requirements)):
+        found = ", ".join(f"{package_of(one)} {installed_version(one)}" for one in old)
+        return Finding(WARN, f"too old: {found}", install_command(*old))
     missing = [
-        f"pip install 'engine[{extra}]' for {', '.join(lacking)}"
-        for extra, modules in EXTRAS.items()
-        if (lacking := [name for name in modules if find_spec(name) is None])
+        f"for {name}: {install_command(*lacking)}"
+        for name, extra in wanted.items()
+        if (lacking := [one for one in extra if installed_version(one) is None])
     ]
     if missing:
-        return Finding(OK, f"optional: {'; '.join(missing)}")
+        return Finding(OK, f"optional, {'; '.join(missing)}")
     return Finding(OK, "all optional packages are installed")
 
 
@@ -309,6 +320,7 @@ CHECKS: dict[str, Callable[[], Finding]] = {
     "kernels": kernels,
     "instructions": instructions,
     "letters": letters,
+    "packages": packages,
     "zeromq": zeromq,
     "fork": fork,
     "pidfd": pidfd,

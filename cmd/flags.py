@@ -6,6 +6,7 @@ import argparse
 import os
 import sys
 from collections.abc import Callable, Iterable
+from itertools import takewhile
 from typing import Any, BinaryIO, NoReturn
 
 from engine.errors import UsageError
@@ -13,6 +14,36 @@ from engine_cmd.plain_flags import STDOUT_NAMES
 
 PATH_METAVARS = ("FILE", "DIR", "OUT", "KEYS", "STORE", "CERT", "CA", "KEYFILE")
 """Metavars of arguments that name a file or a folder."""
+DESCRIBE = "\0describe"
+"""The argument with which `command_tree` calls a verb; no command line can contain it."""
+
+
+class Described(Exception):
+    """The answer to `DESCRIBE`: a parser, or the verbs of a group with their summaries."""
+
+    def __init__(self, subject: argparse.ArgumentParser | dict[str, str]) -> None:
+        self.subject = subject
+
+
+class UnknownVerb(UsageError):
+    """A word is not a verb of its group; `main.dispatch` adds advice to the message."""
+
+    def __init__(self, group: Iterable[str], word: str) -> None:
+        self.group, self.word = tuple(group), word
+        super().__init__(f"There is no `{' '.join(['engine', *self.group, word])}`")
+
+
+def help_arguments(words: list[str]) -> list[str]:
+    """Return the command line that `help WORDS` stands for."""
+    return [*takewhile(lambda word: not word.startswith("-"), words), "--help"]
+
+
+def _perhaps(word: str, known: Iterable[str]) -> str:
+    """Return the end of a message that suggests a known word for a mistyped one, or ""."""
+    from difflib import get_close_matches
+
+    close = get_close_matches(word, list(known), n=1, cutoff=0.75 if word[:2] == "--" else 0.6)
+    return f"; perhaps you mean {close[0]}" if close else ""
 
 
 class Parser(argparse.ArgumentParser):
@@ -30,11 +61,29 @@ class Parser(argparse.ArgumentParser):
         raise UsageError(f"{message} (see `{self.prog} --help`).")
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
-        flags = super().parse_args(args, namespace)
+        if args == [DESCRIBE]:
+            raise Described(self)
+        flags, unknown = self.parse_known_args(args, namespace)
+        if unknown:
+            shown = (action for action in self._actions if action.help != argparse.SUPPRESS)
+            names = [name for action in shown for name in action.option_strings]
+            flag = unknown[0].partition("=")[0]
+            advice = _perhaps(flag, names) if flag.startswith("-") and flag not in names else ""
+            self.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
         for action in self._actions:
             if action.metavar in PATH_METAVARS:
                 self._check_streams(action, flags)
         return flags
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        """Suggest a choice for a mistyped one. Positional choices are verbs, and so is `help`."""
+        try:
+            super()._check_value(action, value)
+        except argparse.ArgumentError as error:
+            if value == "help" and not action.option_strings:
+                self.print_help()
+                self.exit()
+            self.error(f"{error}{_perhaps(str(value), map(str, action.choices or ()))}")
 
     def _check_streams(self, action: argparse.Action, flags: argparse.Namespace) -> None:
         """Refuse a path that names a standard stream, unless the argument takes that stream."""
@@ -265,9 +314,12 @@ class CommandGroup:
         if verb in ("--help", "-h"):
             print(self.usage(), end="")
             return 0 if argv else 2
+        if verb == "help":
+            return self.main(help_arguments(rest))
+        if verb == DESCRIBE:
+            raise Described({name: call.__doc__ or "" for name, call in self.verbs.items()})
         if verb not in self.verbs:
-            known = ", ".join(self.verbs)
-            raise UsageError(f"There is no `engine {self.name} {verb}`; there is {known}.")
+            raise UnknownVerb(self.name.split(), verb)
         return self.verbs[verb](rest)
 
     def usage(self) -> str:

@@ -40,6 +40,7 @@ VERBS = {
     "chaos": "inject faults into a replicated store and check it: engine chaos --dir DIR",
     "verify": "check a history or traces: engine verify HISTORY --model register",
     "doctor": "check this installation and machine",
+    "completion": "print the script that completes commands in bash, zsh or fish",
 }
 
 EXAMPLES = """\
@@ -50,7 +51,7 @@ examples:
   engine mr run my_job.py books/*.txt --out out --workers 4
   engine doctor
 
-`engine VERB --help` has details; `--json` prints results and errors as one JSON object.
+`engine help VERB` has details; `--json` prints results and errors as one JSON object.
 """
 
 BROKEN_PIPE = 128 + 13
@@ -147,18 +148,35 @@ def dispatch(argv: list[str]) -> int:
 
         print(f"engine {__version__}")
         return 0
-    if verb in ("--help", "-h", "help"):
+    if verb in ("--help", "-h"):
         print(help_text(), end="")
         return 0 if argv else 2
-    return verb_main(verb)(rest)
+    if verb == "help":
+        from engine_cmd.flags import help_arguments
+
+        return dispatch(help_arguments(rest))
+    from engine.errors import UsageError
+
+    try:
+        return verb_main(verb)(rest)
+    except UsageError as error:
+        from engine_cmd.flags import UnknownVerb
+
+        if not isinstance(error, UnknownVerb):
+            raise
+        from engine_cmd.command_tree import CommandTree
+        from engine_cmd.suggestions import advice
+
+        error.args = (f"{error}: {advice(CommandTree(VERBS, dispatch), error.group, error.word)}.",)
+        raise
 
 
 def verb_main(verb: str) -> Callable[[list[str]], int]:
     """Import the module of a verb and return its `main`."""
     if verb not in VERBS:
-        from engine.errors import UsageError
+        from engine_cmd.flags import UnknownVerb
 
-        raise UsageError(f"There is no `engine {verb}`: {suggestion(verb, VERBS)}.")
+        raise UnknownVerb((), verb)
     main: Callable[[list[str]], int] = __import__(f"engine_cmd.{verb}", fromlist=["main"]).main
     return main
 
@@ -169,28 +187,34 @@ def help_text() -> str:
     return f"usage: engine VERB …\n       engine --version\n\nverbs:\n{verbs}\n{EXAMPLES}"
 
 
-def suggestion(word: str, known: dict[str, str]) -> str:
-    """Suggest a known word for a mistyped one, or list all of them."""
-    from difflib import get_close_matches
-
-    close = get_close_matches(word, known, n=1, cutoff=0.5)
-    return f"perhaps you mean `{close[0]}`" if close else f"there is {', '.join(known)}"
-
-
 def report_failure(error: BaseException, as_json: bool) -> int:
     """Print an error, as text or JSON, and return the exit code."""
     from engine.errors import EngineError, RefusedError
 
-    if isinstance(error, ModuleNotFoundError) and error.name in sys.stdlib_module_names:
-        module = error.name.lstrip("_")
-        error = RefusedError(
-            f"This command needs the module {module}, without which {sys.executable} was built; "
-            "install engine in a Python that has it."
-        )
     if not isinstance(error, EngineError):
-        return report_bug(error, as_json)
+        problem = installation_problem(error)
+        if problem is None:
+            return report_bug(error, as_json)
+        error = RefusedError(problem)
     print_error(error, as_json)
     return error.exit_code
+
+
+def installation_problem(error: BaseException) -> str | None:
+    """Return the fault of the installation that explains an unexpected exception, if any."""
+    if isinstance(error, ModuleNotFoundError) and error.name in sys.stdlib_module_names:
+        return (
+            f"This command needs the module {error.name.lstrip('_')}, without which "
+            f"{sys.executable} was built; install engine in a Python that has it."
+        )
+    if isinstance(error, ImportError) and error.name == "engine.kernels":
+        return str(error)
+    if not isinstance(error, ImportError | AttributeError | TypeError):
+        return None
+    from engine_cmd.installation import dependency_problem
+
+    problem = dependency_problem()
+    return problem and f"{problem[0]}; run: {problem[1]}"
 
 
 def print_error(error: EngineError, as_json: bool) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from engine.errors import UsageError
+from engine_cmd.flags import DESCRIBE, Described, UnknownVerb, help_arguments
 
 SIMULATIONS = {
     "mapreduce": "engine.testing.simulations.mapreduce.simulation",
@@ -31,10 +31,16 @@ def main(argv: list[str]) -> int:
     if name in ("--help", "-h"):
         print(HELP, end="")
         return 0 if argv else 2
+    if name == "help":
+        return main(help_arguments(rest))
+    if name == DESCRIBE:
+        raise Described(dict.fromkeys(SIMULATIONS, ""))
     if name not in SIMULATIONS:
-        names = ", ".join(SIMULATIONS)
-        raise UsageError(f"There is no simulation of {name!r}; there are {names}.")
+        raise UnknownVerb(["sim"], name)
     from importlib import import_module
 
-    code: int = import_module(SIMULATIONS[name]).SIMULATION.main(rest)
+    simulation = import_module(SIMULATIONS[name]).SIMULATION
+    if rest == [DESCRIBE]:
+        raise Described(simulation.parser())
+    code: int = simulation.main(rest)
     return code

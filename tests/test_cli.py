@@ -110,9 +110,9 @@ def test_flags_become_a_request(called: Called, line: str, expected: client.Requ
         ("mr run wordcount a --out o --resume --force", "--force"),
         ("mr run wordcount a --out o --wrkers 3", "--wrkers"),
         ("mr walk", "walk"),
-        ("mrr", "`mr`"),
+        ("mrr", "`engine mr`"),
         ("doctor --cure", "--cure"),
-        ("sim nothing", "'nothing'"),
+        ("sim nothing", "`engine sim nothing`"),
     ],
 )
 def test_misuse_is_one_sentence_and_exit_2(

@@ -1112,4 +1112,4 @@ def test_help(capsys: pytest.CaptureFixture[str]) -> None:
 def test_unknown_verb_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     ran = run_cli(capsys, "gett")
     assert ran.code == 2
-    assert "There is no `engine kv gett`; there is up, down" in ran.err
+    assert "There is no `engine kv gett`: perhaps you mean `engine kv get`" in ran.err

@@ -30,7 +30,8 @@ if not any(
     for name in os.listdir(os.path.dirname(__file__))
 ):
     raise ImportError(
-        "engine's compiled kernels are missing from "
+        "The compiled kernels are missing from "
         f"{os.path.dirname(__file__)}: this is the source tree, not an installation. "
-        "Run `make kernels` here, or run from another directory to use the installed package."
+        "Run `make kernels` here, or run from another directory to use the installed package.",
+        name=__name__,
     )

@@ -15,7 +15,7 @@ from engine.testing.simulator.event_queue import EventQueue, StepLimitReached
 from engine.testing.simulator.mutation import Patch, apply_patches
 
 if TYPE_CHECKING:
-    from argparse import Namespace
+    from argparse import ArgumentParser, Namespace
 
 
 class InvariantViolation(AssertionError):
@@ -165,7 +165,8 @@ class SimulationRunner:
         print(report.as_json() if options.json else report.as_table())
         return 1 if report.problem else 0
 
-    def _parse_arguments(self, argv: Sequence[str] | None) -> Namespace:
+    def parser(self) -> ArgumentParser:
+        """Return the parser of `engine sim NAME`."""
         import argparse
 
         parser = argparse.ArgumentParser(
@@ -193,6 +194,10 @@ class SimulationRunner:
             )
         else:
             parser.set_defaults(beyond="")
+        return parser
+
+    def _parse_arguments(self, argv: Sequence[str] | None) -> Namespace:
+        parser = self.parser()
         options = parser.parse_args(argv)
         if options.steps is not None and (options.hunt or options.seeds is not None):
             parser.error("--steps only applies to the replay of one seed")

@@ -289,7 +289,7 @@ def test_command_replays_a_seed() -> None:
         (("sim", "views", "--help"), 0, "amnesia"),
         (("sim", "--help"), 0, "NAME"),
         (("sim",), 2, "NAME"),
-        (("sim", "nothing"), 2, "no simulation of 'nothing'"),
+        (("sim", "nothing"), 2, "no `engine sim nothing`"),
         (("sim", "locks", "--with-bug", "none"), 2, "invalid choice"),
         (("sim", "locks", "--beyond", "amnesia"), 2, "invalid choice"),
     ],

@@ -1,0 +1,61 @@
+"""Checks of the installed packages against the versions that engine requires.
+
+pip ensures these versions, but packages of the system, or later installations, may differ.
+"""
+
+from __future__ import annotations
+
+import re
+from importlib import import_module, metadata
+
+from engine.extras import install_command
+
+REQUIRED = {"pyzmq>=26": "zmq", "msgpack>=1.1": "msgpack", "psutil>=5.9": "psutil"}
+"""The dependencies of pyproject.toml that have no substitute, and their modules."""
+ZMQ_BACKEND = "zmq.backend.cython._zmq"
+"""The private module of pyzmq in which the kernels find the functions of libzmq."""
+TESTED_PYZMQ = "pyzmq>=26,<28"
+
+
+def package_of(requirement: str) -> str:
+    """Return the name in a requirement such as `fsspec[http]>=2025.10`."""
+    return re.split(r"[\[<>=]", requirement)[0]
+
+
+def installed_version(requirement: str) -> str | None:
+    """Return the version of the required package, or None if it is not installed."""
+    try:
+        return metadata.version(package_of(requirement))
+    except metadata.PackageNotFoundError:
+        return None
+
+
+def is_too_old(requirement: str) -> bool:
+    """Return whether the package is installed in a version below the requirement's."""
+    version = installed_version(requirement)
+    lowest = requirement.partition(">=")[2].partition(",")[0]
+    return version is not None and _numbers(version) < _numbers(lowest)
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)]
+
+
+def dependency_problem() -> tuple[str, str] | None:
+    """Return what is wrong with a required package, and the command that repairs it."""
+    for requirement, module in REQUIRED.items():
+        name = package_of(requirement)
+        if is_too_old(requirement):
+            found = f"{name} {installed_version(requirement)} is too old for engine"
+            return found, install_command(requirement)
+        try:
+            import_module(module)
+        except ImportError as error:
+            found = f"{name} cannot be imported ({str(error).strip().partition(chr(10))[0]})"
+            return found, install_command("--force-reinstall", requirement)
+    try:
+        import_module(ZMQ_BACKEND)
+    except ImportError:
+        found = f"pyzmq {installed_version('pyzmq')} has no {ZMQ_BACKEND}, which engine needs"
+        return found, install_command("--force-reinstall", TESTED_PYZMQ)
+    return None
