@@ -9,7 +9,7 @@ Only functions that read or write files import pyarrow, so a coordinator forks i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache, reduce
@@ -258,6 +258,20 @@ def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None
             yield tuple((name, _kind_of_all([row.get(name) for row in batch])) for name in names)
 
     _write(read_batches(path), target, merge_columns(tables()), compression)
+
+
+def align(paths: Sequence[str], copies: Sequence[str], compression: str) -> list[int]:
+    """Give the files of a job the same columns; see `OutputFormat.align`."""
+    layouts = []
+    for path in paths:
+        with open(path, "rb") as source:
+            layouts.append(read_layout(source))
+    common = merge_columns([columns for columns, filled in layouts if filled] or [layouts[0][0]])
+    changed = [index for index, (columns, _) in enumerate(layouts) if columns != common]
+    for index in changed:
+        with open(paths[index], "rb") as source, open(copies[index], "wb") as target:
+            copy_table(source, target, common, compression)
+    return changed
 
 
 def read_layout(source: BinaryIO) -> tuple[Columns, bool]:
