@@ -242,7 +242,7 @@ def test_damaged_file_is_named(tmp_path: Path, way: str, damage: Callable[[bytes
 def test_missing_decompressor_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, ZSTD_MODULE, None)  # importing it fails
     compression._find_decoder.cache_clear()
-    with pytest.raises(UsageError, match=r"a\.txt .*engine\[zstd\]"):
+    with pytest.raises(UsageError, match=r"a\.txt .*zstd.* pip install .*backports\.zstd"):
         content(save(tmp_path, SAVED["zstd"]), Lines())
 
 

@@ -9,10 +9,13 @@ from types import ModuleType
 from typing import Protocol
 
 from engine.errors import UsageError
+from engine.extras import install_advice
+from engine.mapreduce.inputs.file_types import DECOMPRESS, HADOOP_LZ4, HADOOP_SNAPPY, unsupported
 from engine.mapreduce.inputs.source import PIECE_BYTES, Source
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 
 _INPUT_BYTES = 128 << 10
+_ARROW_CODECS = ("lz4", "brotli", HADOOP_SNAPPY, HADOOP_LZ4)
 
 
 class DamagedInput(Exception):
@@ -56,28 +59,57 @@ def _find_decoder(name: str) -> tuple[Callable[[], Decompressor], type[Exception
         return lzma.LZMADecompressor, lzma.LZMAError
     if name == "zstd":
         zstd = import_module(ZSTD_MODULE)
-        return zstd.ZstdDecompressor, zstd.ZstdError
+        window = (
+            zstd.DecompressionParameter.window_log_max
+        )  # 128 MiB by default; --long=31 has 2 GiB
+        return partial(zstd.ZstdDecompressor, options={window: window.bounds()[1]}), zstd.ZstdError
+    is_gzip = name == "gzip"
     try:
         isal = import_module("isal.igzip_lib")
     except ImportError:
         zlib = import_module("zlib")
-        return partial(_ZlibDecoder, zlib, 16 + zlib.MAX_WBITS), zlib.error
-    return partial(isal.IgzipDecompressor, isal.DECOMP_GZIP), isal.IsalError
+        return partial(_ZlibDecoder, zlib, 16 * is_gzip + zlib.MAX_WBITS), zlib.error
+    wrapper = isal.DECOMP_GZIP if is_gzip else isal.DECOMP_ZLIB
+    return partial(isal.IgzipDecompressor, wrapper), isal.IsalError
 
 
 def decompress(path: str, source: Source, name: str, beat: Callable[[], None]) -> Iterator[bytes]:
-    """Yield the data of concatenated streams of the compression `name`, between which may be zeros.
+    """Return the pieces of a file with the compression `name`, a result of `compression_of`.
 
-    Calls `beat` for each step. Raises DamagedInput, and UsageError if the decoder is missing.
+    Calls `beat` for each step. Raises DamagedInput, and UsageError if there is no decoder.
     """
+    if name == "LZO" or not _has_expected_start(name, source):
+        variant = "" if name == "LZO" else "a variant of "
+        raise unsupported(path, f"compressed with {variant}{name.split()[-1]}", DECOMPRESS)
     try:
-        make_decoder, error_class = _find_decoder(name)
+        if name in _ARROW_CODECS:
+            from engine.mapreduce.inputs.arrow_codecs import decompress_with_arrow
+
+            return decompress_with_arrow(source, name, beat)
+        _find_decoder(name)
     except ImportError as error:
-        needed = "engine[zstd]" if name == "zstd" else f"the module {error.name}"
+        extra = "parquet" if name in _ARROW_CODECS else "zstd" if name == "zstd" else ""
+        advice = install_advice(extra) if extra else "use a Python that has it."
+        needed = ZSTD_MODULE if name == "zstd" else "pyarrow" if extra else error.name
         raise UsageError(
-            f"{path} cannot be decompressed without {needed}; "
-            "install it, or decompress the file first."
+            f"{path} is compressed with {name}, which needs the module {needed}; "
+            f"{DECOMPRESS}, or {advice}"
         ) from error
+    return _read_streams(path, source, name, beat)
+
+
+def _has_expected_start(name: str, source: Source) -> bool:
+    """Return False for a file that has only the suffix of a compression, such as raw deflate."""
+    if name == "zlib":
+        return source.fill(2)[0] & 0x0F == 8 and int.from_bytes(source.fill(2)[:2]) % 31 == 0
+    return name not in (HADOOP_SNAPPY, HADOOP_LZ4) or not source.fill(5)[4:5].strip(b"\0")
+
+
+def _read_streams(
+    path: str, source: Source, name: str, beat: Callable[[], None]
+) -> Iterator[bytes]:
+    """Yield the data of concatenated streams, between which may be zeros."""
+    make_decoder, error_class = _find_decoder(name)
     while _skip_zeros(source):
         decoder, piece = make_decoder(), b""
         while not decoder.eof:
@@ -86,14 +118,27 @@ def decompress(path: str, source: Source, name: str, beat: Callable[[], None]) -
             data = source.read(_INPUT_BYTES) if is_starved else b""
             try:
                 piece = decoder.decompress(data, PIECE_BYTES)
-            except error_class as error:
-                raise DamagedInput(str(error)) from error
+            except (error_class, MemoryError) as error:
+                raise _explain(path, name, error) from error
             beat()
             if piece:
                 yield piece
             elif is_starved and not data and not decoder.eof:
                 raise DamagedInput(f"the {name} data ends too early")
         source.unread(decoder.unused_data)
+
+
+def _explain(path: str, name: str, error: Exception) -> Exception:
+    """Return the exception for the error of a decoder, which need not mean damage."""
+    if isinstance(error, MemoryError) or "Allocation error" in str(error):
+        need = f"has a {name} window for which this process has too little memory"
+    elif "requires too much memory" in str(error):
+        need = "has a zstd window of more than 2 GiB, which is the limit"
+    elif "Dictionary mismatch" in str(error):
+        need = "was compressed with a zstd dictionary"
+    else:
+        return DamagedInput(str(error))
+    return UsageError(f"{path} {need}; {DECOMPRESS}.")
 
 
 def _skip_zeros(source: Source) -> bool:

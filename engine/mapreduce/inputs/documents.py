@@ -11,10 +11,7 @@ from itertools import chain
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading, RecordReader
 from engine.mapreduce.inputs.compression import DamagedInput
-from engine.mapreduce.inputs.file_types import (
-    is_packed,
-    is_plain_text,
-)
+from engine.mapreduce.inputs.file_types import is_packed, is_plain_file, is_plain_text
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, is_url
 from engine.mapreduce.inputs.record_formats import (
     AUTO,
@@ -91,11 +88,15 @@ class DocumentReader:
         if content == RAW or is_store_url(entry.path):
             return name
         if content == BINARY:
-            return "" if is_packed(head) else name
+            if is_packed(entry.path, head):
+                return ""
+            if name == "parquet":
+                file_types.check_parquet_supported(entry.path, head)
+            return name
         tail = os.pread(file.fileno(), HEAD_BYTES, max(0, entry.size - HEAD_BYTES))
         if self.reading.encoding not in ("", "utf-8") or self._strips or b"\0" in tail:
             return ""
-        if not is_plain_text(head) or _is_pairs(entry.path, head):
+        if not is_plain_file(entry.path, head) or _is_pairs(entry.path, head):
             return ""
         source = self.reader(name).read_from(file, 0, 0)
         return "" if self._uses_returns(name, source) else name
@@ -180,7 +181,7 @@ class DocumentReader:
         This shortcut halves the cost of a file. `names` are the first fields of its `Document`.
         """
         name = self._plain_format
-        if not name or not 0 < len(data) <= size or 0 in data or not is_plain_text(data):
+        if not name or not 0 < len(data) <= size or 0 in data or not is_plain_file(names[0], data):
             return None
         if _is_pairs(names[0], data) or (b"\n" not in data and b"\r" in data):
             return None
@@ -212,6 +213,8 @@ class DocumentReader:
                 from engine.mapreduce.inputs.gutenberg import strip_licence
 
                 source = Source(b"", strip_licence(source))
+        elif name == "parquet":
+            file_types.check_parquet_supported(found.path, head)
         document, reader = Document(*names, name, encoding, "", ()), self.reader(name)
         if reader.needs_file:
             return self._read_file(reader, document, found, size)

@@ -1,9 +1,13 @@
-"""Types of files by their first bytes: compressed files, archives, and files without plain text."""
+"""Types of files by their first bytes: compressed files, archives, and files without plain text.
+
+The name of a file counts only for compressions that have no signature, and to notice a download
+that has failed.
+"""
 
 from __future__ import annotations
 
 from engine.errors import UsageError
-from engine.mapreduce.inputs.input_files import HEAD_BYTES
+from engine.mapreduce.inputs.input_files import COMPRESSED_SUFFIXES, HEAD_BYTES
 from engine.static_typing import Callable, Sequence
 
 TAR_HEADER_BYTES = 512
@@ -19,8 +23,24 @@ COMPRESSED: dict[str, tuple[bytes, ...]] = {
         *(b"]%b%b" % ((1 << n).to_bytes(4, "little"), b"\xff" * 8) for n in range(16, 27)),
     ),
     "zstd": (b"\x28\xb5\x2f\xfd", *(b"%c\x2a\x4d\x18" % n for n in range(0x50, 0x60))),
+    "zlib": (b"x\x9c",),  # with the default level; the other levels begin like some texts
+    "lz4": (b"\x04\x22\x4d\x18",),
 }
 """First bytes of compressed files."""
+HADOOP_SNAPPY, HADOOP_LZ4 = "Hadoop's Snappy", "Hadoop's lz4"
+HADOOP_CHUNK_MAX = 4 << 20
+"""Limit of a chunk of these two codecs, for which Hadoop's default is 256 KiB."""
+UNSIGNED = {
+    ".deflate": "zlib",
+    ".zz": "zlib",
+    ".zlib": "zlib",
+    ".snappy": HADOOP_SNAPPY,
+    ".lz4": HADOOP_LZ4,
+    ".br": "brotli",
+    ".lzo": "LZO",
+    ".lzo_deflate": "LZO",
+}
+"""Compressions without a signature, by the suffix of their files."""
 TAR_SUFFIXES = (".tar", ".tgz", ".tbz2", ".txz", ".tzst")
 ZIP = (b"PK\x03\x04", b"PK\x05\x06", b"PK\x07\x08")
 
@@ -30,6 +50,8 @@ UNPACK = "unpack it and give the folder"
 DECOMPRESS = "decompress it first"
 LEAVE_OUT = "leave it out of the inputs"
 AS_PARQUET = 'give a built-in job its column with --field, or your own records = "parquet"'
+TO_PARQUET = "convert it to Parquet, for example with {} and pyarrow.parquet.write_table"
+PARQUET = "a Parquet file"
 
 UNSUPPORTED: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"%PDF-",), "a PDF document", AS_TEXT),
@@ -38,15 +60,27 @@ UNSUPPORTED: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"7z\xbc\xaf\x27\x1c",), "a 7-Zip archive", UNPACK),
     ((b"Rar!\x1a\x07",), "a RAR archive", UNPACK),
     ((b"\x1f\x9d", b"\x1f\xa0"), "compressed with compress (.Z)", DECOMPRESS),
-    ((b"\x04\x22\x4d\x18",), "compressed with lz4", DECOMPRESS),
+    ((b"\x02\x21\x4c\x18", b"mozLz40\0"), "compressed with a variant of lz4", DECOMPRESS),
+    ((b"\x89LZO\0",), "compressed with LZO", DECOMPRESS),
     ((b"LZIP\x01",), "compressed with lzip", DECOMPRESS),
-    ((b"\xff\x06\0\0sNaPpY",), "compressed with snappy", DECOMPRESS),
-    ((b"PAR1\x15",), "a Parquet file", AS_PARQUET),
+    ((b"\xff\x06\0\0sNaPpY", b"\x82SNAPPY\0"), "compressed with framed Snappy", DECOMPRESS),
+    ((b"PAR1\x15",), PARQUET, AS_PARQUET),
+    ((b"ARROW1\0\0",), "a Feather (Arrow) file", TO_PARQUET.format("pyarrow.feather.read_table")),
+    ((b"SEQ\x04", b"SEQ\x05", b"SEQ\x06"), "a SequenceFile of Hadoop", "export it as CSV"),
+    ((b"RCF\x01",), "an RCFile of Hive", "export it as CSV"),
+    ((b"\x89HDF\r\n",), "an HDF5 file", "export its tables as CSV"),
     ((b"Obj\x01",), "an Avro file", AS_CSV),
     ((b"SQLite format 3\0",), "an SQLite database", "export its tables as CSV"),
 )
 """First bytes of formats whose text is not plain, their description, and advice. Images and
 programs are not among them: a directory of web pages has some of them, and they add few words."""
+UNSUPPORTED_IF_BINARY: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
+    ((b"ORC",), "an ORC file", TO_PARQUET.format("pyarrow.orc.read_table")),
+    ((b"FEA1",), "a Feather (Arrow) file", TO_PARQUET.format("pyarrow.feather.read_table")),
+    ((b"PAR1",), PARQUET, AS_PARQUET),
+    ((b"PARE",), "an encrypted Parquet file", "write it again without encryption"),
+)
+"""The same for first bytes with which a text may begin too."""
 
 OFFICE = (
     ("word/", "a Word document", AS_TEXT),
@@ -65,6 +99,17 @@ MIME_TYPES = (
 _PACKED = (*ZIP, *(prefix for prefixes in COMPRESSED.values() for prefix in prefixes))
 _NOT_TEXT = (*_PACKED, *UTF16_MARKS, *(prefix for row in UNSUPPORTED for prefix in row[0]))
 _NOT_TEXT_STARTS = frozenset(prefix[:2] for prefix in _NOT_TEXT)
+_ARCHIVE_SUFFIXES = (".zip", *TAR_SUFFIXES)
+_PACKED_SUFFIXES = frozenset((*COMPRESSED_SUFFIXES, *TAR_SUFFIXES, *UNSIGNED))
+_CONTROLS = bytes((*range(1, 9), *range(14, 27), *range(28, 32)))
+_STAND_INS = (
+    ((b"<!doctype html", b"<html", b"<head"), "a web page"),
+    ((b"<error>",), "the error message of a server"),
+    ((b"version https://git-lfs",), "a pointer of Git LFS"),
+)
+"""Beginnings of texts that are saved in place of a file, in lower case."""
+_REPLIES = (b"{", b"400", b"401", b"403", b"404", b"not found", b"forbidden", b"unauthorized")
+"""More of them, which are only trusted in place of an archive: data may begin like this too."""
 
 
 def is_plain_text(data: bytes) -> bool:
@@ -74,19 +119,72 @@ def is_plain_text(data: bytes) -> bool:
     return data.find(0, 0, HEAD_BYTES) < 0
 
 
+def is_plain_file(path: str, data: bytes) -> bool:
+    """Return whether a file that begins with `data` is a plain text, also in view of its name."""
+    if not is_plain_text(data):
+        return False
+    if _suffix(path) not in _PACKED_SUFFIXES:
+        return True
+    return not compression_of(path, data) and not failed_download(path, data)
+
+
+def _suffix(path: str) -> str:
+    return path[path.rfind(".") :].partition("#")[0].lower()  # see `format_suffix`
+
+
+def _has_controls(data: bytes) -> bool:
+    """Return whether data begins with control characters that no text has, apart from NUL."""
+    head = data[:HEAD_BYTES]
+    return len(head.translate(None, _CONTROLS)) < len(head)
+
+
+def failed_download(path: str, data: bytes) -> str:
+    """Return why a plain text cannot be the compressed file or archive that its name shows, or "".
+
+    Other texts are accepted, since browsers and servers decompress files and keep their names.
+    """
+    suffix = _suffix(path)
+    if suffix not in _PACKED_SUFFIXES or suffix in UNSIGNED:
+        return ""
+    if not data:
+        return "it is empty"
+    inner = _suffix(path[: path.rfind(".")])
+    text = data[:HEAD_BYTES].removeprefix(b"\xef\xbb\xbf").lower().lstrip()
+    if text.startswith(b"<?xml"):
+        text = text.partition(b"?>")[2].lstrip()
+    for prefixes, what in _STAND_INS:
+        if text.startswith(prefixes) and inner not in (".html", ".htm", ".xhtml", ".xml"):
+            return f"it is {what}"
+    is_archive = suffix in _ARCHIVE_SUFFIXES or inner == ".tar"
+    return "it is the error message of a server" if is_archive and text.startswith(_REPLIES) else ""
+
+
 def is_unknown_binary(data: bytes) -> bool:
     """Return whether a file that begins with `data` has NUL bytes, and no known first bytes."""
-    return not is_plain_text(data) and not data.startswith(_NOT_TEXT)
+    return not is_plain_text(data) and not data.startswith(_NOT_TEXT) and not _identify(data)
 
 
-def is_packed(data: bytes) -> bool:
+def is_packed(path: str, data: bytes) -> bool:
     """Return whether a file that begins with `data` is compressed or an archive."""
-    return data.startswith(_PACKED) or is_tar_header(data[:TAR_HEADER_BYTES])
+    is_archive = data.startswith(ZIP) or is_tar_header(data[:TAR_HEADER_BYTES])
+    return is_archive or bool(compression_of(path, data))
 
 
-def compression_of(data: bytes) -> str:
-    """Return the key in `COMPRESSED` for a file that begins with `data`, or ""."""
-    return next((name for name, prefixes in COMPRESSED.items() if data.startswith(prefixes)), "")
+def compression_of(path: str, data: bytes) -> str:
+    """Return the name in `COMPRESSED` or `UNSIGNED` for a file that begins with `data`, or ""."""
+    for name, prefixes in COMPRESSED.items():
+        if data.startswith(prefixes):
+            return name
+    name = UNSIGNED.get(_suffix(path), "")
+    if not name or data.startswith(_NOT_TEXT) or _identify(data):
+        return ""
+    is_binary = b"\0" in data[:HEAD_BYTES] or _has_controls(data)
+    return name if is_binary and not is_tar_header(data[:TAR_HEADER_BYTES]) else ""
+
+
+def without_compression(path: str) -> str:
+    """Return the name of the file that a compressed file contains."""
+    return path[: path.rfind(".")] if _suffix(path) in _PACKED_SUFFIXES else path
 
 
 def is_tar_header(header: bytes) -> bool:
@@ -108,11 +206,31 @@ def looks_like_json_lines(data: bytes) -> bool:
     return has_key and (is_cut or line.rstrip().endswith(b"}"))
 
 
-def check_supported(path: str, data: bytes) -> None:
-    """Raise UsageError if a file that begins with `data` has no plain text."""
+def _identify(data: bytes) -> tuple[str, str] | None:
+    """Return the description and the advice for a file that begins with `data`, if it has any."""
     for prefixes, what, advice in UNSUPPORTED:
         if data.startswith(prefixes):
-            raise unsupported(path, what, advice)
+            return what, advice
+    for prefixes, what, advice in UNSUPPORTED_IF_BINARY:
+        if data.startswith(prefixes) and b"\0" in data[:HEAD_BYTES] and _has_controls(data):
+            return what, advice
+    if data.startswith(b"\xff\xff\xff\xff") and data[6:12] == b"\0\0\x10\0\0\0":
+        return "an Arrow stream", TO_PARQUET.format("pyarrow.ipc.open_stream")
+    if data[8:12] == b"DUCK" and data[13:20] == bytes(7):
+        return "a DuckDB database", "export its tables as CSV or Parquet"
+    return None
+
+
+def check_supported(path: str, data: bytes) -> None:
+    """Raise UsageError if a file that begins with `data` has no plain text."""
+    if found := _identify(data):
+        raise unsupported(path, *found)
+
+
+def check_parquet_supported(path: str, data: bytes) -> None:
+    """Raise UsageError if a file that should be Parquet begins like another known format."""
+    if not data.startswith(b"PAR") and (found := _identify(data)):
+        raise UsageError(f"{path} is {found[0]}, not a Parquet file; {found[1]}.")
 
 
 def check_zip_supported(path: str, names: Sequence[str], read: Callable[[str], bytes]) -> None:

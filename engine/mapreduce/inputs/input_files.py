@@ -19,7 +19,10 @@ STDIN = "<stdin>"
 """Path of the INPUT `-` in messages and for `map`."""
 UNKNOWN_SIZE = 1 << 30
 """Size that is assumed for a stream before it is read, so that its job gets all workers."""
-COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".lzma", ".zst", ".zip")
+COMPRESSED_SUFFIXES = (
+    *(".gz", ".bz2", ".xz", ".lzma", ".zst", ".zip"),
+    *(".deflate", ".zz", ".snappy", ".lz4", ".br"),
+)
 
 SYSTEM_FILES = ("desktop.ini", "thumbs.db")
 """Files that Windows adds to directories, in lower case."""

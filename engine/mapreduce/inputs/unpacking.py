@@ -14,7 +14,7 @@ from io import BytesIO
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.compression import DamagedInput, decompress
-from engine.mapreduce.inputs.file_types import TAR_HEADER_BYTES, is_packed, is_plain_text
+from engine.mapreduce.inputs.file_types import TAR_HEADER_BYTES, is_packed, is_plain_file
 from engine.mapreduce.inputs.input_files import COMPRESSED_SUFFIXES, HEAD_BYTES
 from engine.mapreduce.inputs.record_formats import format_suffix
 from engine.mapreduce.inputs.source import Source
@@ -77,16 +77,18 @@ class Unpacker:
         """
         path, member, source = found[:3]
         head = source.fill(TAR_HEADER_BYTES)
-        if is_plain_text(head):
+        if is_plain_file(path, head):
             yield found
             return
+        if file_types.is_plain_text(head) and (reason := file_types.failed_download(path, head)):
+            raise DamagedInput(reason)
         from engine.mapreduce.inputs import archives
 
-        beat = self._beat
+        beat, name = self._beat, path
         members: Members
         with ExitStack() as stack:
             for layer in range(LAYERS_MAX + 1):
-                if not is_packed(head) and not _is_irregular_tar(path, head):
+                if not is_packed(name, head) and not _is_irregular_tar(path, head):
                     is_named_so = not layer and path.lower().endswith(COMPRESSED_SUFFIXES)
                     if is_named_so and file_types.is_unknown_binary(head):
                         raise DamagedInput("its first bytes do not match its name")
@@ -100,9 +102,10 @@ class Unpacker:
                         yield from self._unpack_members(found, members, depth, with_hidden=hidden)
                         return
                     self.member = f"{member}/{archive.members[0].filename}".lstrip("/")
-                    source = archive.open(archive.members[0])
-                elif name := file_types.compression_of(head):
-                    source = Source(b"", decompress(path, source, name, beat))
+                    source, name = archive.open(archive.members[0]), self.member
+                elif compression := file_types.compression_of(name, head):
+                    source = Source(b"", decompress(path, source, compression, beat))
+                    name = file_types.without_compression(name)
                 else:
                     members = archives.tar_members(path, source, self._bundle_bytes)
                     has_visible = yield from self._unpack_members(found, members, depth)
@@ -143,7 +146,7 @@ class Unpacker:
             found = tuple.__new__(
                 OpenInput, (f"{archive.path}/{name}", prefix + name, source, None, b"", 0)
             )
-            if is_plain_text(head):
+            if is_plain_file(found.path, head):
                 yield found
             else:
                 yield from self.unpack(found, depth + 1)
@@ -159,12 +162,16 @@ class Unpacker:
         """Return a file that can seek. Without one, the data is spooled until `stack` is closed."""
         if found.random_access and (file := found.random_access()):
             return file
-        from tempfile import SpooledTemporaryFile
+        from tempfile import SpooledTemporaryFile, gettempdir
+
+        from engine.mapreduce.inputs.disk_reserve import DiskReserve
 
         spool = SpooledTemporaryFile(_SPOOL_MEMORY_BYTES, dir=self._scratch)
         copy: BinaryIO = stack.enter_context(spool)  # type: ignore[assignment]
+        reserve = DiskReserve(self._scratch or gettempdir(), found.path, "--scratch")
         for piece in found.source:
             copy.write(piece)
+            reserve.check(copy.tell())
         return copy
 
 

@@ -1,0 +1,96 @@
+"""Decompression with the codecs of pyarrow: lz4, Brotli, and the blocks of Hadoop's codecs.
+
+A file of Hadoop is a series of blocks. A block is its decoded size, followed by compressed chunks
+that each begin with their own size. Sizes have four bytes, and nothing has a checksum.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Iterator
+
+import pyarrow as pa  # type: ignore[import-untyped]
+
+from engine.mapreduce.inputs.compression import DamagedInput
+from engine.mapreduce.inputs.file_types import HADOOP_CHUNK_MAX, HADOOP_LZ4, HADOOP_SNAPPY
+from engine.mapreduce.inputs.source import PIECE_BYTES, Source
+
+_LZ4_HEADER = b"\x04\x22\x4d\x18\x60\x70\x73"
+"""Beginning of a frame of independent blocks of up to 4 MiB, without checksums."""
+
+
+def decompress_with_arrow(source: Source, name: str, beat: Callable[[], None]) -> Iterator[bytes]:
+    """Yield the data of a file with the compression `name`. Raises DamagedInput."""
+    if name in (HADOOP_SNAPPY, HADOOP_LZ4):
+        return _read_blocks(source, name, beat)
+    return _read_stream(source, name, beat)
+
+
+class _SourceFile(io.RawIOBase):
+    """A source as a file, which remembers whether an error was the source's own."""
+
+    def __init__(self, source: Source) -> None:
+        self._source, self.is_reading = source, False
+
+    def readable(self) -> bool:
+        return True
+
+    def read(self, size: int = PIECE_BYTES, /) -> bytes:
+        self.is_reading = True
+        data = self._source.read(size)
+        self.is_reading = False
+        return data
+
+
+def _read_stream(source: Source, codec: str, beat: Callable[[], None]) -> Iterator[bytes]:
+    file = _SourceFile(source)
+    try:
+        with pa.CompressedInputStream(pa.PythonFile(file, "r"), codec) as stream:
+            while piece := stream.read(PIECE_BYTES):
+                beat()
+                yield piece
+    except OSError as error:
+        if file.is_reading:
+            raise
+        raise DamagedInput(str(error).rstrip(". ")) from error
+
+
+def _read_blocks(source: Source, name: str, beat: Callable[[], None]) -> Iterator[bytes]:
+    def take(size: int) -> bytes:
+        if len(data := source.read(size)) < size:
+            raise DamagedInput(f"the {name} data ends too early")
+        return data
+
+    while source.available() or source.fill(1):
+        left = int.from_bytes(take(4))
+        while left > 0:
+            if not 0 < (size := int.from_bytes(take(4))) <= HADOOP_CHUNK_MAX:
+                raise DamagedInput(f"a chunk has {size:,} bytes, not 1 to {HADOOP_CHUNK_MAX:,}")
+            decode = _decode_snappy if name == HADOOP_SNAPPY else _decode_lz4
+            for piece in decode(take(size), beat):
+                left -= len(piece)
+                yield piece
+        if left:
+            raise DamagedInput("a block is longer than its header states")
+
+
+def _decode_lz4(chunk: bytes, beat: Callable[[], None]) -> Iterator[bytes]:
+    """Decode a chunk as a frame, since pyarrow must be given the decoded size of a bare one."""
+    frame = _LZ4_HEADER + len(chunk).to_bytes(4, "little") + chunk + bytes(4)
+    return _read_stream(Source(frame), "lz4", beat)
+
+
+def _decode_snappy(chunk: bytes, beat: Callable[[], None]) -> Iterator[bytes]:
+    size = 0
+    for number, byte in enumerate(chunk[:4]):  # the decoded size, seven bits at a time
+        size |= (byte & 0x7F) << 7 * number
+        if byte < 0x80:
+            break
+    if size > HADOOP_CHUNK_MAX:
+        raise DamagedInput(f"a chunk decodes to {size:,} bytes, not up to {HADOOP_CHUNK_MAX:,}")
+    try:
+        piece: bytes = pa.decompress(chunk, size, "snappy", asbytes=True)
+    except (OSError, pa.ArrowInvalid) as error:
+        raise DamagedInput(str(error).rstrip(". ")) from error
+    beat()
+    yield piece
