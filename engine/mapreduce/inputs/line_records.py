@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
+from engine.errors import JobFailed
 from engine.mapreduce.inputs.blocks import (
     BYTE_ORDER_MARK,
     Block,
@@ -17,6 +18,7 @@ from engine.mapreduce.inputs.blocks import (
     OnUnreadable,
     RecordReader,
 )
+from engine.mapreduce.inputs.record_formats import RECORD_BYTES_MAX
 from engine.mapreduce.inputs.source import Source
 from engine.static_typing import BinaryIO
 from engine.storage.files import read_at
@@ -53,11 +55,25 @@ class FileReader(RecordReader):
     ) -> Iterator[Block]:
         """Yield the whole file."""
         data = read_at(file.fileno(), end, 0, lambda _: self.reading.beat())
-        return self.read_stream(document, Source(data), block_bytes)
+        yield Block(document, data, 0, len(data), 0)
 
     def read_stream(self, document: Document, source: Source, block_bytes: int) -> Iterator[Block]:
-        """Yield the whole document."""
-        data = b"".join(source)
+        """Yield the whole document. Raises JobFailed while it expands, if it cannot fit."""
+        pieces: list[bytes] = []
+        size = limit = 0
+        for piece in source:
+            pieces.append(piece)
+            if (size := size + len(piece)) > RECORD_BYTES_MAX:
+                from engine.runtime.limits import available_memory
+
+                limit = limit or (size + available_memory()) // 2  # it is held as bytes and as text
+                if size > limit:
+                    raise JobFailed(
+                        f"{document.path} has more than {limit:,} bytes, which is half of the free "
+                        'memory and the limit of records = "files"; read it as lines.'
+                    )
+        data = b"".join(pieces)
+        pieces.clear()
         yield Block(document, data, 0, len(data), 0)
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[str]:

@@ -6,13 +6,15 @@ tasks and a resumed job read that file, so all of them see the same data.
 
 from __future__ import annotations
 
+import io
 import os
 import select
 import sys
 from hashlib import blake2b
-from typing import IO
+from typing import IO, Any
 
 from engine.errors import JobFailed, RefusedError, UsageError
+from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.input_files import STDIN, InputFile, file_identity
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.record_formats import format_suffix
@@ -22,6 +24,19 @@ from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.storage.files import is_disk_full, sync_directory, sync_file
 
 _CHUNK_BYTES = 1 << 20
+
+
+class _SpoolFile(io.BufferedWriter):
+    """A new file whose writes leave a reserve of free space."""
+
+    def __init__(self, path: str, reserve: DiskReserve) -> None:
+        super().__init__(io.FileIO(path, "wb"))
+        self._reserve, self._size = reserve, 0
+
+    def write(self, data: Any, /) -> int:
+        self._size += (count := super().write(data))
+        self._reserve.check(self._size)
+        return count
 
 
 def spool_streams(
@@ -58,7 +73,7 @@ def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool)
     else:
         os.makedirs(folder, mode=0o700, exist_ok=True)
         try:
-            with open(f"{path}.part", "wb") as file:
+            with _SpoolFile(f"{path}.part", DiskReserve(folder, entry.path, "--out")) as file:
                 warning = _write_stream(entry, job, file, resume)
                 file.flush()
                 sync_file(file.fileno())
