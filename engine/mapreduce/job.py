@@ -18,6 +18,11 @@ MapFunction = Callable[[str, Any], Iterable[Pair]]
 
 NATIVE_SPLIT_BYTES = 8 << 20
 """The kernel reads 8 MB in about 8 ms: long compared with a message, short compared with a job."""
+TABLE_SETTINGS = (
+    *("csv_quote", "csv_escape", "csv_skip_lines", "csv_comment", "csv_columns"),
+    *("parquet_columns", "partition_columns"),
+)
+"""Attributes whose names a job for release 0.2 may use for data of its own."""
 COUNTERS_MAX = 1000
 """Maximum number of counters of one task; they are sent with each report and journaled."""
 
@@ -48,6 +53,16 @@ class Job:
     """Size of a record if `records` is "fixed"."""
     csv_delimiter: ClassVar[str] = ""
     """Separator of the fields of CSV inputs; "": the one that the header shows."""
+    csv_quote: ClassVar[str] = ""
+    """Quote around their fields, or "none"; "": double quotes, unless a TSV file lacks quoting."""
+    csv_escape: ClassVar[str] = ""
+    """Character that makes plain text of a quote, a delimiter, a line end or itself."""
+    csv_skip_lines: ClassVar[int | None] = None
+    """Lines above the table of each file; None: titles and comments are detected."""
+    csv_comment: ClassVar[str] = ""
+    """Beginning of the lines that are left out."""
+    csv_columns: ClassVar[Sequence[str]] = ()
+    """Names of the columns of files without a header. See `docs/csv.md`."""
     parquet_columns: ClassVar[Sequence[str]] = ()
     """Columns of Parquet inputs that are read; empty: all. See `docs/parquet.md`."""
     partition_columns: ClassVar[bool] = False
@@ -173,6 +188,21 @@ def restore_counters(job: Job, saved: Mapping[str, int]) -> None:
     counters = job_counters(job)
     counters.clear()
     counters.update(saved)
+
+
+def is_own_attribute(job: Job, name: str) -> bool:
+    """Return whether a job uses one of `TABLE_SETTINGS` for a purpose of its own."""
+    value = vars(job).get(name, getattr(type(job), name))  # which calls no property
+    if name not in TABLE_SETTINGS or value is getattr(Job, name):
+        return False
+    from engine.mapreduce.loading.own_attributes import uses_attribute
+
+    return uses_attribute(type(job), name)
+
+
+def input_setting(job: Job, name: str) -> Any:
+    """Return an attribute that says how a job reads, or its default if it is the job's own."""
+    return getattr(Job if is_own_attribute(job, name) else job, name)
 
 
 def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFunction, str]:

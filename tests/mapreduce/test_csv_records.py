@@ -24,8 +24,9 @@ from support import ci_or_full
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.client import run
-from engine.mapreduce.inputs import blocks, csv_layout
+from engine.mapreduce.inputs import blocks, csv_syntax
 from engine.mapreduce.inputs.task_input import read_whole
+from engine.mapreduce.loading.job_loader import create_job
 
 pytestmark = pytest.mark.usefixtures("folder")
 ROWS = [{"name": "Lovelace, Ada", "note": 'a "b"'}, {"name": "Zoë", "note": ""}]
@@ -58,9 +59,13 @@ def save(data: str | bytes, name: str = "a.csv") -> str:
     return name
 
 
+def untitled_job() -> Collect:
+    return create_job(Collect, "Collect", (("csv-skip-lines", "0"),))
+
+
 def cut_csv(path: str, step: int) -> list[int]:
     with open(path, "rb") as file:
-        reader = reader_of(Collect()).reader("csv")
+        reader = reader_of(untitled_job()).reader("csv")
         return reader.split_ends(path, file, Path(path).stat().st_size, step)
 
 
@@ -76,7 +81,7 @@ def read_blocks(some) -> tuple[list, dict[int, str]]:
 
 def read_in_splits(path: str, step: int) -> tuple[list, dict[int, str]]:
     """Return what `read_blocks` finds in the ranges of a file; a stream must have the same."""
-    job, ranges = Collect(), []
+    job, ranges = untitled_job(), []
     for start, end in pairwise([0, *cut_csv(path, step)]):
         part = range_blocks(job, path, start, end)
         prefix = records_in(job, range_blocks(job, path, start, (start + end) // 2))
@@ -128,8 +133,8 @@ def test_output_of_a_job_is_read_verbatim():
 
 
 def test_splits_agree_with_the_csv_module_for_any_quotes(monkeypatch):
-    monkeypatch.setattr(csv_layout, "_WINDOW_BYTES", 12)
-    monkeypatch.setattr(csv_layout, "_CHUNK_BYTES", 7)
+    monkeypatch.setattr(csv_syntax, "_WINDOW_BYTES", 12)
+    monkeypatch.setattr(csv_syntax, "_CHUNK_BYTES", 7)
     for seed in range(ci_or_full(80, 20_000)):
         rng = random.Random(seed)
         body = "".join(rng.choices('",\nx ', [rng.randint(1, 6), 4, 3, 4, 1], k=100))

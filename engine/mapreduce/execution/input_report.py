@@ -5,7 +5,7 @@ from __future__ import annotations
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.documents import DocumentReader
-from engine.mapreduce.inputs.input_warnings import NO_FIELD, add_notes
+from engine.mapreduce.inputs.input_warnings import CSV_FLAGS, NO_FIELD, OWN_ATTRIBUTE, add_notes
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Any
 
@@ -24,6 +24,18 @@ class InputReport:
         self._documents, self._skip_bad = documents, skip_bad
         self._notes: dict[str, dict[str, InputNote]] = {}
         self._last_unnamed: dict[str, str] = {}
+        reading = documents.reading
+        if reading.csv and reading.csv.flags:
+            self.note(InputNote(CSV_FLAGS, "", 0))
+        if reading.own_attributes:
+            self.note(InputNote(OWN_ATTRIBUTE, "", 0, detail=self._own_attributes()))
+
+    def _own_attributes(self) -> str:
+        names = " and ".join(self._documents.reading.own_attributes)
+        return (
+            f"the job's methods read {names}, so that is taken for data of its own and not for a "
+            "setting; rename it, or let the methods read another name"
+        )
 
     # --- bad records ---
 
@@ -45,7 +57,8 @@ class InputReport:
         """Skip a record that cannot be parsed, or raise AttemptFailed."""
         if not self.can_skip:
             subject = self.describe(block, index, record)
-            advice = "correct it, or leave out such records with --skip-bad N"
+            advice = "otherwise correct" if "--csv-" in reason else "correct"
+            advice += " it, or leave out such records with --skip-bad N"
             raise AttemptFailed("user", f"{subject} cannot be read: {reason}; {advice}", index)
         self.skip(block, index, record, reason)
 
@@ -56,6 +69,15 @@ class InputReport:
         line = reader.line(block, position)
         shown = f"{f'line {line}: ' if line else ''}{_record_text(record)}"
         return f"the record at {reader.place(block, position)} of {block.document.path} ({shown})"
+
+    def advice(self, block: Block, record: Any, error: BaseException) -> str:
+        """Return "; " and a likely cause in the input if `map` has failed for a record, or ""."""
+        from engine.mapreduce.execution.record_advice import record_advice
+
+        found = [record_advice(block, record, error)]
+        if self._documents.reading.own_attributes:
+            found.append(self._own_attributes())
+        return "".join(f"; {text}" for text in found if text)
 
     # --- notes ---
 

@@ -13,12 +13,22 @@ from collections.abc import Callable, Iterator, Sequence
 from engine.errors import JobFailed
 from engine.kernels.lines import count_lines
 from engine.mapreduce.apps.text_job import text_option
-from engine.mapreduce.inputs.record_formats import AUTO, LINES, RECORD_BYTES_MAX, WORDS
+from engine.mapreduce.inputs.record_formats import AUTO, FORMATS, LINES, RECORD_BYTES_MAX, WORDS
 from engine.mapreduce.inputs.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.splits import SPLIT_BYTES_MIN, even_ends
-from engine.mapreduce.job import Job, split_bytes_of
+from engine.mapreduce.job import (
+    TABLE_SETTINGS,
+    Job,
+    input_setting,
+    is_own_attribute,
+    split_bytes_of,
+)
 from engine.record import Record
-from engine.static_typing import Any, BinaryIO
+from engine.static_typing import TYPE_CHECKING, Any, BinaryIO
+
+if TYPE_CHECKING:
+    from engine.mapreduce.inputs.csv_settings import CsvSettings
+    from engine.mapreduce.messages import InputNote
 
 NO_END = 1 << 62
 BYTE_ORDER_MARK = "\ufeff"
@@ -37,7 +47,7 @@ class Reading(Record):
     records: str
     """A key of `FORMATS`, or "auto"."""
     record_bytes: int = 0
-    csv_delimiter: str = ""
+    csv: CsvSettings | None = None
     encoding: str = ""
     field: str = ""
     strip_gutenberg: bool = False
@@ -47,10 +57,14 @@ class Reading(Record):
     """Size of a task in a large job."""
     parquet_columns: Sequence[str] = ()
     partition_columns: bool = False
+    own_attributes: tuple[str, ...] = ()
+    """Settings that do not apply, because the job uses their names itself."""
     scratch: str | None = None
     """Directory for data that must be read out of order, and is not in a file."""
     beat: Callable[[], None] = type(None)
     """Called regularly while data is read, to show that the process does not hang."""
+    note: Callable[[InputNote], object] = id
+    """Gets the causes of warnings while records are parsed."""
 
 
 def reading_of(job: Job, encoding: str) -> Reading:
@@ -63,9 +77,12 @@ def reading_of(job: Job, encoding: str) -> Reading:
     rule = job.settings.get("words", "marks") if records == WORDS else ""
     ngram = (text_option(job, "ngram"), rule, text_option(job, "ngram_per_line"))
     strips = text_option(job, "strip_gutenberg")
-    settings = (job.record_bytes, job.csv_delimiter, encoding, field, strips, ngram)
+    settings = (job.record_bytes, vars(job).get("_engine_csv"), encoding, field, strips, ngram)
     split_bytes = max(SPLIT_BYTES_MIN, split_bytes_of(job))
-    return Reading(records, *settings, split_bytes, job.parquet_columns, job.partition_columns)
+    columns = (input_setting(job, "parquet_columns"), input_setting(job, "partition_columns"))
+    has_tables = records == AUTO or FORMATS[records].has_fields
+    own = tuple(name for name in TABLE_SETTINGS if has_tables and is_own_attribute(job, name))
+    return Reading(records, *settings, split_bytes, *columns, own)
 
 
 class Document(Record):

@@ -1,34 +1,40 @@
-"""The layout of CSV: its dialect, its header, and the boundaries of its records.
-
-A newline inside quotes does not end a record, so a split cannot begin at any line. A few bytes
-before a boundary usually show whether it is inside quotes (`ends_in_quotes`); only text without
-quotes must be searched as a whole.
-"""
+"""The layout of a CSV file: its dialect and its header, from the job's settings and its text."""
 
 from __future__ import annotations
 
 import csv
 import re
-from codecs import BOM_UTF8
-from collections.abc import Iterator
-from contextlib import contextmanager
-from io import StringIO
-from itertools import islice
-from typing import IO
+from typing import IO, Any
 
 from engine.errors import JobFailed
-from engine.mapreduce.inputs.record_formats import RECORD_BYTES_MAX, format_suffix
+from engine.kernels.lines import is_utf8
+from engine.mapreduce.inputs.csv_advice import explain_row
+from engine.mapreduce.inputs.csv_detection import (
+    DELIMITERS,
+    choose_dialect,
+    filled_width,
+    find_table,
+    is_comment,
+    lacks_quoting,
+    sample_rows,
+    shows_quoting,
+)
+from engine.mapreduce.inputs.csv_settings import NO_QUOTE, CsvSettings, setting_advice
+from engine.mapreduce.inputs.csv_syntax import (
+    Dialect,
+    blank_comments,
+    find_record_end,
+    long_fields,
+    parse_rows,
+    read_line,
+)
+from engine.mapreduce.inputs.record_formats import format_suffix
 from engine.record import Record
 
-DELIMITERS = "\t;,|"
-"""Delimiters that are detected. Among equally good ones the first wins, since a file of semicolons
-may have decimal commas."""
 SAMPLE_BYTES = 16 << 10
-_SAMPLE_ROWS = 20
-_WINDOW_BYTES = 16 << 10
-"""Bytes before a boundary that are examined first."""
-_CHUNK_BYTES = 1 << 20
-_QUOTE, _SPACE, _NEWLINE = b'" \n'
+_COMMENT_BYTES_MAX = 1 << 20
+"""Comments above a header that the sample may have beyond its size."""
+_marks = re.compile(rb"(?:\xef\xbb\xbf)*")
 _separator_line = re.compile(rb'"?sep=([^"\r\n])"?\1*\r?\n', re.IGNORECASE)
 _job_output = re.compile(r"mr-out-\d+\.csv(\.\w+)?$")
 
@@ -36,208 +42,186 @@ _job_output = re.compile(r"mr-out-\d+\.csv(\.\w+)?$")
 class Layout(Record):
     """Dialect and header of a CSV file."""
 
-    delimiter: str
-    spaces: bool = False
-    """Spaces after a delimiter are not part of the field."""
-    header: tuple[str, ...] = ()
+    dialect: Dialect
+    header: tuple[str, ...]
     """Fields of the header as they are written."""
-    names: tuple[str, ...] = ()
+    names: tuple[str, ...]
     """Keys of the records: distinct, and not empty."""
-    required: int = 0
+    required: int
     """Number of columns without the unnamed ones at the end, which spreadsheets add."""
-    start: int = 0
+    start: int
     """Offset of the first byte after the header."""
     verbatim: bool = False
     """A job has written the file, so empty rows and rows that equal the header are records."""
+    may_lack_quoting: bool = False
+    """Neither a setting nor the first rows show that quotes are more than plain text."""
+    has_comments: bool = False
+    """Comments were detected above the header, so there may be more below it."""
+    malformed_header: bytes = b""
+    remark: str = ""
+    """What the user should know about the choice of the header."""
 
 
-# --- header --------------------------------------------------------------------------------------
+def layout_from(fields: tuple[Any, ...]) -> Layout:
+    """Return the layout of a document, which has plain tuples if another worker has decoded it."""
+    return Layout(Dialect(*fields[0]), *fields[1:])
 
 
-def read_layout(path: str, file: IO[bytes], delimiter: str) -> Layout:
-    """Return the layout of a file; `delimiter` is that of the job, or "". Raises JobFailed."""
-    verbatim = bool(_job_output.search(path))
-    start, declared = _find_header(path, file)
-    file.seek(start)
-    sample = (file.read(SAMPLE_BYTES) + _read_line(path, file)).decode("utf-8", "replace")
-    if sample.startswith('{"'):
-        raise JobFailed(f'{path} is JSON, not CSV; read JSON lines with records = "jsonl".')
-    if verbatim or not delimiter:
-        delimiter = declared or _detect_delimiter(sample, format_suffix(path))
-    layout = Layout(delimiter, verbatim=verbatim)
-    rows = _sample_rows(sample, delimiter)
-    later = rows[0][1:] if rows else []
-    if later and all(name.startswith(" ") for name in later) and not verbatim:
-        layout = layout._replace(spaces=True)
-    end = find_record_end(path, file, layout, start, start + 1)
-    file.seek(start)
-    text = file.read(end - start).decode("utf-8", "replace")
-    try:
-        with long_fields():
-            header = next(parse_rows([text], layout), [])
-    except csv.Error as error:
-        raise JobFailed(
-            f"{path}: the header cannot be read: {explain_row(error, text)}; correct it."
-        ) from error
-    required = max((n for n, name in enumerate(header, 1) if name.strip()), default=len(header))
-    if required == 1 and len(header) > 2 and any(all(row[1:3]) for row in rows if len(row) > 2):
-        raise JobFailed(
-            f"{path} begins with {text.rstrip()!r:.100}, which is a title and not a header; "
-            "remove the lines above the names of the columns."
-        )
-    names = _column_names(header if verbatim else [name.strip() for name in header])
-    return layout._replace(header=tuple(header), names=names, required=required, start=end)
-
-
-def _find_header(path: str, file: IO[bytes]) -> tuple[int, str]:
-    """Return the offset of the header, and the delimiter of Excel's line `sep=;` before it."""
-    file.seek(0)
-    declared = ""
-    while line := _read_line(path, file):
-        while line.startswith(BOM_UTF8):
-            line = line.removeprefix(BOM_UTF8)
-        if not declared and line.isascii() and (found := _separator_line.fullmatch(line)):
-            declared = found[1].decode()
-        elif line.strip(b" \r\n" + DELIMITERS.encode()):
-            break
-    return file.tell() - len(line), declared
-
-
-def _detect_delimiter(sample: str, suffix: str) -> str:
-    """Return the delimiter of the header with which most rows have as many fields as the header."""
-    if suffix == ".tsv" and "\t" in sample.partition("\n")[0]:
-        return "\t"
-    scores = {}
-    for delimiter in DELIMITERS:
-        widths = [len(row) for row in _sample_rows(sample, delimiter)]
-        if widths and widths[0] > 1:
-            scores[delimiter] = (widths.count(widths[0]), widths[0])
-    return max(scores, key=scores.__getitem__, default="\t" if suffix == ".tsv" else ",")
-
-
-def _sample_rows(sample: str, delimiter: str) -> list[list[str]]:
+def read_layout(path: str, file: IO[bytes], settings: CsvSettings) -> Layout:
+    """Return the layout of a file. Raises JobFailed."""
     with long_fields():
-        rows = csv.reader(StringIO(sample, newline=None), delimiter=delimiter)
-        return list(islice(rows, _SAMPLE_ROWS))
+        return _LayoutReader(path, file, settings).read()
+
+
+class _LayoutReader:
+    """Moves `start` to the table of a file, and narrows down its dialect."""
+
+    def __init__(self, path: str, file: IO[bytes], settings: CsvSettings) -> None:
+        self.path, self.file, self.verbatim = path, file, bool(_job_output.search(path))
+        self.settings = settings = (
+            CsvSettings(quote='"', skip_lines=0) if self.verbatim else settings
+        )
+        self.start = self.lines_above = 0
+        self.remark, self.has_comments = "", False
+        declared = self._skip_preamble()
+        quote = "" if settings.quote == NO_QUOTE else settings.quote or '"'
+        free = [mark for mark in declared + DELIMITERS if mark not in (quote, settings.escape)]
+        delimiters = settings.delimiter or (declared if declared in free else free)
+        self.candidates = [Dialect(d, quote, settings.escape, settings.comment) for d in delimiters]
+
+    def read(self) -> Layout:
+        """Return the layout."""
+        settings, sample = self.settings, self._read_sample()
+        if sample.startswith('{"') and not settings.columns:
+            raise JobFailed(
+                f'{self.path} is JSON, not CSV; read JSON lines with records = "jsonl".'
+            )
+        suffix, width = format_suffix(self.path), len(settings.columns)
+        dialect = choose_dialect(sample, self.candidates, suffix, width)
+        if settings.skip_lines is None and not settings.columns:
+            dialect, sample = self._skip_titles(dialect, sample)
+        is_open = not (
+            settings.quote or settings.escape or shows_quoting(sample, dialect.delimiter)
+        )
+        if is_open and dialect.delimiter == "\t" and lacks_quoting(sample):
+            dialect, is_open = dialect._replace(quote=""), False
+        if settings.columns:
+            header, data = list(settings.columns), b""
+        else:
+            later = next(parse_rows(sample, dialect, strict=False), [])[1:]
+            if later and all(name.startswith(" ") for name in later) and not self.verbatim:
+                dialect = dialect._replace(spaces=True)
+            header, data = self._read_header(dialect)
+        if len(header) == 1 and "csv-delimiter" in settings.flags:
+            self._check_delimiter(header[0])
+        names = _column_names(header if self.verbatim else [name.strip() for name in header])
+        place = (filled_width(header) or len(header), self.start + len(data))
+        facts = (self.verbatim, is_open, self.has_comments, b"" if is_utf8(data) else data)
+        return Layout(dialect, tuple(header), names, *place, *facts, self.remark)
+
+    def _skip_preamble(self) -> str:
+        """Pass the lines that are left out; return the delimiter of Excel's line `sep=;`, or ""."""
+        settings, declared = self.settings, ""
+        blank = b"\r\n" if settings.columns else b" \r\n" + DELIMITERS.encode()
+        self.file.seek(0)
+        while line := read_line(self.path, self.file):
+            line = _marks.sub(b"", line, 1)
+            is_left_out = self.lines_above < (settings.skip_lines or 0) or (
+                settings.comment and line.startswith(settings.comment.encode())
+            )
+            if not declared and line.isascii() and (found := _separator_line.fullmatch(line)):
+                declared = found[1].decode()
+            elif line.strip(blank) and not is_left_out:
+                break
+            self.lines_above += 1
+        if 0 < self.lines_above < (settings.skip_lines or 0):
+            raise JobFailed(
+                f"{self.path} ends after line {self.lines_above}, but {settings.skip_lines} lines "
+                "are to be skipped; check --csv-skip-lines, or csv_skip_lines of the job."
+            )
+        self.start = self.file.tell() - len(line)
+        return declared
+
+    def _read_sample(self) -> str:
+        """Return whole lines from `start` on, which reach beyond any comments there."""
+        self.file.seek(self.start)
+        while self.file.tell() - self.start < _COMMENT_BYTES_MAX:
+            position = self.file.tell()
+            if not read_line(self.path, self.file).startswith(b"#"):
+                break
+        self.file.seek(self.start)
+        data = self.file.read(position - self.start + SAMPLE_BYTES)
+        data = blank_comments(data + read_line(self.path, self.file), self.candidates[0])
+        return data.decode("utf-8", "replace")
+
+    def _skip_titles(self, dialect: Dialect, sample: str) -> tuple[Dialect, str]:
+        """Pass titles and comments if they certainly are such; return the dialect and the sample.
+
+        Raises JobFailed if they are not certain, and the first line cannot be the header.
+        """
+        table, rows = find_table(sample, self.candidates, dialect), sample_rows(sample, dialect)
+        first = repr(sample.partition("\n")[0].rstrip())[:100]
+        advice = setting_advice("skip_lines", self.lines_above + table.line if table else "N")
+        if table and table.is_certain:
+            above = sample.split("\n")[: table.line]
+            self.has_comments = any(line.startswith("#") for line in above)
+            if not all(map(is_comment, filter(str.strip, above))):
+                self.remark = (
+                    f"{first} was taken for a title, and line {self.lines_above + table.line + 1} "
+                    f"for the header; to confirm that, use {advice}"
+                )
+            self.file.seek(self.start)
+            self.start += sum(len(read_line(self.path, self.file)) for _ in above)
+            return table.dialect, self._read_sample()
+        if rows and filled_width(rows[0]) == 1:
+            is_padded = len(rows[0]) > 2 and any(all(row[1:3]) for row in rows if len(row) > 2)
+            if is_padded or (table and len(rows[0]) == 1 and _are_most_wider(rows)):
+                raise JobFailed(
+                    f"{self.path} begins with {first}, which is a title or a comment and not the "
+                    f"header of the rows below; leave out the lines above the header with {advice}."
+                )
+        if table:
+            self.remark = (
+                f"{first} was taken for the header; if it is a title or a comment, use {advice}, "
+                "and otherwise --csv-skip-lines 0"
+            )
+        return dialect, sample
+
+    def _read_header(self, dialect: Dialect) -> tuple[list[str], bytes]:
+        end = find_record_end(self.path, self.file, dialect, self.start, self.start + 1)
+        self.file.seek(self.start)
+        data = self.file.read(end - self.start)
+        text = data.decode("utf-8", "replace")
+        try:
+            return next(parse_rows(text, dialect), []), data
+        except csv.Error as error:
+            raise JobFailed(
+                f"{self.path}: the header cannot be read: {explain_row(error, text, dialect)}; "
+                "correct it, or leave out a title with --csv-skip-lines N."
+            ) from error
+
+    def _check_delimiter(self, name: str) -> None:
+        if self.settings.delimiter not in name and any(mark in name for mark in DELIMITERS):
+            self.remark = (
+                f"the header {name!r:.100} has no {self.settings.delimiter!r}, so it was read as "
+                "one column; check --csv-delimiter"
+            )
+
+
+def _are_most_wider(rows: list[list[str]]) -> bool:
+    filled = [row for row in rows[1:] if row]
+    return 2 * sum(len(row) > 1 for row in filled) > len(filled)
 
 
 def _column_names(header: list[str]) -> tuple[str, ...]:
     """Return distinct names: "column_3" for a third one that is empty, "a_2" for a second "a"."""
     names: dict[str, None] = {}
+    last_numbers: dict[str, int] = {}
     taken = set(header)
     for position, written in enumerate(header, 1):
         name = base = written or f"column_{position}"
-        number = 1
         while name in names or (name != written and name in taken):
-            number += 1
+            last_numbers[base] = number = last_numbers.get(base, 1) + 1
             name = f"{base}_{number}"
         names[name] = None
     return tuple(names)
-
-
-# --- boundaries of records -----------------------------------------------------------------------
-
-
-def find_record_end(path: str, file: IO[bytes], layout: Layout, start: int, offset: int) -> int:
-    """Return the end of the record with the byte before `offset`; a record begins at `start`."""
-    inside = _is_line_end_quoted(path, file, layout, start, offset)
-    while inside and (line := _read_line(path, file)):
-        inside = ends_in_quotes(line, layout, True)
-        if file.tell() - offset > RECORD_BYTES_MAX:
-            raise JobFailed(
-                f"{path}: the record around byte {offset} is longer than 64 MiB; "
-                "look for a quote before it that is not closed."
-            )
-    return file.tell()
-
-
-def _is_line_end_quoted(
-    path: str, file: IO[bytes], layout: Layout, start: int, offset: int
-) -> bool:
-    """Move to the end of the line with the byte before `offset`; return whether it is in quotes."""
-    if offset - start > _WINDOW_BYTES:
-        file.seek(offset - _WINDOW_BYTES)
-        lines = _read_to_line_end(path, file, _WINDOW_BYTES).partition(b"\n")[2]
-        inside = ends_in_quotes(lines, layout, False)
-        if inside == ends_in_quotes(lines, layout, True):
-            return inside
-    file.seek(start)
-    inside = False
-    while (left := offset - file.tell()) > 0:
-        if not (lines := _read_to_line_end(path, file, min(left, _CHUNK_BYTES))):
-            break
-        inside = ends_in_quotes(lines, layout, inside)
-    return inside
-
-
-def ends_in_quotes(lines: bytes, layout: Layout, begins_in_quotes: bool) -> bool:
-    """Return whether whole lines end inside a quoted field, as the `csv` module reads them.
-
-    An even number of adjacent quotes changes nothing. An odd number after a delimiter or newline
-    opens or closes a field. After any other byte, it closes a field or is plain text (`5" disk`),
-    so what follows is outside of quotes in both cases, and the search backwards can stop.
-    """
-    toggled, end, delimiter = False, len(lines), ord(layout.delimiter)
-    if b'"' not in lines or lines.count(b'"') == 2 * lines.count(b'""'):
-        return begins_in_quotes
-    while (last := lines.rfind(b'"', 0, end)) >= 0:
-        end = last
-        while end and lines[end - 1] == _QUOTE:
-            end -= 1
-        if (last - end) % 2:
-            continue
-        while layout.spaces and end and lines[end - 1] == _SPACE:
-            end -= 1
-        if end and lines[end - 1] not in (delimiter, _NEWLINE):
-            return toggled
-        toggled = not toggled
-    return toggled != begins_in_quotes
-
-
-def _read_to_line_end(path: str, file: IO[bytes], size: int) -> bytes:
-    data = file.read(size)
-    return data if data.endswith(b"\n") else data + _read_line(path, file)
-
-
-def _read_line(path: str, file: IO[bytes]) -> bytes:
-    line = file.readline(RECORD_BYTES_MAX + 1)
-    if len(line) > RECORD_BYTES_MAX:
-        raise JobFailed(
-            f"{path}: the line around byte {file.tell() - len(line)} is longer than 64 MiB; "
-            "is this a CSV file?"
-        )
-    return line
-
-
-# --- rows ----------------------------------------------------------------------------------------
-
-
-def parse_rows(lines: IO[str] | list[str], layout: Layout) -> Iterator[list[str]]:
-    """Return the fields of each row. Raises csv.Error while it is iterated."""
-    return csv.reader(
-        lines, delimiter=layout.delimiter, skipinitialspace=layout.spaces, strict=True
-    )
-
-
-def explain_row(error: Exception, text: str) -> str:
-    """Return why a record is unreadable, with the number of its lines if it has several."""
-    reason = str(error)
-    if isinstance(error, csv.Error):
-        if "end of data" in reason:
-            reason = "a quote is not closed"
-        elif "expected after" in reason:
-            reason = 'text follows a closing quote (a quote inside quotes is written "")'
-        elif "new-line" in reason:
-            reason = "a field without quotes contains a carriage return"
-    lines = text.rstrip("\n").count("\n") + 1
-    return reason if lines == 1 else f"{reason}, and the record spans {lines} lines"
-
-
-@contextmanager
-def long_fields() -> Iterator[None]:
-    """Lift the limit of the `csv` module for one field, which holds for the whole process."""
-    before = csv.field_size_limit((1 << 31) - 1)
-    try:
-        yield
-    finally:
-        csv.field_size_limit(before)

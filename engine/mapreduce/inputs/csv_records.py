@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import csv
 from collections.abc import Iterator, Sequence
-from io import BytesIO, StringIO
+from io import BytesIO
 from itertools import islice
 from typing import Any, BinaryIO
 
@@ -17,32 +17,42 @@ from engine.mapreduce.inputs.blocks import (
     Document,
     Extracted,
     OnUnreadable,
+    Reading,
     RecordReader,
 )
-from engine.mapreduce.inputs.csv_layout import (
-    SAMPLE_BYTES,
-    Layout,
-    ends_in_quotes,
-    explain_row,
+from engine.mapreduce.inputs.csv_advice import explain_row, find_merged_rows
+from engine.mapreduce.inputs.csv_layout import SAMPLE_BYTES, Layout, layout_from, read_layout
+from engine.mapreduce.inputs.csv_settings import NO_QUOTE, CsvSettings, setting_advice
+from engine.mapreduce.inputs.csv_syntax import (
+    BETWEEN_RECORDS,
+    blank_comments,
     find_record_end,
+    first_record_end,
     long_fields,
     parse_rows,
-    read_layout,
+    record_too_long,
+    state_after,
 )
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
+from engine.mapreduce.inputs.input_warnings import CSV_COMMENT, CSV_FLAGS, CSV_HEADER, CSV_MERGED
 from engine.mapreduce.inputs.record_formats import RECORD_BYTES_MAX
 from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.messages import InputNote
 
 
 class CsvReader(RecordReader):
     """Reader of `records = "csv"`. The planner lets each range begin with a record."""
 
+    def __init__(self, reading: Reading) -> None:
+        super().__init__(reading)
+        self._settings = reading.csv or CsvSettings()
+
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int]:
         """Return ends of records."""
-        layout, ends = read_layout(path, file, self.reading.csv_delimiter), []
+        layout, ends = read_layout(path, file, self._settings), []
         end = layout.start
         while end + step < size:
-            if (end := find_record_end(path, file, layout, end, end + step)) < size:
+            if (end := find_record_end(path, file, layout.dialect, end, end + step)) < size:
                 ends.append(end)
         return [*ends, size]
 
@@ -50,7 +60,7 @@ class CsvReader(RecordReader):
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
     ) -> Iterator[Block]:
         """Yield the rows that begin in a range."""
-        layout = read_layout(document.path, file, self.reading.csv_delimiter)
+        layout = read_layout(document.path, file, self._settings)
         document, start = document._replace(layout=layout), max(start, layout.start)
         return self.cut(document, self.read_from(file, start, end), block_bytes, start, end, 0)
 
@@ -60,7 +70,7 @@ class CsvReader(RecordReader):
         while True:
             head = _Head(source.fill(size)[:size])
             try:
-                layout = read_layout(document.path, head, self.reading.csv_delimiter)
+                layout = read_layout(document.path, head, self._settings)
             except JobFailed:
                 if head.furthest < size or size > 2 * RECORD_BYTES_MAX:
                     raise
@@ -82,37 +92,26 @@ class CsvReader(RecordReader):
         return (is_whole and is_alone) or super().uses_returns(source)
 
     def record_end(self, document: Document, data: bytes, size: int) -> int:
-        """Return the first line end at or after `size` that is not inside quotes."""
-        layout, start, inside = Layout(*document.layout), 0, False
-        while end := data.find(b"\n", max(start, size - 1)) + 1:
-            if not (inside := ends_in_quotes(data[start:end], layout, inside)):
-                break
-            quote = data.find(b'"', end)  # the lines before it are inside as well
-            if quote < 0:
-                return 0
-            start = data.rfind(b"\n", 0, quote) + 1
-        return end
+        """Return the first line end at or after `size` that ends a record."""
+        return first_record_end(data, layout_from(document.layout).dialect, size)
 
     def too_long(self, offset: int) -> str:
         """Return the message for a row above the limit."""
-        return (
-            f"the record around byte {offset} is longer than 64 MiB; "
-            "look for a quote before it that is not closed."
-        )
+        return record_too_long(offset)
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return a dict for each row."""
         with long_fields():
             try:
-                return _parse_at_once(block)
+                records: list[Any] = _parse_at_once(block)
             except (csv.Error, _WrongWidth):
-                pass
-            records = []
-            for index, (_, record, reason) in enumerate(_parse_one_by_one(block)):
-                records.append(record)
-                if reason:
-                    on_unreadable(index, reason)
-            return records
+                records = []
+                for index, (_, record, reason) in enumerate(_parse_one_by_one(block)):
+                    records.append(record)
+                    if reason:
+                        on_unreadable(index, reason)
+        self._note_doubts(block, len(records))
+        return records
 
     def field_values(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return the values of a column."""
@@ -121,17 +120,53 @@ class CsvReader(RecordReader):
 
     def field_text(self, block: Block, separator: bytes) -> Extracted | None:
         """Return a column of a table without irregularities."""
-        layout, field = Layout(*block.document.layout), self.reading.field
-        is_regular = len(layout.names) == layout.required and not (layout.spaces or layout.verbatim)
+        layout, field = layout_from(block.document.layout), self.reading.field
+        delimiter, quote, escape, comment, spaces = layout.dialect
+        is_regular = len(layout.names) == layout.required and not (spaces or layout.verbatim)
+        unknown = [escape, comment, *([quote, '"'] if quote != '"' else [])]  # to the kernel
         if not is_regular or field not in layout.names:
             return None
-        column, mark = layout.names.index(field), layout.delimiter.encode()
+        if any(mark and mark.encode() in block.data for mark in unknown):
+            return None
+        column, mark = layout.names.index(field), delimiter.encode()
         written = layout.header[column].encode()
-        return csv_field(block.data, column, layout.required, mark, separator, written)
+        extracted = csv_field(block.data, column, layout.required, mark, separator, written)
+        if extracted is not None:
+            self._note_doubts(block, len(extracted[1]))
+        return extracted
+
+    def _note_doubts(self, block: Block, rows: int) -> None:
+        """Add notes on what may have been misread in a block that has so many rows."""
+        layout, note = layout_from(block.document.layout), self.reading.note
+        path, data = block.document.path, block.data
+        if self._settings.flags and not layout.verbatim:
+            note(InputNote(CSV_FLAGS, "", 1))
+        if block.offset == layout.start and layout.remark:
+            note(InputNote(CSV_HEADER, path, 1, detail=layout.remark))
+        if block.offset == layout.start and layout.malformed_header:
+            from engine.mapreduce.inputs.malformed_text import describe_malformed
+
+            header = block._replace(data=layout.malformed_header)
+            note(describe_malformed(header, self.reading.encoding))
+        if layout.has_comments and b"#" in data and (position := (b"\n" + data).find(b"\n#")) >= 0:
+            detail = (
+                f"the line at {self.place(block, position)} begins with # like the comments above "
+                f"the header, but was read as data; to leave it out, use "
+            )
+            note(InputNote(CSV_COMMENT, path, 1, detail=detail + setting_advice("comment", "#")))
+        if layout.may_lack_quoting and count_lines(data) + (data[-1:] != b"\n") > rows:
+            data = blank_comments(data, layout.dialect)
+            if (position := find_merged_rows(data, layout.dialect, len(layout.names))) >= 0:
+                detail = (
+                    f"the quote at {self.place(block, position)} has merged lines that look like "
+                    f"rows into one field; if quotes are plain text in this file, use "
+                    f"{setting_advice('quote', NO_QUOTE)}, and otherwise --csv-quote '\"'"
+                )
+                note(InputNote(CSV_MERGED, path, 1, detail=detail))
 
     def field_names(self, block: Block, position: int) -> Sequence[str]:
         """Return the names of the columns."""
-        return Layout(*block.document.layout).names
+        return layout_from(block.document.layout).names
 
     def position(self, block: Block, index: int) -> int:
         """Return where a row begins in its block."""
@@ -151,12 +186,13 @@ class _Head(BytesIO):
 
 
 def _parse_at_once(block: Block) -> list[dict[str, str]]:
-    layout = Layout(*block.document.layout)
+    layout = layout_from(block.document.layout)
     names, width = layout.names, layout.required
     # Rows that are no records have an empty first field or that of the header.
     unusual = {"", *layout.header[:1], *(f"\ufeff{name}" for name in layout.header[:1])}
     records = []
-    for row in parse_rows(StringIO(block.data.decode("utf-8", "replace"), newline="\n"), layout):
+    text = blank_comments(block.data, layout.dialect).decode("utf-8", "replace")
+    for row in parse_rows(text, layout.dialect):
         if len(row) == width and row[0] not in unusual:
             records.append(dict(zip(names, row)))  # noqa: B905  # a keyword costs 30 %
         elif (record := _make_record(row, layout)) is not None:
@@ -166,17 +202,22 @@ def _parse_at_once(block: Block) -> list[dict[str, str]]:
 
 def _parse_one_by_one(block: Block) -> Iterator[tuple[int, Any, str]]:
     """Yield (position, record, "") or (position, text, reason why it is unreadable)."""
-    layout, lines, position = Layout(*block.document.layout), BytesIO(block.data), 0
+    layout, position = layout_from(block.document.layout), 0
+    data = blank_comments(block.data, dialect := layout.dialect)
+    lines = BytesIO(data)
     while line := lines.readline():
-        inside = ends_in_quotes(line, layout, False)
-        while inside and (line := lines.readline()):
-            inside = ends_in_quotes(line, layout, True)
-        text = block.data[position : lines.tell()].decode("utf-8", "replace")
+        state = state_after(line, dialect, BETWEEN_RECORDS)
+        while state and (line := lines.readline()):
+            state = state_after(line, dialect, state)
+        text = data[position : lines.tell()].decode("utf-8", "replace")
         try:
-            if (record := _make_record(next(parse_rows([text], layout)), layout)) is not None:
+            if (record := _make_record(next(parse_rows(text, dialect)), layout)) is not None:
                 yield position, record, ""
         except (csv.Error, _WrongWidth) as error:
-            yield position, text.rstrip("\r\n"), explain_row(error, text)
+            reason = explain_row(error, text, dialect)
+            if layout.remark and isinstance(error, _WrongWidth):
+                reason += f"; {layout.remark}"
+            yield position, text.rstrip("\r\n"), reason
         position = lines.tell()
 
 
@@ -191,7 +232,7 @@ def _make_record(row: list[str], layout: Layout) -> dict[str, str] | None:
         return None
     if len(row) < required or any(row[len(names) :]):
         fields = "1 field" if len(row) == 1 else f"{len(row)} fields"
-        header = layout.delimiter.join(layout.header)
+        header = layout.dialect.delimiter.join(layout.header[:100])
         raise _WrongWidth(f"it has {fields}, but the header {header!r:.100} has {required}")
     pairs = enumerate(zip(names, row, strict=False))
     return {name: field for number, (name, field) in pairs if field or number < required}

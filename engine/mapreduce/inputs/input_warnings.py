@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable
 
 from engine.mapreduce.messages import InputNote
@@ -9,11 +10,15 @@ from engine.mapreduce.request import WARNINGS_MAX
 
 MALFORMED, JSON_LINES, NO_FIELD = "malformed", "json", "field"
 """Kinds of notes."""
+CSV_HEADER, CSV_COMMENT, CSV_MERGED = _DETAILED = "csv header", "csv comment", "csv merged"
+"""Kinds of notes whose `detail` is the text of the warning."""
+CSV_FLAGS, OWN_ATTRIBUTE = "csv flags", "own attribute"
+"""Kinds of notes about the job. The amount of the first counts the blocks that the flags met."""
 
 
 def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]:
     """Return the warnings for the notes of all runs, which are in the order of the input."""
-    by_kind: dict[str, dict[str, InputNote]] = {MALFORMED: {}, JSON_LINES: {}, NO_FIELD: {}}
+    by_kind: dict[str, dict[str, InputNote]] = defaultdict(dict)
     for note in notes:
         first = by_kind[note.kind].get(note.path)
         by_kind[note.kind][note.path] = add_notes(first, note)
@@ -38,6 +43,16 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
             f"records without text in the field {note.subject!r} were left out, first at "
             f"{note.detail} of {note.path}{more}; if that is unintended, check --field{fields}."
         )
+    for kind in filter(by_kind.get, _DETAILED):
+        (note,), others = _documents(by_kind[kind], 1)
+        more = f" (and {others:,} more file{'s' * (others > 1)})" if others else ""
+        warnings.append(f"{note.path}{more}: {note.detail}.")
+    if any(not note.amount for note in by_kind[CSV_FLAGS].values()):
+        warnings.append(
+            "the --csv-… flags had no effect, since no rows of CSV were read, except from outputs "
+            'of jobs; records = "auto" takes only .csv and .tsv files for CSV.'
+        )
+    warnings += [f"{note.detail}." for note in by_kind[OWN_ATTRIBUTE].values()]
     return warnings
 
 

@@ -32,6 +32,8 @@ class JsonReader(RecordReader):
                 if end < len(text):
                     raise json.JSONDecodeError("Extra data", text, end)
             except (ValueError, RecursionError) as error:
+                if not records and not block.offset:
+                    _check_not_document(block.document.path, text)
                 value, reason = line, str(error)
                 if isinstance(error, json.JSONDecodeError):
                     column = error.colno + line.index(text)
@@ -73,9 +75,16 @@ class JsonReader(RecordReader):
 
 def _check_not_array(block: Block) -> None:
     if not block.offset and re.match(rb"(\xef\xbb\xbf)?\s*\[\s*\{", block.data):
+        _check_not_document(block.document.path, "[")
+
+
+def _check_not_document(path: str, first_line: str) -> None:
+    """Raise UsageError if the first line, which is no JSON value, begins one of several lines."""
+    if first_line in ("[", "{") or re.fullmatch(r"\[\s*\{(.*,)?", first_line):
+        what, selector = ("array", ".[]") if first_line[0] == "[" else ("document", ".")
         raise UsageError(
-            f"{block.document.path} is a JSON array, not JSON lines; "
-            "write one object in each line, as `jq -c '.[]'` does."
+            f"{path} is a JSON {what}, not JSON lines; write one object in each line, as "
+            f"""`jq -c '{selector}'` does, or read it with records = "files" and json.loads."""
         )
 
 

@@ -8,6 +8,10 @@ from engine.errors import UsageError
 from engine.mapreduce.inputs.input_files import COMPRESSED_SUFFIXES, HEAD_BYTES
 from engine.mapreduce.job import Job
 from engine.record import Record
+from engine.static_typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from engine.mapreduce.inputs.csv_settings import CsvSettings
 
 RECORD_BYTES_MAX = 64 << 20
 """A longer line is an error, because several copies of it would have to fit into memory."""
@@ -62,7 +66,7 @@ def format_by_name(path: str) -> str:
     return _BY_SUFFIX.get(format_suffix(path), LINES)
 
 
-def format_by_text(head: bytes, field: str) -> str:
+def format_by_text(head: bytes, field: str, csv: CsvSettings | None = None) -> str:
     """Return the format with this field that the beginning of a file suggests, or that of lines."""
     import re
 
@@ -71,6 +75,8 @@ def format_by_text(head: bytes, field: str) -> str:
     text = head[:HEAD_BYTES].decode("utf-8", "replace").lstrip("\ufeff \t\r\n")
     if re.match(r"(\[\s*)?\{", text):
         return "jsonl"
+    if csv is not None and csv != type(csv)():  # the user expects CSV
+        return "csv"
     header = re.sub(r"^sep=.\s+", "", text).splitlines()[:1]
     return "csv" if field in re.split(r'[ "]*(?:^|[,;|\t]|$)[ "]*', "".join(header)) else LINES
 
@@ -91,10 +97,4 @@ def check_record_type(job: Job, app: str) -> None:
         raise UsageError(
             f'{app}: records = "fixed" needs record_bytes from 1 to {RECORD_BYTES_MAX}, '
             f"not {size!r}."
-        )
-    mark = job.csv_delimiter
-    if not isinstance(mark, str) or len(mark) > 1 or not mark.isascii() or mark in tuple('"\r\n'):
-        raise UsageError(
-            f"{app}: csv_delimiter must be one ASCII character other than a quote or a line end, "
-            f"not {mark!r}."
         )

@@ -88,6 +88,11 @@ def describe_cause(method: str, error: BaseException) -> str:
             "; this key has more values than fit into memory at once, and they are read from disk: "
             "use list(values)"
         )
+    if "surrogates not allowed" in text:
+        text = (
+            "a text has half of a surrogate pair, as JSON has for an emoji that was cut; "
+            'text.encode("utf-8", "replace").decode() replaces it'
+        )
     if _user_frames(error):
         return f"{type(error).__name__}: {text}" if text else type(error).__name__
     if f"{method}() " in text:  # wrong number of parameters

@@ -12,7 +12,8 @@ import sys
 from _thread import get_ident
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
-from engine.mapreduce.job import Job, Pipeline
+from engine.mapreduce.apps.text_job import TextJob, text_option
+from engine.mapreduce.job import TABLE_SETTINGS, Job, Pipeline
 from engine.static_typing import TYPE_CHECKING, Any, Callable, Mapping
 
 if TYPE_CHECKING:
@@ -24,11 +25,10 @@ STEP_MARK = "#"
 """Separates the name of a pipeline from the number of one of its steps."""
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
-_INPUT_ATTRIBUTES = (
-    *("records", "record_bytes", "csv_delimiter"),
-    *("parquet_columns", "partition_columns"),
-)
+_INPUT_ATTRIBUTES = ("records", "record_bytes", "csv_delimiter", *TABLE_SETTINGS)
 """Attributes of a pipeline that its first step inherits."""
+_CSV_OPTIONS = {name.replace("_", "-") for name in _INPUT_ATTRIBUTES if name.startswith("csv_")}
+"""Options that any job takes in place of these attributes, as the flags of the same names do."""
 
 _importing: list[tuple[int, str]] = []
 """Thread and name of each module that is being imported to find a job in it."""
@@ -61,6 +61,8 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
             f"{app}: shipped_files lists the files that workers need, and cannot be "
             f"{cls.shipped_files!r:.80}; rename an attribute of your own."
         )
+    flags = {name: text for name, text in options if name in _CSV_OPTIONS - cls.options.keys()}
+    options = tuple(option for option in options if option[0] not in flags)
     unknown = [name for name, _ in options if name not in cls.options]
     if unknown:
         known = ", ".join(sorted(cls.options)) or "none"
@@ -78,7 +80,24 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
         check_record_type(job, app)
     if job.native and not is_native(cls):
         vars(job)["native"] = ""
+    if _split_step(cls.__qualname__)[1] <= 1:  # later steps of a pipeline read pairs
+        _bind_csv_settings(job, flags, app)
     return job
+
+
+def _bind_csv_settings(job: Job, flags: dict[str, str], app: str) -> None:
+    """Check the settings of a job that may read CSV, and keep them for `reading_of`."""
+    if job.records in ("csv", "auto") or (job.records == "lines" and text_option(job, "field")):
+        from engine.mapreduce.inputs.csv_settings import csv_settings
+
+        vars(job)["_engine_csv"] = csv_settings(job, flags, app)
+    elif flags:
+        has_field = isinstance(job, TextJob) and job.records == "lines"
+        advice = "name a column with --field" if has_field else 'set records = "csv" in the job'
+        raise UsageError(
+            f"{app} reads no CSV, so --{next(iter(flags))} has no effect; "
+            f"leave it out, or {advice}."
+        )
 
 
 def _is_list_of_paths(value: Any) -> bool:

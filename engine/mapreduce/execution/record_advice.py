@@ -1,0 +1,56 @@
+"""Likely causes of an error in `map` that lie in the way in which its record was read."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from engine.mapreduce.inputs.blocks import Block
+from engine.mapreduce.inputs.file_types import looks_like_json_lines
+from engine.mapreduce.inputs.record_formats import LINES, format_advice, format_suffix
+
+_DOCUMENTS = 'read JSON documents with records = "files" and json.loads'
+
+
+def record_advice(block: Block, record: Any, error: BaseException) -> str:
+    """Return advice for an error that `map` has raised for a record of a block, or ""."""
+    document = block.document
+    if isinstance(error, KeyError) and isinstance(record, dict) and len(error.args) == 1:
+        return _missing_key(block, record, error.args[0])
+    if not isinstance(error, TypeError | AttributeError):
+        return ""
+    if document.format == "jsonl" and isinstance(record, list) and "list" in str(error):
+        return f"the record is a whole JSON array; {_DOCUMENTS}"
+    if document.format != LINES or not re.search(r"string indices|'str' object", str(error)):
+        return ""
+    if looks_like_json_lines(record.encode()):
+        return 'the record is a line of text; read JSON lines with records = "jsonl"'
+    if format_suffix(document.path) == ".json":
+        return f"the record is a line of text; {_DOCUMENTS}"
+    advice = format_advice(document.path, LINES)
+    return advice and f"the file is read as lines of text{advice}"
+
+
+def _missing_key(block: Block, record: dict[Any, Any], key: Any) -> str:
+    if not isinstance(key, str) or key in record:
+        return ""
+    for name in record:
+        if isinstance(name, str) and _letters(name) == _letters(key) != "":
+            return f"the record has {name!r:.80}"
+    if block.document.format != "csv":
+        return ""
+    from engine.mapreduce.inputs.csv_layout import layout_from
+
+    layout = layout_from(block.document.layout)
+    if layout.remark or key in layout.names:
+        return layout.remark
+    if layout.malformed_header:
+        return "the header is malformed text, so name its encoding with --encoding"
+    return (
+        "if the keys of the record are not the names of the columns, see --csv-skip-lines, "
+        "--csv-columns and --csv-delimiter"
+    )
+
+
+def _letters(name: str) -> str:
+    return re.sub(r"[\W_]", "", name.casefold())

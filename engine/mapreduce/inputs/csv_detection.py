@@ -1,0 +1,193 @@
+"""Detects from the first lines of a CSV file its delimiter, its quoting, and where its table is."""
+
+from __future__ import annotations
+
+import re
+from itertools import islice
+
+from engine.mapreduce.inputs.csv_syntax import Dialect, parse_rows
+from engine.record import Record
+
+DELIMITERS = "\t;,|"
+"""Delimiters that are detected. Among equally good ones the first wins, since a file of semicolons
+may have decimal commas."""
+COMMENT_MARKS = ("#", "//")
+"""Beginnings of the lines above a header that are taken for comments."""
+_SAMPLE_ROWS = 20
+_TITLE_LINES_MAX = 30
+_number = re.compile(r"[-+(]?[$€£]?\.?\d[\d.,:/ +TZe-]*[%)]?")
+"""Matches amounts, dates and times, which are rarely the names of columns."""
+
+
+def sample_rows(sample: str, dialect: Dialect) -> list[list[str]]:
+    """Return the first rows of a text, also if they are malformed."""
+    rows = parse_rows(sample, dialect, strict=False)
+    return list(islice(filter(None, rows) if dialect.comment else rows, _SAMPLE_ROWS))
+
+
+def choose_dialect(sample: str, candidates: list[Dialect], suffix: str, width: int = 0) -> Dialect:
+    """Return the candidate with which most rows have `width` fields, or as many as the first."""
+    if len(candidates) == 1:
+        return candidates[0]
+    by_delimiter = {dialect.delimiter: dialect for dialect in candidates}
+    usual = by_delimiter.get("\t" if suffix == ".tsv" else ",", candidates[0])
+    if usual.delimiter == "\t" and "\t" in sample.partition("\n")[0]:
+        return usual
+    scores = {}
+    for dialect in candidates:
+        widths = [len(row) for row in sample_rows(sample, dialect)]
+        wanted = width or (widths[0] if widths else 0)
+        if wanted > 1 and wanted in widths:
+            scores[dialect] = (widths.count(wanted), wanted)
+    return max(scores, key=scores.__getitem__, default=usual)
+
+
+# --- quoting -------------------------------------------------------------------------------------
+
+
+def shows_quoting(sample: str, delimiter: str) -> bool:
+    """Return whether a table was written with quoting: it has a quoted name, or a doubled quote."""
+    if '"' not in sample:
+        return False
+    mark = re.escape(delimiter)
+    doubled = rf'"(?<![^{mark}\n]")(?:[^"]*[^"\\{mark}\n])?""'
+    return bool(re.match(rf'"[^"\n]*"[{mark}\r\n]', sample) or re.search(doubled, sample))
+
+
+def lacks_quoting(sample: str) -> bool:
+    """Return whether a text of tabs is a table if quotes are plain text, and is malformed else."""
+    if '"' not in sample or '\\"' in sample:
+        return False
+    lines = [line for line in sample.split("\n") if line.strip("\r")]
+    if len({line.count("\t") for line in lines}) > 1:
+        return False
+    # The end of the sample may be inside of a field, so a quote that is not closed proves nothing.
+    fields = re.finditer(r'"(?<![^\t\n]")[^"]*(?:""[^"]*)*(?:"([^\t\r\n])?|\Z)', sample)
+    return any(field[1] for field in fields)
+
+
+# --- titles and comments -------------------------------------------------------------------------
+
+
+class LowerTable(Record):
+    """A table that begins below the first line of a text."""
+
+    line: int
+    """Number of the lines above it."""
+    dialect: Dialect
+    is_certain: bool
+    """The lines above it cannot reasonably be the header and the first rows."""
+
+
+def is_comment(line: str) -> bool:
+    """Return whether a line looks like a comment; a spreadsheet may have put it into quotes."""
+    return line.removeprefix('"').startswith(COMMENT_MARKS)
+
+
+def find_table(sample: str, candidates: list[Dialect], first: Dialect) -> LowerTable | None:
+    """Return the table below titles or comments; None if the first line seems to be the header.
+
+    `first` is the dialect that fits the first line best.
+    """
+    rows = _filled(sample_rows(sample, first))
+    if not rows:
+        return None
+    width = filled_width(rows[0])
+    has_header = (
+        width > 1 and _is_table(rows) and all(filled_width(row) <= width for row in rows[:2])
+    )
+    if has_header and not is_comment(sample):
+        return None
+    lines = sample.split("\n")
+    used = [number for number, line in enumerate(lines) if line.strip(' \r"' + DELIMITERS)]
+    others = [number for number in used if not is_comment(lines[number])][:_TITLE_LINES_MAX]
+    if others and others[0] and (table := _below_comments(lines, used, others[0], candidates)):
+        return table if table.is_certain or not has_header else None
+    for number in [] if has_header else others:
+        if number and (table := _below_titles(lines, others, number, candidates)):
+            return table
+    return None
+
+
+def _below_comments(
+    lines: list[str], used: list[int], number: int, candidates: list[Dialect]
+) -> LowerTable | None:
+    """Return the table whose header is line `number`, which follows comments, or the last one."""
+    text = "\n".join(lines[number:])
+    dialect = choose_dialect(text, candidates, "")
+    rows = _filled(sample_rows(text, dialect))
+    above = [one for one in used if one < number]
+    if not rows or not above or (len(rows) > 1 and not _is_table(rows)):
+        return None
+    if filled_width(rows[0]) == 1 and any(mark in text for mark in DELIMITERS):
+        return None  # a title may follow
+    is_wide = len(_cells(lines[above[-1]], dialect)) == len(rows[0])
+    if _has_typed_header(rows) and (not is_wide or not re.match(r"#\w|#[,;|\t]", lines[above[-1]])):
+        return LowerTable(number, dialect, True)
+    if is_wide and len(rows[0]) > 1 and len(above) > 1:  # such as #CHROM in the format VCF
+        return LowerTable(above[-1], dialect, not _are_names(rows[0]))
+    return LowerTable(number, dialect, not is_wide and _are_names(rows[0]))
+
+
+def _below_titles(
+    lines: list[str], others: list[int], number: int, candidates: list[Dialect]
+) -> LowerTable | None:
+    """Return the table whose header is line `number`, if the lines above it are narrower."""
+    if not (candidates := [one for one in candidates if one.delimiter in lines[number]]):
+        return None
+    text = "\n".join(lines[number:])
+    dialect = choose_dialect(text, candidates, "")
+    rows = _filled(sample_rows(text, dialect))
+    above = [_cells(lines[one], dialect) for one in others if one < number]
+    if not rows or not _is_table(rows) or _count(rows[0]) <= max([1, *map(_count, above)]):
+        return None
+    is_apart = not lines[number - 1].strip(' \r"' + DELIMITERS)
+    is_title = all(_count(cells) <= 1 for cells in above)
+    if not (is_apart or is_title or _are_names(rows[0])) and len(above[0]) == len(rows[0]):
+        return None  # a row with values in columns that have no name
+    if is_title:
+        is_certain = _has_typed_header(rows) or (is_apart and _are_names(rows[0]))
+    else:  # such as "Account;1234", unless these lines are a table too
+        is_certain = is_apart and _has_typed_header(rows) and not _has_typed_header(above)
+    return LowerTable(number, dialect, is_certain)
+
+
+def filled_width(row: list[str]) -> int:
+    """Return the number of fields without the blank ones at the end."""
+    return max((number for number, field in enumerate(row, 1) if field.strip()), default=0)
+
+
+def _filled(rows: list[list[str]]) -> list[list[str]]:
+    return [row for row in rows if any(row)]
+
+
+def _count(row: list[str]) -> int:
+    return sum(bool(field.strip()) for field in row)
+
+
+def _cells(line: str, dialect: Dialect) -> list[str]:
+    return next(parse_rows(line, dialect, strict=False), [])
+
+
+def _is_table(rows: list[list[str]]) -> bool:
+    """Return whether most rows after the first fit it as their header."""
+    least, most = filled_width(rows[0]), len(rows[0])
+    fitting = sum(len(row) >= least and not any(row[most:]) for row in rows[1:])
+    return 2 * fitting > len(rows) - 1
+
+
+def _are_names(row: list[str]) -> bool:
+    """Return whether a row has distinct texts, except that the first may be empty."""
+    names = [field.strip() for field in row[: filled_width(row)]]
+    return all(names[1:]) and len(set(names)) == len(names) and not any(map(_is_number, names))
+
+
+def _has_typed_header(rows: list[list[str]]) -> bool:
+    """Return whether the first row has names, and one of their columns has only numbers."""
+    body = [row for row in rows[1:] if len(row) == len(rows[0])]
+    columns = ([field for field in column if field.strip()] for column in zip(*body, strict=True))
+    return _are_names(rows[0]) and any(one and all(map(_is_number, one)) for one in columns)
+
+
+def _is_number(field: str) -> bool:
+    return bool(_number.fullmatch(field.strip()))
