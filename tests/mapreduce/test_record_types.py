@@ -176,5 +176,5 @@ def test_parquet_errors_name_the_file_and_the_remedy(monkeypatch):
     with pytest.raises(JobFailed, match=r"c.parquet: the Parquet file is damaged"):
         records(save("c.parquet", Path(path).read_bytes()[:-9]))
     monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
-    with pytest.raises(UsageError, match=r"engine\[parquet\]"):
+    with pytest.raises(UsageError, match=r"without pyarrow; install it with: .* 'pyarrow>="):
         records(path)

@@ -9,6 +9,7 @@ split, and decodes each group at most once. The data of a block is a batch in Ar
 from __future__ import annotations
 
 import os
+import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -16,8 +17,17 @@ from itertools import accumulate
 from typing import Any, BinaryIO
 
 from engine.errors import JobFailed, UsageError
+from engine.extras import install_advice
 from engine.kernels.fields import arrow_field
-from engine.mapreduce.inputs.blocks import Block, Document, Extracted, OnUnreadable, RecordReader
+from engine.mapreduce.inputs.blocks import (
+    Block,
+    Document,
+    Extracted,
+    OnUnreadable,
+    Reading,
+    RecordReader,
+)
+from engine.mapreduce.inputs.parquet_values import rows_of
 from engine.mapreduce.inputs.record_formats import PARQUET_MAGIC, format_advice
 
 _BATCH_ROWS, _FIELD_BATCH_ROWS = 1024, 8192
@@ -28,15 +38,24 @@ _BUFFER_BYTES = 64 << 10
 """Buffer for each column; without one, a column of a whole row group is read at once."""
 _VALUE_BYTES = 8
 """A value counts as this many bytes of a text, in addition to its data."""
+_ENCRYPTED_MAGIC = b"PARE"
+"""First and last bytes of a file whose footer is encrypted."""
+_DECRYPT = "decrypt it with the program that has its keys"
 
 
 class ParquetReader(RecordReader):
-    """Reader of `records = "parquet"`. With a field, it reads only that column."""
+    """Reader of `records = "parquet"`: of the field, the `parquet_columns`, or all columns."""
 
     counts_lines = False
     needs_file = True
-    _cursor: _Cursor | None = None
-    """The cursor of the last range, which may be inside a row group."""
+
+    def __init__(self, reading: Reading) -> None:
+        super().__init__(reading)
+        self.columns: dict[str, None] = {}
+        """With `parquet_columns`, the columns of all files that were opened, also nested ones."""
+        self._selected = [reading.field] if reading.field else list(reading.parquet_columns) or None
+        self._cursor: _Cursor | None = None
+        """The cursor of the last range, which may be inside a row group."""
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int]:
         """Return ranges of about `step` bytes of the file, and `split_bytes` of decoded data."""
@@ -44,13 +63,12 @@ class ParquetReader(RecordReader):
             return super().split_ends(path, file, size, step)
         with _explain_errors(path):
             table = _open(path, file)
-            metadata = table.metadata
-            if not metadata.num_rows:
+            if not any(group.num_rows for group in _row_groups(table)):
                 return [size]
             # The metadata has the size of values in their encoding, which stores equal ones once.
-            first = next(table.iter_batches(_SAMPLE_ROWS, use_threads=False))
-        row_bytes = first.nbytes / first.num_rows
-        return _cut_groups(metadata, row_bytes, size, step, self.reading.split_bytes)
+            first = next(table.iter_batches(_SAMPLE_ROWS, None, self._selected, use_threads=False))
+            sizes = _decoded_sizes(table, self._selected, first.nbytes / first.num_rows)
+            return _cut_groups(list(sizes), size, step, self.reading.split_bytes)
 
     def read_range(
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
@@ -59,15 +77,22 @@ class ParquetReader(RecordReader):
         cursor, self._cursor = self._cursor, None
         with _explain_errors(document.path):
             if cursor is None or cursor.document != document:
-                cursor = _Cursor(document, file, self.reading.field)
+                cursor = self._new_cursor(document, file)
             yield from self._read(cursor, start, end)
         self._cursor = cursor
 
     def read_file(self, document: Document, file: BinaryIO, block_bytes: int) -> Iterator[Block]:
         """Yield all rows of a document."""
         with _explain_errors(document.path):
-            cursor = _Cursor(document, file, self.reading.field)
+            cursor = self._new_cursor(document, file)
             yield from self._read(cursor, 0, cursor.size)
+
+    def _new_cursor(self, document: Document, file: BinaryIO) -> _Cursor:
+        batch_rows = _FIELD_BATCH_ROWS if self.reading.field else _BATCH_ROWS
+        cursor = _Cursor(document, file, self._selected, batch_rows)
+        if self.reading.parquet_columns:
+            self.columns |= dict.fromkeys(_column_paths(cursor.schema))
+        return cursor
 
     def _read(self, cursor: _Cursor, start: int, end: int) -> Iterator[Block]:
         import pyarrow
@@ -76,7 +101,7 @@ class ParquetReader(RecordReader):
         row, last = start * rows // size, end * rows // size
         if self.reading.field:
             row, last = cursor.group_boundary(row), cursor.group_boundary(last)
-        document = cursor.document._replace(layout=cursor.names)
+        document = cursor.document._replace(layout=tuple(cursor.schema.names))
         for batch in cursor.read(row, last):
             self.reading.beat()
             if not batch.num_rows:
@@ -89,10 +114,15 @@ class ParquetReader(RecordReader):
             row += batch.num_rows
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
-        """Return the rows as dicts."""
-        records: list[Any] = []
-        _append_rows(records, _batch_of(block), on_unreadable)
-        return records
+        """Return the rows as dicts, with None for the `parquet_columns` that their file lacks."""
+        batch = _batch_of(block)
+        records = _convert(batch, on_unreadable)
+        if not self._selected:
+            return records
+        names = dict.fromkeys(_top_column(name, block.document.layout) for name in self._selected)
+        if list(names) == batch.schema.names:
+            return records
+        return [names | record if isinstance(record, dict) else record for record in records]
 
     def field_values(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return the values of a column of text."""
@@ -142,15 +172,51 @@ class ParquetReader(RecordReader):
         return f"row {block.offset + position + 1}"
 
 
+def _row_groups(table: Any) -> list[Any]:
+    """Return the metadata of the row groups; some writers leave the rows of the file at 0."""
+    metadata = table.metadata
+    return list(map(metadata.row_group, range(metadata.num_row_groups)))
+
+
+def _column_paths(fields: Any, prefix: str = "") -> Iterator[str]:
+    """Yield the names of the columns, and `a.b` for the field `b` of a struct `a`."""
+    from pyarrow.types import is_struct
+
+    for field in fields:
+        yield prefix + field.name
+        if is_struct(field.type):
+            yield from _column_paths(field.type, f"{prefix}{field.name}.")
+
+
+def _top_column(path: str, names: Sequence[str]) -> str:
+    """Return the one of `names` that is or contains a column, or else the path itself."""
+    if path in names:
+        return path
+    return next((name for name in names if path.startswith(f"{name}.")), path)
+
+
+def _decoded_sizes(
+    table: Any, selected: list[str] | None, row_bytes: float
+) -> Iterator[tuple[int, float]]:
+    """Yield the rows of each row group, and an estimate of their memory."""
+    prefixes = tuple(f"{name}." for name in selected) if selected else ""
+    paths = (".".join(path) + "." for path in table.reader.column_paths)
+    numbers = [number for number, path in enumerate(paths) if path.startswith(prefixes)]
+    for group in _row_groups(table):
+        columns = list(map(group.column, numbers))
+        encoded = group.total_byte_size
+        if selected:
+            encoded = sum(column.total_uncompressed_size for column in columns)
+        values = sum(column.num_values for column in columns) or group.num_rows
+        yield group.num_rows, max(encoded, group.num_rows * row_bytes) + values * _VALUE_BYTES
+
+
 def _cut_groups(
-    metadata: Any, row_bytes: float, size: int, step: int, split_bytes: int
+    groups: list[tuple[int, float]], size: int, step: int, split_bytes: int
 ) -> list[int]:
-    rows = metadata.num_rows
+    rows = sum(count for count, _ in groups)
     cuts, row, filled = [], 0, 0.0
-    for group in map(metadata.row_group, range(metadata.num_row_groups)):
-        count = group.num_rows
-        values = sum(group.column(number).num_values for number in range(group.num_columns))
-        decoded = max(group.total_byte_size, count * row_bytes) + values * _VALUE_BYTES
+    for count, decoded in groups:
         share = max(decoded / split_bytes, count * size / rows / step)
         if filled + share > 1:
             pieces = min(int(share) + 1, count)
@@ -164,16 +230,18 @@ def _cut_groups(
 class _Cursor:
     """Position in an open Parquet file."""
 
-    def __init__(self, document: Document, file: BinaryIO, field: str) -> None:
+    def __init__(
+        self, document: Document, file: BinaryIO, columns: list[str] | None, batch_rows: int
+    ) -> None:
         self.document, self.size = document, file.seek(0, os.SEEK_END)
         self._file = _open(document.path, file, document.location)
-        self.rows: int = self._file.metadata.num_rows
-        groups = map(self._file.metadata.row_group, range(self._file.metadata.num_row_groups))
-        self._starts = list(accumulate((group.num_rows for group in groups), initial=0))
-        if self._starts[-1] < self.rows:
-            raise ValueError("its row groups have fewer rows than its metadata says")
-        self.names = tuple(self._file.schema_arrow.names)
-        self._columns = [field] if field else None
+        counts = [group.num_rows for group in _row_groups(self._file)]
+        if min(counts, default=0) < 0:
+            raise ValueError("a row group has a negative number of rows")
+        self._starts = list(accumulate(counts, initial=0))
+        self.rows: int = self._starts[-1]
+        self.schema = self._file.schema_arrow
+        self._columns, self._batch_rows = columns, batch_rows
         self._row = self._group_end = 0
         self._batches: Iterator[Any] = iter(())
         self._rest: Any = None
@@ -212,7 +280,7 @@ class _Cursor:
         group = self._file.metadata.row_group(number)
         self._row, self._group_end = self._starts[number : number + 2]
         fitting = max(1, _BATCH_BYTES * group.num_rows // max(1, group.total_byte_size))
-        rows = min(wanted, fitting, _FIELD_BATCH_ROWS if self._columns else _BATCH_ROWS)
+        rows = min(wanted, fitting, self._batch_rows)
         self._batches = self._file.iter_batches(rows, [number], self._columns, use_threads=False)
         self._rest = None
 
@@ -223,38 +291,18 @@ def _batch_of(block: Block) -> Any:
     return pyarrow.ipc.open_stream(block.data).read_next_batch()
 
 
-def _append_rows(records: list[Any], batch: Any, on_unreadable: OnUnreadable) -> None:
-    import pyarrow
-
-    schema = pyarrow.schema(map(_in_microseconds, batch.schema))
-    if schema != batch.schema:
-        batch = pyarrow.Table.from_batches([batch]).cast(schema, safe=False)
+def _convert(batch: Any, on_unreadable: OnUnreadable) -> list[Any]:
     try:
-        records += batch.to_pylist()
+        return rows_of(batch)
     except (ValueError, OverflowError):  # such as a date after the year 9999
-        for number in range(batch.num_rows):
-            try:
-                records += batch.slice(number, 1).to_pylist()
-            except (ValueError, OverflowError) as error:
-                on_unreadable(len(records), f"Python cannot represent one of its values ({error})")
-                records.append("")
-
-
-def _in_microseconds(field: Any) -> Any:
-    """Return a field with microseconds for nanoseconds, which only the types of pandas have."""
-    import pyarrow
-
-    kind, types = field.type, pyarrow.types
-    if types.is_struct(kind):
-        kind = pyarrow.struct(map(_in_microseconds, kind))
-    elif types.is_list(kind):
-        kind = pyarrow.list_(_in_microseconds(kind.value_field))
-    elif getattr(kind, "unit", "") == "ns":
-        if types.is_timestamp(kind):
-            kind = pyarrow.timestamp("us", kind.tz)
-        else:
-            kind = pyarrow.duration("us") if types.is_duration(kind) else pyarrow.time64("us")
-    return field.with_type(kind)
+        records: list[Any] = []
+    for number in range(batch.num_rows):
+        try:
+            records += rows_of(batch.slice(number, 1))
+        except (ValueError, OverflowError) as error:
+            on_unreadable(number, f"Python cannot represent one of its values ({error})")
+            records.append("")
+    return records
 
 
 def _open(path: str, file: BinaryIO, location: str = "") -> Any:
@@ -262,11 +310,14 @@ def _open(path: str, file: BinaryIO, location: str = "") -> Any:
     try:
         import pyarrow.parquet
     except ImportError as error:
-        raise UsageError(
-            f"{path} cannot be read as Parquet without engine[parquet]; install it."
-        ) from error
+        advice = install_advice("parquet")
+        raise UsageError(f"{path} cannot be read as Parquet without pyarrow; {advice}") from error
     file.seek(0)
-    if file.read(len(PARQUET_MAGIC)) != PARQUET_MAGIC:
+    if (magic := file.read(len(PARQUET_MAGIC))) == _ENCRYPTED_MAGIC:
+        file.seek(-len(magic), os.SEEK_END)
+        if file.read(len(magic)) == magic:
+            raise UsageError(f"{path} is an encrypted Parquet file; {_DECRYPT}.")
+    if magic != PARQUET_MAGIC:
         raise UsageError(
             f"{path} is not a Parquet file{format_advice(path, 'parquet')}; leave it out, or "
             'read files of several types with records = "auto".'
@@ -276,18 +327,25 @@ def _open(path: str, file: BinaryIO, location: str = "") -> Any:
         buffer_size=_BUFFER_BYTES,
         pre_buffer=False,
         page_checksum_verification=True,
+        coerce_int96_timestamp_unit="us",  # nanoseconds overflow outside the years 1677 to 2262
     )
 
 
 @contextmanager
 def _explain_errors(path: str) -> Iterator[None]:
-    """Convert the errors of pyarrow for damaged data to a `JobFailed` that names the file."""
+    """Convert the errors of pyarrow for damaged or encrypted data to ones that name the file."""
     try:
         yield
     except (ValueError, OSError, NotImplementedError, IndexError, StopIteration) as error:
         if isinstance(error, OSError) and error.errno is not None:
             raise
         reason = " ".join(str(error).split()).rstrip(".")
+        if re.search("(?i)(en|de)crypt", reason):  # pyarrow shows encrypted columns in no other way
+            raise UsageError(
+                f"{path} is an encrypted Parquet file with a plain footer; {_DECRYPT}, or name "
+                "only its plain columns in parquet_columns."
+            ) from error
         raise JobFailed(
-            f"{path}: the Parquet file is damaged or incomplete ({reason:.200}); copy it again."
+            f"{path}: the Parquet file is damaged or incomplete ({reason:.200}); copy it again, "
+            "or update pyarrow if other programs can read it."
         ) from error

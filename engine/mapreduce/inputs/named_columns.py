@@ -1,0 +1,91 @@
+"""Checks before a job starts that `parquet_columns` and `partition_columns` match its inputs.
+
+One input with a column is enough: the tables of a join differ, and so do old and new files of one
+table. Files are opened only until everything is found.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from itertools import chain
+from typing import Any
+
+from engine.errors import UsageError
+from engine.mapreduce.inputs.blocks import Reading
+from engine.mapreduce.inputs.documents import DocumentReader
+from engine.mapreduce.inputs.input_files import InputFile
+from engine.mapreduce.inputs.input_list import InputList
+from engine.mapreduce.inputs.partitions import partitions_of
+from engine.mapreduce.inputs.record_formats import AUTO, FORMATS
+from engine.mapreduce.inputs.task_input import BLOCK_BYTES, read_whole
+
+_LISTED_CHARACTERS = 1000
+
+
+def check_named_columns(app: str, inputs: InputList, documents: DocumentReader) -> None:
+    """Raise UsageError if a setting matches nothing, and the errors of an input that is read."""
+    reading = documents.reading
+    _check_settings(app, reading)
+    if reading.field:  # which decides alone what is read
+        return
+    documents = DocumentReader(reading, documents.several)
+    parquet: Any = documents.reader("parquet")
+    partitions: dict[str, Any] = {}
+    missing = list(reading.parquet_columns)
+    for path in chain((entry.path for entry in inputs), _open_all(inputs, documents)):
+        partitions |= partitions_of(path)
+        missing = [one for one in missing if one not in partitions and one not in parquet.columns]
+        if not missing and (partitions or not reading.partition_columns):
+            return
+    if not missing:
+        raise UsageError(
+            f"{app}: partition_columns is set, but no input is below a folder with a name like "
+            "day=1; check the inputs, or remove the setting."
+        )
+    if not parquet.columns:
+        raise UsageError(
+            f"{app}: parquet_columns is set, but no input is read as Parquet; "
+            'set records = "parquet", or remove the setting.'
+        )
+    raise UsageError(
+        f"{app}: parquet_columns names {_listed(missing)}, which no input has; "
+        f"choose from {_listed(parquet.columns | partitions)}."
+    )
+
+
+def _check_settings(app: str, reading: Reading) -> None:
+    names: Any = reading.parquet_columns
+    if not isinstance(names, list | tuple) or not all(type(one) is str and one for one in names):
+        raise UsageError(
+            f'{app}: parquet_columns must be a list of names, such as ["id", "address.city"], '
+            f"not {names!r:.80}."
+        )
+    if not isinstance(reading.partition_columns, bool):
+        given = f"{reading.partition_columns!r:.80}"
+        raise UsageError(f"{app}: partition_columns must be True or False, not {given}.")
+    has_fields = reading.records == AUTO or FORMATS[reading.records].has_fields
+    if reading.partition_columns and not has_fields:
+        raise UsageError(
+            f'{app}: partition_columns needs records = "parquet", "csv", "jsonl" or "auto", not '
+            f'"{reading.records}"; other jobs find the folders in self.input_path.'
+        )
+
+
+def _open_all(inputs: InputList, documents: DocumentReader) -> Iterator[str]:
+    """Open each file and member of an archive, and yield its path."""
+    # The last file is likely to belong to the other table of a join.
+    last: list[InputFile] = inputs.between(len(inputs) - 1, len(inputs)) if len(inputs) > 2 else []
+    for entry in chain(last, inputs):
+        blocks: Any = read_whole(documents, entry, "", BLOCK_BYTES)
+        with closing(blocks):
+            for block in blocks:
+                if block.document.path == entry.path:
+                    break
+                yield block.document.path
+        yield entry.path
+
+
+def _listed(names: Iterable[str]) -> str:
+    text = ", ".join(map(repr, names))
+    return text[:_LISTED_CHARACTERS] + "…" * (len(text) > _LISTED_CHARACTERS)

@@ -1,0 +1,66 @@
+"""Partition columns: folders named like `day=1`, as Hive, Spark and pyarrow write them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from engine.mapreduce.inputs.blocks import Block, Extracted, OnUnreadable, RecordReader
+from engine.mapreduce.job import path_to_text
+
+NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
+
+
+def partitions_of(path: str) -> dict[str, str | None]:
+    """Return the columns in the folders of a path. Of two with one name, the inner one counts."""
+    if "=" not in path:
+        return {}
+    from urllib.parse import unquote
+
+    folders = (folder.partition("=") for folder in path_to_text(path).split("/")[:-1])
+    return {
+        unquote(name): None if value == NULL_PARTITION else unquote(value)
+        for name, sign, value in folders
+        if name and sign
+    }
+
+
+class PartitionedReader:
+    """A `RecordReader` that adds partition columns to the records of another one.
+
+    A value in the file has precedence, since it has its type.
+    """
+
+    def __init__(self, reader: RecordReader) -> None:
+        self._reader = reader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._reader, name)
+
+    def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
+        """Return the records; those that are dicts get the columns that the job has asked for."""
+        records, reading = self._reader.records(block, on_unreadable), self._reader.reading
+        named = reading.parquet_columns if block.document.format == "parquet" else ()
+        for name, value in partitions_of(block.document.path).items():
+            if reading.partition_columns or name in named:
+                for record in records:
+                    if isinstance(record, dict) and record.get(name) is None:
+                        record[name] = value
+        return records
+
+    def field_values(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
+        """Return the values of the field, which may be a partition column."""
+        values, default = self._reader.field_values(block, on_unreadable), self._field(block)
+        return values if default is None else [default if one is None else one for one in values]
+
+    def field_text(self, block: Block, separator: bytes) -> Extracted | None:
+        """Return the field as a kernel extracts it, or None if it is a partition column."""
+        return self._reader.field_text(block, separator) if self._field(block) is None else None
+
+    def field_names(self, block: Block, position: int) -> Sequence[str]:
+        """Return the names of the fields of a record, and of the partition columns."""
+        own = self._reader.field_names(block, position)
+        return list(dict.fromkeys([*own, *partitions_of(block.document.path)]))
+
+    def _field(self, block: Block) -> str | None:
+        return partitions_of(block.document.path).get(self._reader.reading.field)
