@@ -163,6 +163,10 @@ def make_plan(
         inputs = spool_streams(inputs, job, folder, planned=bool(records), resume=request.resume)
     documents = DocumentReader(reading_of(job, extra["encoding"]), len(inputs) > 1)
     extra |= {"inputs": _inputs_checksum(inputs), "workers": journaled.get("workers", str(workers))}
+    if documents.reading.parquet_columns or documents.reading.partition_columns:
+        from engine.mapreduce.inputs.named_columns import check_named_columns
+
+        check_named_columns(type(job).__name__, inputs, documents)
     if is_join(type(job)):
         extra["sides"] = _plan_sides(job, request, inputs, documents)
     names = _display_names(job, inputs, journaled or dict(kept), bool(records or kept))
