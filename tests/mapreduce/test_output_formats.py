@@ -185,9 +185,9 @@ def test_unknown_names_are_refused_before_the_job_runs(job, form, fields, text, 
 def test_missing_extras_are_named(monkeypatch):
     for module in ("pyarrow", COMPRESSIONS["zstd"][1]):
         monkeypatch.setitem(sys.modules, module, None)
-    with pytest.raises(UsageError, match="Parquet needs pyarrow; install it with: .*pyarrow>="):
+    with pytest.raises(UsageError, match=r"Parquet needs pyarrow; install it with: .*pyarrow>="):
         OutputFormat("parquet").check(WordCount)
-    with pytest.raises(UsageError, match="--compress zstd needs .*zstd; "):
+    with pytest.raises(UsageError, match=r"--compress zstd needs .*zstd; "):
         OutputFormat("text", "zstd").check(WordCount)
 
 
