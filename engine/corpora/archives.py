@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import io
 
+from engine.bounded_input import over_limit
+
 SUFFIXES = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".txz", ".tar.bz2", ".zip")
 MEMBERS_MAX = 4096
 MEMBER_BYTES_MAX = 32 << 20
@@ -59,8 +61,14 @@ class _Bounds:
         self.total += size
         if path.startswith("/") or "\\" in path or ".." in path.split("/"):
             raise UnsafeArchive(f"{path!r} would lie outside its folder")
-        if size > MEMBER_BYTES_MAX or self.total > TOTAL_BYTES_MAX or self.members > MEMBERS_MAX:
-            raise UnsafeArchive(f"it is too large at {path!r}")
+        for name, found, limit, unit in (
+            (repr(path), size, MEMBER_BYTES_MAX, "bytes"),
+            ("it", self.total, TOTAL_BYTES_MAX, "bytes"),
+            ("it", self.members, MEMBERS_MAX, "members"),
+        ):
+            if found > limit:
+                reason = over_limit(name, found, limit, unit)
+                raise UnsafeArchive(f"it is too large at {path!r}: {reason}")
 
 
 def _read_tar(data: bytes) -> list[tuple[str, bytes]]:

@@ -16,8 +16,10 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
+from engine.bounded_input import parse_json, read_limited
 from engine.errors import EngineError, UsageError
 
+MANIFEST_BYTES_MAX = 64 << 20
 MANIFEST = "_source.json"
 COUNTS = "_counts.tsv"
 BLOCK = 1 << 20
@@ -35,8 +37,8 @@ def read_manifest(folder: str) -> dict[str, Any] | None:
     """Return the folder's manifest, or None if it has no readable one."""
     try:
         with open(os.path.join(folder, MANIFEST), "rb") as file:
-            manifest = json.load(file)
-    except (OSError, ValueError):
+            manifest = parse_json(read_limited(file, MANIFEST_BYTES_MAX, file.name))
+    except (OSError, ValueError, UsageError):
         return None
     return manifest if isinstance(manifest, dict) else None
 

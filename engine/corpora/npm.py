@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 
+from engine.bounded_input import parse_json
 from engine.corpora import download, integrity
 from engine.corpora.catalogue import Edition
 from engine.corpora.download import SourceUnavailable
@@ -68,11 +69,9 @@ def _download(base: str, edition: Edition) -> tuple[bytes, str]:
 
 def _published(base: str, edition: Edition) -> tuple[str, str]:
     """Return the tarball's URL and integrity value, each "" if the registry publishes none."""
-    import json
-
     name, version = edition.package, edition.package_version
     try:
-        metadata = json.loads(download.get(f"{base}/{name}", limit=METADATA_BYTES_MAX))
+        metadata = parse_json(download.get(f"{base}/{name}", limit=METADATA_BYTES_MAX))
         dist = metadata["versions"][version]["dist"]
         url, value = str(dist["tarball"]), str(dist.get("integrity") or "")
         shasum = str(dist.get("shasum") or "")

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from engine.bounded_input import over_limit, read_limited
 from engine.corpora import archives, download, gutenberg, npm
 from engine.corpora.archives import UnsafeArchive
 from engine.corpora.catalogue import Catalogue, Digest, Edition, Text
@@ -114,8 +115,8 @@ def _read_archive(mirror: str) -> dict[str, bytes]:
     limit = archives.TOTAL_BYTES_MAX
     if "://" in mirror:
         return archives.read(download.get(mirror, limit=limit), mirror)
-    if os.path.getsize(mirror) > limit:
-        raise UnsafeArchive(f"it is larger than {limit >> 20} MiB (name it as the input of a job)")
+    if (size := os.path.getsize(mirror)) > limit:
+        raise UnsafeArchive(f"{over_limit('it', size, limit)} (name it as the input of a job)")
     with open(mirror, "rb") as file:
         return archives.read(file.read(limit), mirror)
 
@@ -163,10 +164,7 @@ def _read_if_present(folder: str, name: str) -> bytes | None:
 
 def _read_text(path: str) -> bytes:
     with open(path, "rb") as file:
-        data = file.read(TEXT_BYTES_MAX + 1)
-    if len(data) > TEXT_BYTES_MAX:
-        raise RefusedError(f"{path}: longer than a text can be ({TEXT_BYTES_MAX >> 20} MiB).")
-    return data
+        return read_limited(file, TEXT_BYTES_MAX, path, RefusedError, " for a text")
 
 
 def _verify_mirror(

@@ -150,7 +150,7 @@ def test_website_named_as_a_mirror_gets_pauses_and_its_robots_txt(website, pause
 def test_archive_over_the_limit_is_refused_by_its_size(tmp_path, site, monkeypatch):
     monkeypatch.setattr(archives, "TOTAL_BYTES_MAX", 1 << 20)
     (tmp_path / "all.tar.zip").write_bytes(bytes(2 << 20))
-    with pytest.raises(RefusedError, match="larger than 1 MiB"):
+    with pytest.raises(RefusedError, match="and the limit is 1,048,576"):
         fetch("texts", "all.tar.zip")
     site.pages["/all.tar.zip"] = {"Content-Length": 11 << 30}, b""
     with pytest.raises(ConnectionFailed, match="longer than 1,048,576 bytes"):
