@@ -24,7 +24,8 @@ from engine.mapreduce.inputs.input_files import (
     visible_names,
 )
 from engine.mapreduce.inputs.input_list import InputList
-from engine.mapreduce.outputs.output_committer import MANIFEST, STEPS, read_manifest
+from engine.mapreduce.outputs.output_committer import MANIFEST, OUTPUT_PREFIX, STEPS, read_manifest
+from engine.mapreduce.outputs.output_formats import SPREADSHEET
 from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.static_typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator
 
@@ -173,7 +174,10 @@ class _Finder:
                 outputs.setdefault(path, output)
         paths = sorted(outputs)
         self._warn_of_copies("", paths)
-        for path in order_outputs(paths, _read_manifests(paths)):
+        manifests = _read_manifests(paths)
+        for path, manifest in manifests.items():
+            self._warn_of_spreadsheet(os.path.dirname(path), manifest)
+        for path in order_outputs(paths, manifests):
             yield path, _stat(path), outputs[path]
 
     def _walk(
@@ -192,9 +196,11 @@ class _Finder:
         if not names and (".job" in found or STEPS in found):
             self._inputs.unfinished.append(folder)
         self._warn_of_copies(prefix, names)
-        may_be_output = MANIFEST in names or os.path.lexists(f"{prefix}_{MANIFEST}")
+        may_be_output = MANIFEST in names or f"/{OUTPUT_PREFIX}" in "/".join(["", *names])
         if may_be_output and (manifest := read_manifest(folder)) is not None:
-            output = output or (folder if above and MANIFEST in names else "")
+            is_marked = MANIFEST in names or "manifest" in manifest
+            output = output or (folder if above and is_marked else "")
+            self._warn_of_spreadsheet(folder, manifest)
             names = order_outputs(names, {MANIFEST: manifest})
         folders = []
         status_of: Callable[[str], _Status | None] = _stat
@@ -208,6 +214,13 @@ class _Finder:
                 yield path, status, output
         for path in folders:
             yield from self._walk(path, _stat(path), above | {here}, output)
+
+    def _warn_of_spreadsheet(self, folder: str, manifest: dict[str, Any]) -> None:
+        if manifest.get("output", {}).get("name") == SPREADSHEET:
+            self._inputs.warn(
+                f'{folder} was written with --spreadsheet, so text such as 007 was read as ="007"; '
+                "write it with --format csv for another job."
+            )
 
     def _warn_of_copies(self, prefix: str, names: list[str]) -> None:
         """Warn of compressed files that may be copies of others among the sorted names."""
