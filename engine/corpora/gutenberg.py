@@ -35,6 +35,9 @@ def plausibility_error(text: Text, data: bytes) -> str:
     for phrase in text.opening:
         if phrase.casefold() not in page:
             return f"does not mention {phrase!r} on its first page"
+    # A file on disk, or a response without a length, has no other sign of being cut off.
+    if START.search(data) and not END.search(data):
+        return "is cut off before its line '*** END OF THE PROJECT GUTENBERG EBOOK'"
     return ""
 
 
@@ -44,9 +47,6 @@ def ebook_error(text: Text, data: bytes) -> str:
         return error
     if b"[ebook #%d]" % text.ebook not in data[:8192].lower():
         return f"does not say that it is ebook {text.ebook}"
-    # A file on disk, or a response without a length, has no other sign of being cut off.
-    if START.search(data) and not END.search(data):
-        return "is cut off before its line '*** END OF THE PROJECT GUTENBERG EBOOK'"
     return ""
 
 

@@ -178,6 +178,14 @@ def test_body_shorter_than_its_length_is_refused(tmp_path, site, page, path):
     assert not (tmp_path / "texts").exists()
 
 
+@pytest.mark.parametrize("path", [THIRD_PATH, TEXTS[2].name])
+def test_cut_body_without_a_length_is_refused(site, path):
+    cut = {}, THIRD[: len(THIRD) * 6 // 10]
+    serve(site, (files() if path == THIRD_PATH else BOOKS) | {path: cut})
+    with pytest.raises(RefusedError, match="is cut off"):
+        fetch("texts", site.url, any_edition=True)
+
+
 @pytest.mark.parametrize(
     "page", [THIRD, ({}, THIRD), (CHUNKED, CHUNK + b"0\r\n\r\n")], ids=["length", "none", "chunks"]
 )
