@@ -78,7 +78,7 @@ def test_advice_for_iceberg_names_the_last_version():
 def test_table_in_an_archive_is_refused(kind, form):
     make("lake/t", *TABLES[kind][1:])
     archive = shutil.make_archive("lake", form, "lake")
-    with pytest.raises(UsageError, match=f"{archive}/t is an? {kind} table.* unpack it and export"):
+    with pytest.raises(UsageError, match=f'{archive}/t is an? {kind} table.* unpack it .*"./t'):
         records(archive, records="lines")
 
 
@@ -113,6 +113,14 @@ def test_partition_that_begins_with_an_underscore_is_not_hidden():
     make("in", "_day=1/a.txt", "_day=1/_SUCCESS", "_temporary/b.txt", ".day=1/c.txt")
     assert found("in") == found("in/*") == found("in/**/*.txt") == ["a.txt"]
     assert records(shutil.make_archive("in", "tar", "in")) == ["a.txt"]
+
+
+def test_unfinished_output_of_spark_is_named():
+    make("in", "part-0.txt", "_temporary/0/part-1.txt")
+    (warning,) = find_inputs(["in"]).warnings()
+    assert "/in has _temporary and no _SUCCESS" in warning
+    make("in", "_SUCCESS")
+    assert not find_inputs(["in"]).warnings()
 
 
 def test_unfinished_upload_is_refused():

@@ -64,15 +64,17 @@ class Table(Record):
     log: Collection[str] = ()
     """Names in that folder, if they are known."""
 
-    def describe(self) -> str:
-        """Return what the folder is, and how to export it."""
+    def describe(self, archive: str = "") -> str:
+        """Return what the folder is, and how to export it; `archive` may contain it."""
         form, name = _TABLES[self.marker], public_name(self.folder)
+        path = f".{self.folder.removeprefix(archive)}" if archive else name
         versions = filter(None, (re.fullmatch(_ICEBERG_VERSION, one) for one in self.log))
         last = max(versions, key=lambda found: int(found[1] or found[2]), default=None)
-        export = form.export.format(table=name, version=last[0] if last else "LAST.metadata.json")
+        export = form.export.format(table=path, version=last[0] if last else "LAST.metadata.json")
         return (
             f"{name} is {form.what}, whose files also hold deleted and replaced rows; "
-            f"export its current rows first, for example with {export}."
+            f"{'unpack it and ' if archive else ''}export its current rows first, "
+            f"for example with {export}."
         )
 
 
@@ -80,11 +82,14 @@ class FolderRules:
     """Checks the folders of a job's inputs, which are absolute paths or whole URLs.
 
     `list_folder` returns the names in a folder, hidden ones too, and none if it is missing or may
-    not be listed. It is used for metadata, also above an input that has Parquet files.
+    not be listed. It is used for metadata, also above an input that has Parquet files. `warn` gets
+    the warnings.
     """
 
-    def __init__(self, list_folder: Callable[[str], Collection[str]]) -> None:
-        self._list_folder = list_folder
+    def __init__(
+        self, list_folder: Callable[[str], Collection[str]], warn: Callable[[str], object] = len
+    ) -> None:
+        self._list_folder, self._warn = list_folder, warn
         self._listed: set[str] = set()
         """Folders whose names show no table."""
         self._probed: dict[str, Table | None] = {}
@@ -106,6 +111,11 @@ class FolderRules:
             table = self._find_above(folder, text)
         if table:
             raise UsageError(table.describe())
+        if "_temporary" in names and "_SUCCESS" not in names:
+            self._warn(
+                f"{public_name(folder)} has _temporary and no _SUCCESS, so the Spark or Hadoop job "
+                "that writes it may not have finished; check that it has all its files."
+            )
         return visible_names(names)
 
     def check_file(self, path: str, *, is_named: bool = False) -> Table | None:
@@ -162,8 +172,7 @@ def check_member(archive: str, member: str) -> None:
         if part == UPLOADING:
             raise _unfinished_upload(folder)
         if part in _TABLES and (is_hidden(part) or re.fullmatch(_TABLES[part].log_name, below)):
-            text = Table(folder, part).describe()
-            raise UsageError(text.replace("; export", "; unpack it and export"))
+            raise UsageError(Table(folder, part).describe(archive))
         if is_hidden(part):
             return
         folder += f"/{part}"

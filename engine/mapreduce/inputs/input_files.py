@@ -28,7 +28,7 @@ SYSTEM_FILES = ("desktop.ini", "thumbs.db")
 """Files that Windows adds to directories, in lower case."""
 UPLOADING = "_uploading.json"
 """File that exists while the output of a job is uploaded."""
-FOLDER_MARKS = ("_delta_log", ".hoodie", "metadata", ".parquet", "mr-out-", UPLOADING)
+FOLDER_MARKS = ("_delta_log", ".hoodie", "metadata", ".parquet", "mr-out-", "_temporary", UPLOADING)
 """Parts of all the names to which `folder_rules` applies, so that most jobs need not import it."""
 
 Identity = tuple[int, int, int]

@@ -164,7 +164,7 @@ class _Finder:
         if self._folder_rules is None:
             from engine.mapreduce.inputs.folder_rules import FolderRules
 
-            self._folder_rules = FolderRules(_names_in)
+            self._folder_rules = FolderRules(_names_in, self._inputs.warn)
         return self._folder_rules
 
     def _match(self, pattern: str) -> Iterator[_Found]:
