@@ -18,7 +18,7 @@ from engine.errors import JobFailed
 from engine.kernels.count_merge import DamagedBlock, merge_to_text
 from engine.kernels.words import WordTable
 from engine.mapreduce.apps.wordcount import WordCount
-from engine.mapreduce.inputs.file_types import is_plain_text, looks_like_json_lines
+from engine.mapreduce.inputs.file_types import is_plain_file, looks_like_json_lines
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, check_unchanged, is_local
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import check_outside_output
@@ -95,7 +95,7 @@ def _is_plain_file(entry: InputFile) -> bool:
     with open(entry.path, "rb", buffering=0) as file:
         head = file.read(HEAD_BYTES)
         tail = os.pread(file.fileno(), HEAD_BYTES, max(0, entry.size - HEAD_BYTES))
-    return is_plain_text(head) and b"\0" not in tail and not looks_like_json_lines(head)
+    return is_plain_file(entry.path, head) and b"\0" not in tail and not looks_like_json_lines(head)
 
 
 def _count(table: WordTable, inputs: InputList) -> bool:
