@@ -17,10 +17,11 @@ from typing import NamedTuple
 from uuid import UUID
 
 import pytest
+from mapreduce.output_jobs import Killed, contents, emitting, kill_at, run, written
 from support import import_or_skip
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
-from engine.mapreduce import Job, Pipeline, client
+from engine.mapreduce import Job, Pipeline
 from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.outputs import output_rows, parquet_output
 from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
@@ -71,42 +72,6 @@ def folder(tmp_path, monkeypatch):
 @pytest.fixture
 def parquet():
     return import_or_skip("pyarrow.parquet", "parquet")
-
-
-def run(job, form, out="out", **fields):
-    if form == "parquet":
-        import_or_skip("pyarrow", "parquet")
-    app, cls = (job, None) if isinstance(job, str) else (f"{__name__}:{job.__name__}", job)
-    fields = {"reducers": 3, "on": "inline", **fields}
-    return client.run(client.Request(app, ("in.txt",), out, job=cls, output_format=form, **fields))
-
-
-def emitting(pairs, columns=()):
-    """Return a job that yields pair N from the key N, which is in partition N if there is one."""
-
-    class Emit(Job):
-        output_columns = columns
-
-        def map(self, document, record):
-            for number in range(len(pairs)):
-                yield f"{number:06}", None
-
-        def partition(self, key, partitions):
-            return min(int(key), partitions - 1)
-
-        def reduce(self, key, values):
-            yield pairs[int(key)]
-
-    return Emit
-
-
-def written(pairs, form, columns=(), **fields):
-    run(emitting(pairs, columns), form, force=True, **fields)
-    return list(read_output("out"))
-
-
-def contents(folder):
-    return {path.name: path.read_bytes() for path in Path(folder).glob("mr-out-*")}
 
 
 def as_counts(records):
@@ -211,7 +176,7 @@ def test_failed_conversion_leaves_only_the_plain_file(form, monkeypatch):
     monkeypatch.setattr(output_rows, "COLUMNS_MAX", 2)
     job, encode = Job(), OutputFormat(form).row_function(Job())
     Path("part").write_bytes(encode("a", {"x": 1, "y": 2}) + b"\n")
-    with pytest.raises(JobFailed, match="more than 2 columns"):
+    with pytest.raises(JobFailed, match=r"at least 3 columns, .* the limit is 2;"):
         OutputFormat(form, "gzip").convert(job, "part")
     assert sorted(os.listdir()) == ["in.txt", "part"]
 
@@ -240,21 +205,6 @@ def test_top_refuses_values_that_are_not_integers():
 
 
 # --- replacing an output of another format -------------------------------------------------------
-
-
-class Killed(BaseException):
-    pass
-
-
-def kill_at(monkeypatch, point):
-    def crash_point(self, name):
-        if name == point:
-            self.output.interrupted = True  # keeps the files, as a kill does
-            raise Killed
-
-    monkeypatch.setattr(
-        "engine.mapreduce.environments.job_environment.JobEnvironment.crash_point", crash_point
-    )
 
 
 @pytest.mark.parametrize("point", ["synced", "renamed", "placed", "complete"])

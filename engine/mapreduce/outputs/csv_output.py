@@ -32,7 +32,7 @@ _may_have_formula = re.compile(rb',(?:=|-(?!\d+(?:\.\d+)?,)|"[\s,]*[-=]|\s+[-=])
 
 
 class CsvTable:
-    """Writes and reads plain CSV, with the functions that `parquet_output` has for Parquet."""
+    """Writer and reader of plain CSV."""
 
     _start = b""
     _cell = staticmethod(cell_text)
@@ -77,9 +77,7 @@ class CsvTable:
             check_column_count(len(names))
         return tuple(names) or DEFAULT_COLUMNS
 
-    def copy_table(
-        self, source: BinaryIO, target: BinaryIO, columns: Columns, compression: str
-    ) -> None:
+    def copy_table(self, source: BinaryIO, target: BinaryIO, columns: Columns) -> None:
         """Copy a CSV file with other columns; new ones are empty."""
         target.write(self._header(columns))
         for row in CsvTable.read_rows(self, source):

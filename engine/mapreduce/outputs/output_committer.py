@@ -52,6 +52,7 @@ SCRATCH_PREFIX = ".engine-mr-"
 """Begins with a dot, so that no job reads the directory as a part of its input."""
 STEPS = ".steps"
 """Directory with the outputs of the earlier steps of a pipeline, until the last one is complete."""
+MANIFEST_BYTES_MAX = 1 << 30
 _HEAD_BYTES = 4096
 """The format is the first entry of a manifest."""
 
@@ -509,11 +510,13 @@ def parse_manifest(file: BinaryIO) -> dict[str, Any] | None:
     head = file.read(_HEAD_BYTES)
     if FORMAT.encode() not in head:
         return None  # data of this name, perhaps gigabytes
-    import json
+    from engine.bounded_input import parse_json, read_limited
 
+    file.seek(0)
+    data = read_limited(file, MANIFEST_BYTES_MAX, getattr(file, "name", "The manifest"))
     try:
-        manifest = json.loads(head + file.read())
-    except (ValueError, RecursionError):
+        manifest = parse_json(data)
+    except ValueError:
         return None
     if isinstance(manifest, dict) and manifest.get("format") == FORMAT:
         return manifest

@@ -128,6 +128,8 @@ class OutputFormat(Record):
 
         A file that has to change is written to its path in `copies`. Returns the indexes of these.
         """
+        if self.name == "parquet":
+            return list(self.table().align(paths, copies, self.compression))
         if self.name not in _TABLES or len(paths) < 2:
             return []
         module, layouts = self.table(), []
@@ -144,7 +146,7 @@ class OutputFormat(Record):
                 open(copies[index], "wb") as new,
                 self.stream(new, "wb") as target,
             ):
-                module.copy_table(source, target, common, self.compression)
+                module.copy_table(source, target, common)
         return changed
 
     def is_surplus(self, path: str) -> bool:

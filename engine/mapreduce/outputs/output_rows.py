@@ -15,7 +15,7 @@ from math import isfinite
 from typing import Any, get_origin
 
 from engine.errors import JobFailed, UsageError
-from engine.kernels.shuffle_values import dataclass_layout, is_instance, is_numpy_scalar
+from engine.kernels.shuffle_values import ParquetMap, dataclass_layout, is_instance, is_numpy_scalar
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs import output_notes as notes
 from engine.mapreduce.outputs.pair_files import decode_pairs
@@ -181,7 +181,7 @@ def _fields_of(value: Any) -> Mapping[Any, Any] | None:
     if cls in _SCALAR_TYPES:
         return None
     if isinstance(value, dict):
-        return value
+        return None if isinstance(value, ParquetMap) else value  # the keys of a map are data
     if hasattr(cls, "__dataclass_fields__"):
         return {name: getattr(value, name) for name in dataclass_layout(cls)[1]}
     if isinstance(value, tuple) and hasattr(cls, "_fields"):
@@ -204,8 +204,8 @@ def check_column_count(count: int) -> None:
     """Raise JobFailed if the fields of the values make too many columns."""
     if count > COLUMNS_MAX:
         raise JobFailed(
-            f"The output would have more than {COLUMNS_MAX} columns, one for each key of a dict; "
-            f"{_AS_ONE_VALUE}."
+            f"The output would have at least {count:,} columns, one for each key of a dict, and "
+            f"the limit is {COLUMNS_MAX:,}; {_AS_ONE_VALUE}."
         )
 
 
@@ -249,7 +249,7 @@ def to_json(value: Any) -> Any:
     """Return a value in the types of JSON; the result is the same in every process."""
     if type(value) in _JSON_TYPES:
         return value
-    if (fields := _fields_of(value)) is not None:
+    if (fields := value if isinstance(value, dict) else _fields_of(value)) is not None:
         members = {cell_text(name): to_json(item) for name, item in fields.items()}
         if len(members) < len(fields):
             raise ValueError(f"two keys of {value!r:.80} are the same text; use keys of one type")
