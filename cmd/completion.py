@@ -157,11 +157,12 @@ def _values(action: Action) -> Candidates:
         from engine.mapreduce.apps import SUMMARIES
 
         return Candidates(SUMMARIES, files=True)
-    if action.dest in ("output_format", "compress"):  # the engine checks these, not the parser
+    if action.dest in ("output_format", "compress", "manifest"):  # the engine checks these
+        from engine.mapreduce.outputs.output_committer import BESIDE, HIDDEN
         from engine.mapreduce.outputs.output_formats import COMPRESSIONS, FORMATS
 
-        names = COMPRESSIONS if action.dest == "compress" else FORMATS
-        return Candidates(dict.fromkeys(filter(None, names), ""))
+        names = {"output_format": FORMATS, "compress": COMPRESSIONS, "manifest": (HIDDEN, BESIDE)}
+        return Candidates(dict.fromkeys(filter(None, names[action.dest]), ""))
     choices = [choice for choice in action.choices or () if "://" not in choice]  # a placeholder
     is_path = action.metavar in FILE_METAVARS or action.dest == "cluster"
     return Candidates(dict.fromkeys(choices, ""), is_path)

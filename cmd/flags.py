@@ -18,8 +18,9 @@ DESCRIBE = "\0describe"
 """The argument with which `command_tree` calls a verb; no command line can contain it."""
 
 
-class Described(Exception):
-    """The answer to `DESCRIBE`: a parser, or the verbs of a group with their summaries."""
+class Described(BaseException):
+    """The answer to `DESCRIBE`: a parser, or the verbs of a group with their summaries. Like the
+    `SystemExit` of `--help`, it is no error."""
 
     def __init__(self, subject: argparse.ArgumentParser | dict[str, str]) -> None:
         self.subject = subject
@@ -267,16 +268,9 @@ def ensure_token_file(listen: str, token: str | None) -> str | None:
 
 def standard_input() -> BinaryIO:
     """Return stdin, for an argument `-`. Raises UsageError if it is closed."""
-    from errno import EBADF
+    from engine.closed_streams import is_stdin_closed
 
-    try:
-        if sys.stdin is not None:
-            os.read(sys.stdin.fileno(), 0)  # `nohup` opens it for writing only
-    except OSError as error:
-        is_closed = error.errno == EBADF
-    else:
-        is_closed = sys.stdin is None
-    if is_closed:
+    if is_stdin_closed():
         raise UsageError("- is standard input, which is closed: redirect a file or a pipe to it.")
     return sys.stdin.buffer
 

@@ -191,6 +191,11 @@ def report_failure(error: BaseException, as_json: bool) -> int:
     """Print an error, as text or JSON, and return the exit code."""
     from engine.errors import EngineError, RefusedError
 
+    if isinstance(error, MemoryError):
+        error.__traceback__ = None  # it keeps the memory
+        from engine.runtime.limits import out_of_memory
+
+        error = EngineError(out_of_memory())
     if not isinstance(error, EngineError):
         problem = installation_problem(error)
         if problem is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from engine_cmd.flags import DESCRIBE, Described, UnknownVerb, help_arguments
+from engine_cmd.verdicts import run_check
 
 SIMULATIONS = {
     "mapreduce": "engine.testing.simulations.mapreduce.simulation",
@@ -42,5 +43,5 @@ def main(argv: list[str]) -> int:
     simulation = import_module(SIMULATIONS[name]).SIMULATION
     if rest == [DESCRIBE]:
         raise Described(simulation.parser())
-    code: int = simulation.main(rest)
+    code: int = run_check(simulation.main, rest)
     return code

@@ -6,6 +6,7 @@ also free: the next file that is opened gets it, and with it all that is written
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 
@@ -23,6 +24,17 @@ def replace_closed_streams() -> None:
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
             setattr(sys, name, open(_null_output(), "w", errors="replace", closefd=False))
+
+
+def is_stdin_closed() -> bool:
+    """Return whether stdin cannot be read: it is closed, or open for writing as by `nohup`."""
+    try:
+        os.read(sys.stdin.fileno(), 0)
+    except OSError as error:
+        return error.errno == errno.EBADF
+    except (AttributeError, ValueError):  # None, closed by the program, or an object of its own
+        return sys.stdin is None or getattr(sys.stdin, "closed", False)
+    return False
 
 
 def _null_output() -> int:

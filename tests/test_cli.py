@@ -387,3 +387,25 @@ def test_error_is_printed_in_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
     program.report_bug(ValueError("bug"), as_json=False)
     error, bug = filter(None, writes)
     assert (error, bug.endswith("the lines above.\n")) == ("engine: No.\n", True)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "code", "text"),
+    [
+        ("store", 3, "The folder store does not exist."),
+        ("ipc:///a", 2, "is not a folder"),
+        ("", 2, "--dir"),
+    ],
+)
+def test_down_takes_the_folder_from_the_environment(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Any,
+    cluster: str,
+    code: int,
+    text: str,
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ENGINE_CLUSTER", cluster)
+    assert program.main(["kv", "down"]) == code
+    assert text in capsys.readouterr().err

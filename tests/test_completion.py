@@ -37,6 +37,7 @@ from engine_cmd.main import VERBS, dispatch
         ("engine mr run wordcount a --on ", "inline local", False),
         ("engine mr run wordcount a --format=p", "parquet pairs", False),
         ("engine mr run wordcount a --compress z", "zstd", False),
+        ("engine mr run wordcount a --manifest ", "hidden beside", False),
         ("engine mr run wordcount a --is", "", False),
         ("engine verify --trace a ", "", True),
         ("engine sim locks --wi", "--with-bug", False),
