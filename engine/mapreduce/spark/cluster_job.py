@@ -64,6 +64,8 @@ class SparkJob:
         """Largest resident memory of any task, in bytes."""
         self._session, self._request, self._output = session, request, output
         self._archive = archive
+        self._is_revised = False
+        """The tasks run for the second time, since their rows disagreed about the columns."""
 
     def _count_cores(self) -> int:
         """Return the cores of the executors, after a first task has shown that they are usable."""
@@ -83,7 +85,9 @@ class SparkJob:
         if skipped > allowed:
             text = f"{skipped} bad records, more than the {allowed} that --skip-bad allows"
             return JobResult(False, text, "\n".join(samples))
-        if revise_layout(dict(state.totals()).get("notes", ()), self._output.parts_path):
+        notes = dict(state.totals()).get("notes", ())
+        if not self._is_revised and revise_layout(notes, self._output.parts_path):
+            self._is_revised = True
             return self.run(plan)
         self._publish(plan, state)
         self.peak_memory = max(report.peak_memory for report in reports)
