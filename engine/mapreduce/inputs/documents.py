@@ -51,9 +51,12 @@ class DocumentReader:
         """Return the reader of a format."""
         if name not in self._readers:
             module, _, cls = FORMATS[name].reader.partition(":")
-            self._readers[name] = getattr(import_module(f"{__package__}.{module}"), cls)(
-                self.reading
-            )
+            reader = getattr(import_module(f"{__package__}.{module}"), cls)(self.reading)
+            if FORMATS[name].has_fields:
+                from engine.mapreduce.inputs.partitions import PartitionedReader
+
+                reader = PartitionedReader(reader)
+            self._readers[name] = reader
         return self._readers[name]
 
     def format_of(self, name: str, head: bytes) -> str:
@@ -64,9 +67,9 @@ class DocumentReader:
         is_known = not self.reading.field or FORMATS[found].has_fields
         if is_known:
             return found
-        return (
-            "jsonl" if format_suffix(name) == ".json" else format_by_text(head, self.reading.field)
-        )
+        if format_suffix(name) == ".json":
+            return "jsonl"
+        return format_by_text(head, self.reading.field, self.reading.csv)
 
     # --- plain files ---
 
