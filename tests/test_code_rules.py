@@ -157,6 +157,8 @@ def not_storage(path: str) -> bool:
     return python_files("engine")(path) and not path.startswith("engine/storage/")
 
 
+BACKOFF = "engine/mapreduce/inputs/remote_requests.py"
+"""The module that pauses between requests to servers of others, which signal nothing."""
 NOT_PRODUCTION = ("engine/testing/", "engine/corpora/", "engine/verify/")
 
 
@@ -201,7 +203,12 @@ RULES = [
         optional_names,
         sample("engine/x.py", "import os\nos.memfd_create('x')\n"),
     ),
-    Rule("no sleep", is_production, sleeps, sample("engine/x.py", "import time\ntime.sleep(1)\n")),
+    Rule(
+        "no sleep",
+        lambda path: is_production(path) and path != BACKOFF,
+        sleeps,
+        sample("engine/x.py", "import time\ntime.sleep(1)\n"),
+    ),
     Rule(
         "kernels have no mutable globals",
         lambda path: path.endswith((".pyx", ".pxd", ".pxi")),

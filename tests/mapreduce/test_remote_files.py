@@ -73,7 +73,9 @@ class Handler(SimpleHTTPRequestHandler):
 
     def send_header(self, name, value):
         if name == "Content-Length" and self.part:
-            value = len(range(int(value))[self.part])
+            sent = range(int(value))[self.part]
+            super().send_header("Content-Range", f"bytes {sent[0]}-{sent[-1]}/{value}")
+            value = len(sent)
         if "live" not in self.path or name not in ("Last-Modified", "Content-Length"):
             super().send_header(name, value)
 
@@ -81,6 +83,7 @@ class Handler(SimpleHTTPRequestHandler):
         data, server = source.read()[self.part or slice(None)], self.server
         server.sizes.append(len(data))
         if "changing" in self.path:
+            Path(source.name).write_bytes(data.upper())
             os.utime(source.name, (1, 1))
         with suppress(ConnectionError):  # a reader may need only a part
             target.write(data[: len(data) // 2])
@@ -114,6 +117,9 @@ def publish(files: dict[str, bytes]) -> None:
     for name, data in files.items():
         Path("site", name).parent.mkdir(parents=True, exist_ok=True)
         Path("site", name).write_bytes(data)
+        os.utime(
+            Path("site", name), (1e9, 1e9)
+        )  # a time of this second might be the server's clock
 
 
 def collect(*arguments: str) -> list:
@@ -149,7 +155,7 @@ def test_names_have_no_credentials(url, name):
 
 def test_missing_extra_is_named(web, monkeypatch):
     monkeypatch.setitem(sys.modules, "fsspec", None)
-    with pytest.raises(UsageError, match=rf"^{web.url}/a cannot .* engine\[remote\]"):
+    with pytest.raises(UsageError, match=rf"^{web.url}/a cannot .* install it with: .*fsspec"):
         find_inputs([web.url.replace("//", f"//{LOGIN}@") + "/a"])
 
 
@@ -170,7 +176,7 @@ def test_files_folders_and_patterns_are_read_over_http(web):
     names = ("a.csv.gz", "d", "p/**/*.txt", "live.csv?page=1", "live.csv?page=2")
     assert collect(*(f"{web.url}/{name}" for name in names), "--workers", "2") == [
         ("a.csv.gz", {"x": "é"}),
-        ("b%20c.jsonl", 1),
+        ("b c.jsonl", 1),
         ("flaky", "whole"),
         ("a.txt", "one"),
         ("b.txt", "two"),
@@ -224,9 +230,10 @@ def test_large_and_many_files_are_read_over_connections_that_break(web):
 
 SEEKING_PROGRAM = """
 import sys
-from engine.mapreduce.inputs.remote_files import RemoteFile, find_remote
+from engine.mapreduce.inputs.remote_files import RemoteFile
+from engine.mapreduce.inputs.listing import find_inputs
 
-(entry,), data = find_remote(sys.argv[1]), open("site/ranges", "rb").read()
+(entry,), data = find_inputs(sys.argv[1:]), open("site/ranges", "rb").read()
 with RemoteFile(entry.source, entry.identity) as file:
     for page in range(1, 5):
         for start in range(page * 10_000, len(data), len(data) // 4):

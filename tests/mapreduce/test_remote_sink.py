@@ -121,7 +121,7 @@ def fail_request(patch, system, failing):
 @pytest.mark.parametrize(
     ("url", "text"),
     [
-        ("s3://bucket/out", r"install engine\[remote\]"),
+        ("s3://bucket/out", "install it with: .*s3fs"),
         ("s3://user:secret@bucket/out", "not in the URL"),
         ("s3://bucket/*", "name one folder"),
         ("http://127.0.0.1/out", "cannot be written"),

@@ -1,207 +1,68 @@
-"""Inputs at URLs, through fsspec: lists folders and patterns, and reads files.
+"""Downloads of inputs at URLs. Workers read a file while they download it.
 
-The planner lists the files, and workers read them while they download them. A file is identified by
-its size and version (ETag or time). Credentials in a URL reach the workers' fsspec and nothing
-else: names, messages and the journal have the URL without them.
+A file is identified by its size and version (ETag or time). In an object store, another version is
+another content. HTTP servers also give several versions to one content, so there the content is
+compared instead.
 """
 
 from __future__ import annotations
 
 import io
-import json
 import os
-import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from hashlib import blake2b
-from typing import Any, TypeVar
-from urllib.parse import unquote
+from contextlib import closing
+from functools import partial
+from tempfile import SpooledTemporaryFile
+from typing import IO, Any
+from urllib.parse import urlsplit
 
-from engine.errors import ConnectionFailed, EngineError, JobFailed, NotFoundError, UsageError
-from engine.mapreduce.inputs.input_files import (
-    HEAD_BYTES,
-    Identity,
-    InputFile,
-    is_hidden_match,
-    order_outputs,
-    public_name,
-    stream_input,
+from engine.errors import JobFailed
+from engine.mapreduce.inputs.block_checksums import BLOCK_BYTES, BlockChecksums
+from engine.mapreduce.inputs.http_replies import Reply, cut_short, http_info
+from engine.mapreduce.inputs.input_files import Identity, public_name
+from engine.mapreduce.inputs.remote_requests import (
+    RequestFailed,
+    identity_of,
+    open_system,
+    request_failed,
+    retry,
 )
-from engine.mapreduce.outputs.output_committer import FORMAT, MANIFEST
-from engine.storage.files import is_disk_full
+from engine.mapreduce.inputs.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.url_names import is_http, path_of_url, query_digest
 
-ATTEMPTS = 3
-"""Attempts of a request whose connection fails."""
-SILENCE_SECONDS = 60
-"""Timeout of an HTTP server that sends nothing; a download as a whole has none."""
-_VERSION_FIELDS = (
-    "ETag",
-    "etag",
-    "generation",
-    "Last-Modified",
-    "LastModified",
-    "mtime",
-    "created",
-)
-"""Entries of fsspec's file information that change with the content; the first one is used."""
-
-_HTTP_HEADERS = {"Accept-Encoding": "identity"}
-_PARTIAL_CONTENT = 206
 _FIRST_BYTES, _REQUEST_BYTES_MAX = 4 << 20, 16 << 20
 """Sizes of requests to an object store, for a file that is read from its beginning."""
 _SKIP_MAX = 1 << 20
 """Reading over this many bytes is cheaper than a new request."""
-
-Info = dict[str, Any]
-_Result = TypeVar("_Result")
-
-
-# --- listing -------------------------------------------------------------------------------------
-
-
-def find_remote(url: str, warn: Callable[[str], object] = len) -> list[InputFile]:
-    """Return the file at a URL, or the files of a folder or pattern, sorted by path."""
-    with _explain_errors(url):
-        system, path = _open_system(url)
-        is_http = _is_http(url)
-        # In HTTP, "?" begins the query, and brackets may be a part of the host.
-        wildcard = (
-            re.search(r"\*", path.partition("?")[0]) if is_http else re.search(r"[*?[]", path)
-        )
-        if wildcard and (is_http or not system.exists(path)):
-            root = path[: path.rfind("/", 0, wildcard.start()) + 1]
-            files = _match_pattern(system, root, path.removeprefix(root), is_http)
-            if not files:
-                raise NotFoundError(f"{public_name(url)}: no file matches this pattern.")
-        else:
-            info = system.info(path)
-            if not _is_folder(url, info):
-                return [_make_input(url, info)]
-            root = path.rstrip("/") + "/"
-            files = _match_pattern(system, root, "**", is_http)
-            if not files:
-                raise NotFoundError(f"{public_name(url)}: no files in it to read.")
-        # fsspec's paths lack the scheme, and the host of some protocols.
-        base = url.rstrip("/").removesuffix(path.rstrip("/"))
-        manifests = _read_manifests(system, files)
-        return [
-            _make_input(base + name, system.info(name) if is_http else files[name])
-            for name in order_outputs(sorted(files), manifests)
-        ]
-
-
-def _match_pattern(system: Any, root: str, pattern: str, is_http: bool) -> dict[str, Info]:
-    """Return the files below `root` that match, or are in a folder that does, by their paths."""
-    from fsspec.utils import glob_translate
-
-    matches = re.compile(glob_translate(pattern.rstrip("/"))).match
-    files = _list_candidates(system, root, pattern.rstrip("/").split("/"), is_http)
-
-    def is_wanted(relative: str) -> bool:
-        parts = relative.split("/")
-        found = any(matches("/".join(parts[:count])) for count in range(len(parts), 0, -1))
-        return found and not is_hidden_match(relative, pattern)
-
-    return {name: info for name, info in files.items() if is_wanted(name.removeprefix(root))}
-
-
-def _list_candidates(system: Any, folder: str, parts: list[str], is_http: bool) -> dict[str, Info]:
-    """Return the files below a folder, without subfolders in which `parts` cannot match."""
-    from fsspec.utils import glob_translate
-
-    is_whole = not parts or parts[0] == "**"
-    if is_whole and not is_http:  # one request lists all files of an object store
-        found = system.find(folder, detail=True)
-        return {name: info for name, info in found.items() if not name.endswith("/")}
-    files: dict[str, Info] = {}
-    for name, info in _list_folder(system, folder, is_http).items():
-        below = name.rstrip("/")
-        if info["type"] != "directory":
-            files[name] = info
-        elif is_whole or re.match(glob_translate(parts[0]), below.removeprefix(folder)):
-            files |= _list_candidates(system, f"{below}/", [] if is_whole else parts[1:], is_http)
-    return files
-
-
-def _list_folder(system: Any, folder: str, is_http: bool) -> dict[str, Info]:
-    """Return the entries of a folder, without itself and the other links of an index page."""
-    try:
-        entries = {info["name"]: info for info in system.ls(folder, detail=True)}
-    except FileNotFoundError:
-        return {}
-    other = re.compile(r"[?#]|(^|/)\.\.?(/|$)" if is_http else "^$")
-    return {
-        name: info
-        for name, info in entries.items()
-        if name.startswith(folder) and name != folder and not other.search(name[len(folder) :])
-    }
-
-
-def _is_folder(url: str, info: Info) -> bool:
-    if not _is_http(url):
-        return bool(info["type"] == "directory")
-    is_page = info.get("mimetype") == "text/html" and "?" not in url
-    return is_page and info.get("url", url).endswith("/")
-
-
-def _read_manifests(system: Any, files: dict[str, Info]) -> dict[str, dict[str, Any]]:
-    """Return the manifests of jobs among the files."""
-    manifests = {}
-    for name in files:
-        if os.path.basename(name) != MANIFEST:
-            continue
-        if FORMAT.encode() in system.cat_file(name, start=0, end=HEAD_BYTES)[:HEAD_BYTES]:
-            manifests[name] = json.loads(system.cat_file(name))
-    return manifests
-
-
-def _make_input(url: str, info: Info) -> InputFile:
-    name, identity = public_name(url), _identity(info)
-    return InputFile(name, identity, url) if identity else stream_input(name, url)
-
-
-def _identity(info: Info) -> Identity | None:
-    """Return the identity of a file, or None if the server gives no size or no version."""
-    version = next((info[field] for field in _VERSION_FIELDS if info.get(field)), None)
-    if version is None or info.get("size") is None:
-        return None
-    return info["size"], int.from_bytes(blake2b(str(version).encode(), digest_size=7).digest()), 0
-
-
-# --- reading -------------------------------------------------------------------------------------
+_COPY_MEMORY_BYTES = 1 << 20
 
 
 class RemoteFile(io.RawIOBase):
     """The file at a URL, read while it is downloaded. A broken connection continues where it was.
 
-    Raises JobFailed if the file no longer has its `identity`, and another EngineError if it cannot
-    be read.
+    `scratch` is the job's folder, if several tasks or readers use the file. Raises JobFailed if the
+    file has changed, and another EngineError if it cannot be read.
     """
 
     def __init__(self, url: str, identity: Identity, scratch: str | None = None) -> None:
-        self._url, self._identity, self._size = url, identity, identity[0]
-        self._file: Any = None
-        """The file of fsspec, except for HTTP."""
-        self._stream: Any = None
-        """Answer to the last request: the bytes from `_stream_position` to `_stream_end`."""
-        with _explain_errors(url):
-            self._system, self._path = _open_system(url)
-        self._position = self._sought = self._stream_position = self._stream_end = 0
-        self._was_broken = False
+        self._url, self._size = url, identity[0]
+        self._file = (
+            _HttpFile(url, identity, scratch) if is_http(url) else _StoredFile(url, identity)
+        )
+        self._position = self._sought = 0
+        self._blocks, self._blocks_start = b"", 0
+        """The last blocks that were read, and their position."""
+        self._stream_position = self._stream_end = 0
+        """The open request has these bytes left."""
 
     def check_unchanged(self) -> None:
-        """Raise JobFailed if the file has another size or version now."""
-        if _identity(_retry(self._url, lambda: self._system.info(self._path))) != self._identity:
-            raise JobFailed(
-                f"{public_name(self._url)}: changed while the job ran; "
-                "run the job again on files that do not change."
-            )
+        """Raise JobFailed if the file has changed, which may have been during its download."""
+        self._file.check_unchanged()
 
     def has_ranges(self) -> bool:
         """Return whether the server sends parts of the file, so that a seek is cheap."""
-        if not _is_http(self._url):
+        if not is_http(self._url) or self._size <= BLOCK_BYTES:
             return True
-        _retry(self._url, lambda: self._request(1, 2))
+        retry(self._url, partial(self._request, 1, 2))
         return self._stream_position == 1
 
     def readable(self) -> bool:
@@ -219,172 +80,246 @@ class RemoteFile(io.RawIOBase):
     def readinto(self, buffer: Any, /) -> int:
         if (wanted := min(len(buffer), self._size - self._position)) <= 0:
             return 0
-        data = _retry(self._url, lambda: self._read(wanted))
+        if not 0 <= self._position - self._blocks_start < len(self._blocks):
+            start, end = self._position // BLOCK_BYTES * BLOCK_BYTES, self._position + wanted
+            end = min(end + -end % BLOCK_BYTES, self._size)
+            blocks = retry(self._url, partial(self._read_blocks, start, end))
+            self._file.check_blocks(start, blocks)
+            self._blocks, self._blocks_start = blocks, start
+        at = self._position - self._blocks_start
+        data = memoryview(self._blocks)[at : at + wanted]
         buffer[: len(data)] = data
         self._position += len(data)
         return len(data)
 
-    def _read(self, wanted: int) -> bytes:
+    def _read_blocks(self, start: int, end: int) -> bytes:
+        """Return at least the first block of bytes [start, end)."""
         try:
-            reach = min(self._stream_end, self._stream_position + _SKIP_MAX)
-            if self._stream is None or not self._stream_position <= self._position < reach:
-                end = self._position + max(wanted, self._read_ahead())
-                self._request(self._position, min(end, self._size))
-            if self._was_broken:  # the rest of another version would look like damaged data
-                self.check_unchanged()
-                self._was_broken = False
-            while True:
-                skipped = min(self._position - self._stream_position, _SKIP_MAX)
-                if not (data := self._stream.read(skipped or wanted)):
-                    self.check_unchanged()
-                    raise OSError(f"the data ends after {self._stream_position} bytes")
-                self._stream_position += len(data)
-                if not skipped:
-                    return bytes(data)
+            data = self._read(start, end)
+            while len(data) < min(BLOCK_BYTES, end - start):
+                data += self._read(start + len(data), min(start + BLOCK_BYTES, end))
+            if start + len(data) < end and (rest := len(data) % BLOCK_BYTES):
+                return data[:-rest]  # the reply ends here
+            return data
         except BaseException:
-            self._was_broken = True
-            self._disconnect()
+            self._stream_end = 0
+            self._file.disconnect()
             raise
+
+    def _read(self, start: int, end: int) -> bytes:
+        reach = min(self._stream_end, self._stream_position + _SKIP_MAX)
+        if not self._stream_position <= start < reach:
+            ahead = start + self._read_ahead()
+            self._request(start, min(max(end, ahead + -ahead % BLOCK_BYTES), self._size))
+        while True:
+            skipped = min(start - self._stream_position, _SKIP_MAX)
+            if not (data := self._file.read(skipped or min(end - start, _SKIP_MAX))):
+                raise cut_short(self._url, self._stream_position)
+            self._stream_position += len(data)
+            if self._stream_position == self._size and self._file.read(1):
+                raise _changed(self._url)
+            if not skipped:
+                return data
 
     def _read_ahead(self) -> int:
         """Return the size of a request. It is small after a seek, as between columns of Parquet."""
         if self._sought:
             return min((self._position - self._sought) // 4, _REQUEST_BYTES_MAX)
-        if _is_http(self._url):
+        if is_http(self._url):
             return self._size
         return min(_FIRST_BYTES + self._position, _REQUEST_BYTES_MAX)
 
     def _request(self, start: int, end: int) -> None:
-        """Open a stream of bytes [start, end), or of all if the server has no ranges."""
-        self._disconnect()
-        system, path, whole = self._system, self._path, (0, self._size)
-        if _is_http(self._url):
-            part = {} if (start, end) == whole else {"Range": f"bytes={start}-{end - 1}"}
-            headers = _HTTP_HEADERS | part
-            self._stream = system.open(path, block_size=0, size=self._size, headers=headers)
-            if self._stream.r.status != _PARTIAL_CONTENT:
-                start, end = whole
-        else:
-            if self._file is None or self._was_broken:
-                self._file = system.open(path, cache_type="none")
-            self._file.seek(start)
-            self._stream = io.BytesIO(self._file.read(end - start))
-        self._stream_position, self._stream_end = start, end
-
-    def _disconnect(self) -> None:
-        stream, self._stream = self._stream, None
-        if stream is not None:
-            stream.close()
+        self._stream_end = 0
+        self._stream_position, self._stream_end = self._file.request(start, end)
 
     def close(self) -> None:
-        self._disconnect()
-        if self._file is not None:
-            self._file.close()
+        self._file.close()
         super().close()
 
 
-def download(url: str, target: str) -> str:
-    """Write the file at a URL to `target`; return a warning, or ""."""
-    with _explain_errors(url):
-        system, path = _open_system(url)
-    _retry(url, lambda: system.get_file(path, target))
-    return ""
+class _StoredFile:
+    """A file of fsspec, other than over HTTP."""
+
+    def __init__(self, url: str, identity: Identity) -> None:
+        self._url, self._identity = url, identity
+        self._file: Any = None
+        self._reply = io.BytesIO()
+
+    def request(self, start: int, end: int) -> tuple[int, int]:
+        """Prepare `read` for bytes [start, end), and return these numbers."""
+        if self._file is None:
+            system, path = open_system(self._url)
+            self._file = system.open(path, cache_type="none")
+            self._check(getattr(self._file, "details", None) or system.info(path))
+        self._file.seek(start)
+        self._reply = io.BytesIO(self._file.read(end - start))
+        return start, end
+
+    def read(self, size: int) -> bytes:
+        return self._reply.read(size)
+
+    def check_blocks(self, start: int, data: bytes) -> None:
+        """Do nothing, since the version shows a change."""
+
+    def check_unchanged(self) -> None:
+        system, path = open_system(self._url)
+        self._check(retry(self._url, partial(system.info, path)))
+
+    def _check(self, info: dict[str, Any]) -> None:
+        if identity_of(info) != self._identity:
+            raise _changed(self._url)
+
+    def disconnect(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
+
+    close = disconnect
 
 
-def _retry(url: str, request: Callable[[], _Result]) -> _Result:
-    """Return the result of a request to the file system of a URL."""
-    attempts_left = ATTEMPTS
-    while True:
-        try:
-            with _explain_errors(url):
-                return request()
-        except ConnectionFailed:
-            if not (attempts_left := attempts_left - 1):
+class _HttpFile:
+    """A file over HTTP.
+
+    Replies with the listed version are read as they arrive. After any other, the whole file is
+    downloaded in one reply, compared with all blocks that the job has read, and read from a copy.
+    So the job's result is always that of one content.
+    """
+
+    def __init__(self, url: str, identity: Identity, scratch: str | None) -> None:
+        self._url, self._identity, self._size = url, identity, identity[0]
+        self._scratch = scratch
+        name = f"{urlsplit(url).username} {path_of_url(url)} {query_digest(url)} {identity}"
+        self._checksums = BlockChecksums(name, scratch)
+        self._reply: Reply | None = None
+        self._copy: IO[bytes] | None = None
+        self._compared = identity
+        """Identity of the last reply that was compared as a whole."""
+
+    def request(self, start: int, end: int) -> tuple[int, int]:
+        """Prepare `read` for bytes [start, end); return the range that it has, which may differ."""
+        self.disconnect()
+        if self._copy is None:
+            reply = self._reply = self._request_part(start, end)
+            if reply and self._is_listed_version(reply):
+                last = self._size if reply.end is None else reply.end
+                if reply.start <= start < last:
+                    return reply.start, last
+            copy = SpooledTemporaryFile(_COPY_MEMORY_BYTES, dir=self._scratch)
+            try:
+                self._compare_whole(reply if reply and reply.is_whole else None, copy)
+            except BaseException:
+                copy.close()
                 raise
+            self._copy = copy
+        return self._copy.seek(start), self._size
+
+    def _request_part(self, start: int, end: int) -> Reply | None:
+        """Return the reply, or None if the server refuses the range."""
+        if (start, end) == (0, self._size):
+            return Reply(self._url)
+        try:
+            return Reply(self._url, part=(start, end))
+        except RequestFailed as error:
+            if error.pauses or error.status:
+                raise
+            return None
+
+    def _is_listed_version(self, reply: Reply) -> bool:
+        size = self._size if reply.info["size"] is None else reply.info["size"]
+        return not reply.encodings and identity_of(reply.info | {"size": size}) == self._identity
+
+    def _compare_whole(self, reply: Reply | None = None, copy: IO[bytes] | None = None) -> None:
+        """Read the whole file from a reply or a new one, and compare it with the job's blocks."""
+        if reply is None:
+            self.disconnect()
+        self._reply = None
+        with closing(reply or Reply(self._url)) as whole:
+            if whole.info["size"] not in (None, self._size):
+                raise _changed(self._url)
+            source = Source(b"", whole.pieces())
+            for start in range(0, self._size, PIECE_BYTES):
+                size = min(PIECE_BYTES, self._size - start)
+                if len(data := source.read(size)) < size:
+                    cut = cut_short(self._url, start + len(data))
+                    raise _changed(self._url) if whole.has_end else cut
+                self.check_blocks(start, data)
+                if copy is not None:
+                    copy.write(data)
+            if source.read(1):
+                raise _changed(self._url)
+        self._compared = identity_of(whole.info) or self._identity
+
+    def read(self, size: int) -> bytes:
+        source = self._reply or self._copy
+        assert source is not None
+        return source.read(size)
+
+    def check_blocks(self, start: int, data: bytes) -> None:
+        if not self._checksums.add(start, data):
+            raise _changed(self._url)
+
+    def check_unchanged(self) -> None:
+        if identity_of(http_info(self._url)) not in (self._identity, self._compared):
+            retry(self._url, self._compare_whole)
+
+    def disconnect(self) -> None:
+        reply, self._reply = self._reply, None
+        if reply is not None:
+            reply.close()
+
+    def close(self) -> None:
+        self.disconnect()
+        if self._copy is not None:
+            self._copy.close()
 
 
-# --- file systems and their errors ---------------------------------------------------------------
-
-
-def _is_http(url: str) -> bool:
-    return url.startswith(("http://", "https://"))
-
-
-def _open_system(url: str) -> tuple[Any, str]:
-    """Return the file system of a URL, and its path there. Raises UsageError."""
-    name, scheme = public_name(url), url.partition("://")[0]
-    if "::" in scheme or re.search(r"::\w+://", url):
-        raise UsageError(f"{scheme}://…: chained URLs cannot be read; give the URL of the file.")
-    if scheme in ("s3", "s3a") and name != url:
-        raise UsageError(
-            f"{name}: an S3 URL cannot contain credentials; "
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
-        )
-    try:
-        import fsspec
-
-        if scheme not in fsspec.available_protocols() and scheme not in fsspec.registry:
-            raise UsageError(f"{name}: unknown protocol {scheme}; common ones are https and s3.")
-        options = _http_options(url) if _is_http(url) else {}
-        system, path = fsspec.core.url_to_fs(url, use_listings_cache=False, **options)
-    except ImportError as error:
-        if error.name == "fsspec" or scheme in ("http", "https", "s3", "s3a"):
-            raise UsageError(f"{name} cannot be read without engine[remote]; install it.") from None
-        raise UsageError(f"{name} cannot be read without a further package: {error}.") from None
-    return system, path
-
-
-def _http_options(url: str) -> dict[str, Any]:
-    from importlib import import_module
-
-    timeout = import_module("aiohttp").ClientTimeout(
-        total=None, sock_connect=SILENCE_SECONDS, sock_read=SILENCE_SECONDS
+def _changed(url: str) -> JobFailed:
+    return JobFailed(
+        f"{public_name(url)}: changed while the job ran; "
+        "run the job again on files that do not change, or download this one first."
     )
-    return {
-        "client_kwargs": {"timeout": timeout, "trust_env": True},  # proxies and ~/.netrc
-        "headers": _HTTP_HEADERS,
-        "encoded": "%" in url.partition("?")[2],  # a signature covers the query as it is written
-        "simple_links": False,
-    }
 
 
-@contextmanager
-def _explain_errors(url: str) -> Iterator[None]:
-    """Convert the errors of fsspec and its drivers, which share no class, to one sentence."""
-    try:
-        yield
-    except EngineError:
-        raise
-    except Exception as error:
-        if isinstance(error, OSError) and is_disk_full(error):
-            raise
-        # Without the cause, since a traceback would show the credentials in its text.
-        raise _explain(url, error) from None
+def download(url: str, file: IO[bytes]) -> str:
+    """Write the file at a URL to an empty `file`; return a warning, or "".
+
+    Raises an EngineError, or OSError for a full disk.
+    """
+    if isinstance(file, str):
+        with open(file, "wb") as opened:
+            return download(url, opened)
+    return retry(url, partial(_download_once, url, file))
 
 
-def _explain(url: str, error: BaseException) -> EngineError:
-    name = public_name(url)
-    if _is_http(url) and isinstance(error, FileNotFoundError) and error.__cause__ is not None:
-        error = error.__cause__  # fsspec reports every failure as a missing file
-    status = getattr(error, "status", None)
-    if status in (404, 410) or isinstance(error, FileNotFoundError):
-        return NotFoundError(f"{name}: not found; check the URL.")
-    reason = f"HTTP status {status}" if status else _without_secrets(url, error)
-    if status in (401, 403) or isinstance(error, PermissionError):
-        return NotFoundError(f"{name}: access denied ({reason}); check the credentials.")
-    if "Credentials" in type(error).__name__:
-        return UsageError(
-            f"{name}: no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, "
-            "or FSSPEC_S3_ANON=true for a public bucket."
+def find_remote(url: str, warn: Any) -> Any:
+    """Return the files at a URL."""
+    from engine.mapreduce.inputs.remote_listing import RemoteFinder
+
+    return RemoteFinder(warn).find(url)
+
+
+def _download_once(url: str, file: IO[bytes]) -> str:
+    file.seek(0)
+    file.truncate()
+    if not is_http(url):
+        system, path = open_system(url)
+        with system.open(path) as remote:
+            while piece := remote.read(_FIRST_BYTES):
+                file.write(piece)
+        return ""
+    size = 0
+    with closing(Reply(url)) as reply:
+        for piece in reply.pieces():
+            file.write(piece)
+            size += len(piece)
+    if reply.has_end:
+        return ""
+    if (expected := http_info(url)["size"]) is None:
+        return (
+            f"{public_name(url)} was sent without a length, so a broken connection would look like "
+            f"its end; check that its {size:,} bytes are all."
         )
-    return ConnectionFailed(f"{name}: cannot be read ({reason}); check the URL and the server.")
-
-
-def _without_secrets(url: str, error: BaseException) -> str:
-    """Return the text of an error, or its type if the text may contain credentials of the URL."""
-    text = " ".join(str(error).split()).rstrip(".")
-    password = re.search(r"://[^/:]*:([^@]+)@", url)
-    shows_url = url != public_name(url) and ("://" in text or "?" in text or "@" in text)
-    if not text or shows_url or (password and unquote(password[1]) in unquote(text)):
-        return type(error).__name__
-    return text[:200]
+    if size < expected:
+        raise request_failed(url, f"the data ends after {size:,} of {expected:,} bytes")
+    return ""

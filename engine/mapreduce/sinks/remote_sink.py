@@ -14,7 +14,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError, UsageError
-from engine.mapreduce.inputs.input_files import public_name
+from engine.mapreduce.inputs.input_files import UPLOADING, public_name
+from engine.mapreduce.inputs.remote_requests import is_s3, open_system, s3_reply
 from engine.mapreduce.outputs.output_committer import (
     MANIFESTS,
     listed_outputs,
@@ -25,8 +26,6 @@ from engine.mapreduce.outputs.output_formats import format_of_manifest
 from engine.mapreduce.outputs.output_reader import read_records
 from engine.mapreduce.request import Request
 from engine.mapreduce.sinks.sink import SinkState
-
-UPLOADING = "_uploading.json"
 
 
 class RemoteSink:
@@ -47,21 +46,9 @@ class RemoteSink:
         scheme, where = self._url.partition("://")[0], f"--out {self.name}"
         if scheme in ("http", "https") or "::" in scheme:
             raise UsageError(f"{where}: this cannot be written; name a folder, such as s3://a/b.")
-        if scheme in ("s3", "s3a") and public_name(self._url) != self._url:
-            raise UsageError(f"{where}: give the credentials in AWS_ACCESS_KEY_ID, not in the URL.")
         if not self._url.partition("://")[2].strip("/") or any(c in self.name for c in "*?["):
             raise UsageError(f"{where}: name one folder, such as {scheme}://bucket/folder.")
-        try:
-            import fsspec
-
-            if scheme not in fsspec.available_protocols() and scheme not in fsspec.registry:
-                raise UsageError(f"{where}: unknown protocol; common ones are s3 and kv.")
-            system, path = fsspec.core.url_to_fs(self._url, use_listings_cache=False)
-        except ImportError as error:
-            is_extra = (error.name or "").startswith("fsspec") or scheme in ("s3", "s3a")
-            advice = "install engine[remote]" if is_extra else f"a package is missing ({error})"
-            raise UsageError(f"{where}: {advice}.") from None
-        return system, path
+        return open_system(self._url, "written")
 
     def prepare(self, request: Request) -> Request:
         """Return the request unchanged, since files of any format can be uploaded."""
@@ -88,12 +75,14 @@ class RemoteSink:
     def _list(self) -> set[str]:
         try:
             entries = self._system.ls(self._folder, detail=True)
-        except FileNotFoundError:
-            bucket = self._folder.partition("/")[0]
-            if self._url.startswith(("s3://", "s3a://")) and not self._system.exists(bucket):
+        except FileNotFoundError as error:
+            # A request for the bucket itself needs more rights than the upload.
+            if s3_reply(error).get("Error", {}).get("Code") == "NoSuchBucket":
+                bucket = self._folder.partition("/")[0]
                 raise NotFoundError(f"{self.name}: there is no bucket {bucket}.") from None
             return set()
-        if any(one["name"] == self._folder and one["type"] == "file" for one in entries):
+        own = [one for one in entries if one["name"] == self._folder and one["type"] == "file"]
+        if own and (own[0]["size"] or not is_s3(self._url)):  # an empty object marks a folder
             raise RefusedError(f"{self.name} exists and is not a folder; name another --out.")
         paths = {one["name"].rstrip("/") for one in entries} - {self._folder}
         return {path.rpartition("/")[2] for path in paths}
@@ -107,7 +96,7 @@ class RemoteSink:
         stale = sorted((old & self._names) - new)
         announcement = manifest | {"replaces": [{"name": name} for name in stale]}
         with self._explain_errors():
-            if not self._url.startswith(("s3://", "s3a://")):  # there it would create a bucket
+            if not is_s3(self._url):  # there it would create a bucket
                 system.makedirs(self._folder, exist_ok=True)
             system.pipe_file(self._path(UPLOADING), json.dumps(announcement).encode())
             for name in [*(self._manifests.keys() - {UPLOADING}), *stale]:

@@ -1,0 +1,104 @@
+"""Index pages of HTTP servers, which stand for folders."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from contextlib import closing, suppress
+from html.parser import HTMLParser
+from urllib.parse import urljoin, urlsplit
+
+from engine.bounded_input import over_limit
+from engine.errors import NotFoundError, UsageError
+from engine.mapreduce.inputs.http_replies import Reply
+from engine.mapreduce.inputs.input_files import public_name
+from engine.mapreduce.inputs.url_names import decode_names
+from engine.record import Record
+
+PAGE_BYTES_MAX = 256 << 20
+
+
+class IndexPage(Record):
+    """The links of a page that lead below its folder."""
+
+    url: str
+    """URL of the page after redirects."""
+    entries: list[str]
+    """Paths relative to the folder, as the links write them. Those of folders may end with "/"."""
+    doubt: str
+    """The reason why files may be missing, or ""."""
+
+
+class _Links(HTMLParser):
+    """Collects the targets of the links of a page."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.targets: list[str] = []
+        self.base = ""
+        self.has_next = False
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        found = dict(attrs)
+        target = (found.get("href") or "").strip()
+        if tag == "a":
+            self.targets.append(target)
+        elif tag == "base":
+            self.base = self.base or target
+        self.has_next |= "next" in (found.get("rel") or "").lower().split()
+
+
+def read_index(url: str) -> IndexPage:
+    """Return the page at the URL of a folder. Raises NotFoundError if that is no HTML page."""
+    links, size = _Links(), 0
+    with closing(Reply(url)) as reply:
+        if not reply.info["is_page"]:
+            raise NotFoundError(f"{public_name(url)} has no index page in HTML; name its files.")
+        make_decoder = codecs.getincrementaldecoder("utf-8")
+        with suppress(LookupError):
+            make_decoder = codecs.getincrementaldecoder(reply.info["charset"] or "utf-8")
+        decoder = make_decoder("surrogateescape")
+        for piece in reply.pieces():
+            if (size := size + len(piece)) > PAGE_BYTES_MAX:
+                problem = over_limit(f"The index page {public_name(url)}", None, PAGE_BYTES_MAX)
+                raise UsageError(f"{problem}; name its files or subfolders.")
+            links.feed(decoder.decode(piece))
+    links.close()
+    final = reply.info["url"]
+    base, folders = urljoin(final, links.base), [_segments(final), _segments(url)]
+    plain: dict[str, str] = {}
+    with_query: list[str] = []
+    for target in links.targets:
+        with suppress(ValueError):  # no valid URL
+            link = urljoin(base, target)
+            if not (path := _below(_segments(link), folders)):
+                links.has_next |= bool(re.search(r"[?&](page|marker|offset)=[^&0]", link))
+            elif urlsplit(link).query and not path.endswith("/"):
+                with_query.append(path)
+            else:
+                plain.setdefault(decode_names(path).rstrip("/"), path)
+    doubt = ""
+    if left_out := [path for path in with_query if decode_names(path) not in plain]:
+        doubt = f"links with a query were left out, such as {decode_names(left_out[0])}"
+    elif links.has_next:
+        doubt = "it has further pages, which were not read"
+    elif not plain and (reply.info["ETag"] or folders[0] != folders[1]):
+        doubt = "it has no links to files, and seems to be a page of its own"
+    return IndexPage(final, list(plain.values()), doubt)
+
+
+def _segments(url: str) -> list[str]:
+    """Return the server and the path of a URL. Links behind a proxy may have the other scheme."""
+    parts = urlsplit(url)
+    server = re.sub(":(80|443)$", "", parts.netloc.rpartition("@")[2].lower())
+    return [server, *(parts.path or "/").split("/")[1:]]
+
+
+def _below(link: list[str], folders: list[list[str]]) -> str:
+    """Return the path of a link relative to the first of the folders that contains it, or ""."""
+    names = list(map(decode_names, link))
+    for *folder, _ in folders:
+        rest = names[len(folder) :]
+        if names[: len(folder)] == list(map(decode_names, folder)) and not {".", ".."} & set(rest):
+            return "/".join(link[len(folder) :]).lstrip("/")
+    return ""

@@ -1,0 +1,307 @@
+"""Finds the files of INPUTs that are URLs: single files, folders and patterns."""
+
+from __future__ import annotations
+
+import glob
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from functools import partial
+from io import BytesIO
+from typing import Any
+
+from engine.errors import EngineError, NotFoundError, UsageError
+from engine.mapreduce.inputs.folder_rules import FolderRules
+from engine.mapreduce.inputs.http_index import read_index
+from engine.mapreduce.inputs.http_replies import Reply, http_info
+from engine.mapreduce.inputs.input_files import (
+    HEAD_BYTES,
+    InputFile,
+    is_hidden_match,
+    order_outputs,
+    public_name,
+    stream_input,
+)
+from engine.mapreduce.inputs.remote_requests import (
+    Info,
+    explain_errors,
+    identity_of,
+    is_s3,
+    open_system,
+    parse_time,
+    pause,
+    retry,
+)
+from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.url_names import decode_names, is_http, path_of_url
+from engine.mapreduce.outputs.output_committer import (
+    FORMAT,
+    MANIFEST,
+    MANIFESTS,
+    OUTPUT_PREFIX,
+    parse_manifest,
+)
+
+DEPTH_MAX = 32
+"""Levels of index pages. Links may form a cycle, in which each page has a new URL."""
+_HADOOP_FOLDER = "_$folder$"
+
+
+class RemoteFinder:
+    """Finds the files of the URLs of one job, and passes its warnings to `warn`."""
+
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self._warn = warn
+        self._rules = FolderRules(self._list_names)
+        self._query = ""
+        """Query of the current pattern, which all its requests have."""
+
+    def find(self, url: str) -> list[InputFile]:
+        """Return the file at a URL, or the files of a folder or pattern, sorted by their URLs."""
+        self._query = ""
+        with explain_errors(url):
+            open_system(url)
+        found = self._find_http(url) if is_http(url) else self._find_stored(url)
+        return [found] if isinstance(found, InputFile) else self._choose_files(url, found)
+
+    def _find_http(self, url: str) -> InputFile | _Tree:
+        # "?" begins the query, and a password may have any character.
+        path, mark, query = url.partition("#")[0].partition("?")
+        if (wildcard := path.find("*", path.find("/", len("https://")))) >= 0:
+            self._query, at = mark + query, path.rfind("/", 0, wildcard) + 1
+            pattern = re.sub(r"(%\w\w)+", lambda one: glob.escape(decode_names(one[0])), path[at:])
+            tree = _Tree(path[:at], pattern)
+        elif _is_index(info := http_info(url)) and not mark:
+            tree = _Tree(path.rstrip("/") + "/")
+        else:
+            return _make_input(url, {} if _is_generated(url, info) else info)
+        self._walk_pages(tree, "", ())
+        return tree
+
+    def _walk_pages(self, tree: _Tree, folder: str, above: tuple[str, ...]) -> None:
+        """Add the entries of an index page, and of those below it. `above` has their URLs."""
+        url = tree.root + folder + self._query
+        if len(above) == DEPTH_MAX:
+            raise UsageError(
+                f"{public_name(url)} is more than {DEPTH_MAX} folders deep, which is the limit; "
+                "if links form a cycle, name the folders outside it."
+            )
+        page = retry(url, partial(read_index, url))
+        if page.url in above:
+            return
+        if page.doubt:
+            self._warn(f"The index page {public_name(url)} may not give all files: {page.doubt}.")
+        for path in (folder + entry for entry in page.entries):
+            tree.add_name(path)
+            if not path.endswith("/") and (info := self._examine_link(tree, path)) is not None:
+                tree.files[path] = info
+            elif tree.may_contain(below := path.rstrip("/")):
+                self._walk_pages(tree, f"{below}/", (*above, page.url))
+
+    def _examine_link(self, tree: _Tree, path: str) -> Info | None:
+        """Return the information on the file of a link without a final slash; None for a folder."""
+        url, has_suffix = tree.root + path + self._query, "." in path.rpartition("/")[2]
+        is_wanted = tree.match(path) is not None
+        if not is_wanted and not (tree.may_contain(path) and not has_suffix):
+            return {}
+        try:
+            info = http_info(url)
+        except NotFoundError:
+            if is_wanted:
+                raise
+            return {}
+        is_bare = info["is_page"] and not has_suffix
+        return None if _is_index(info) or (is_bare and self._list_names(tree.root + path)) else info
+
+    def _find_stored(self, url: str) -> InputFile | _Tree:
+        system, path = open_system(url)
+        wildcard = re.search(r"[*?[]", path)
+        info: Info = {}
+        refusal = None
+        try:
+            info = retry(url, partial(system.info, path))
+        except NotFoundError as error:
+            refusal = error  # rights for a prefix do not include the object with its name
+        if wildcard and not info:
+            pattern = path[path.rfind("/", 0, wildcard.start()) + 1 :].rstrip("/")
+            tree = _Tree(url.rstrip("/").removesuffix(pattern), pattern)
+            _walk_store(tree, "")
+            return tree
+        tree, is_file = _Tree(url.rstrip("/") + "/"), info.get("type") not in (None, "directory")
+        if not is_file or url.endswith("/"):
+            _walk_store(tree, "")
+            if refusal and not tree.names:
+                raise refusal
+            if tree.files or not (is_file and info["size"]):
+                return tree
+        elif is_s3(url) or not info["size"]:
+            with suppress(NotFoundError):
+                _walk_store(tree, "")
+            if tree.files and not info["size"]:
+                return tree
+        if tree.files:
+            self._warn(f"{public_name(url)} was read as a file; add a slash to read the folder.")
+        if table := self._rules.check_file(url, is_named=True):
+            self._warn(f"{public_name(url)} was read as a plain file, but {table.describe()}")
+        return _make_input(url, info)
+
+    def _choose_files(self, url: str, tree: _Tree) -> list[InputFile]:
+        """Return the files of a tree that match, once `folder_rules` has accepted their folders."""
+        paths, checked = [], set()
+        if not tree.pattern:
+            checked.add("")
+            self._rules.check_folder(tree.root, list(tree.names[""]))
+        for path in sorted(tree.files):
+            if (depth := tree.match(path)) is None:
+                continue
+            paths.append(path)
+            if depth == len(parts := path.split("/")):
+                self._rules.check_file(tree.root + path)
+            for folder in ("/".join([*parts[:end], ""]) for end in range(depth, len(parts))):
+                if folder not in checked:
+                    checked.add(folder)
+                    self._rules.check_folder(tree.root + folder, list(tree.names[folder]))
+        paths = order_outputs(paths, dict(self._read_manifests(tree, paths)))
+        if not paths:
+            what = "no file matches this pattern" if tree.pattern else "no files in it to read"
+            raise NotFoundError(f"{public_name(url)}: {what}.")
+        return [_make_input(tree.root + path + self._query, tree.files[path]) for path in paths]
+
+    def _read_manifests(
+        self, tree: _Tree, paths: list[str]
+    ) -> Iterator[tuple[str, dict[str, Any]]]:
+        """Yield the manifests of jobs that are among the files, or beside their outputs."""
+        names = (path.rpartition("/") for path in paths)
+        marks = (OUTPUT_PREFIX, MANIFEST)
+        for folder in {above + slash for above, slash, name in names if name.startswith(marks)}:
+            for name in tree.names[folder].keys() & MANIFESTS:
+                url = tree.root + folder + name + self._query
+                with suppress(NotFoundError):
+                    if (manifest := retry(url, partial(_read_manifest, url))) is not None:
+                        yield folder + name, manifest
+
+    def _list_names(self, folder: str) -> list[str]:
+        """Return the names in a folder, or none if it cannot be listed."""
+        url = f"{folder}/{self._query}"
+        with suppress(EngineError):
+            if is_http(url):
+                paths = retry(url, partial(read_index, url), is_optional=True).entries
+                return [decode_names(path.partition("/")[0]) for path in paths]
+            files = retry(url, partial(_list_stored, url, is_whole=True), is_optional=True)
+            return list({path.partition("/")[0] for path, _ in files})
+        return []
+
+
+class _Tree:
+    """The entries below the URL `root` in which a pattern may match; without one, all do.
+
+    Paths are relative to the root, and as they are written in URLs. Those of folders end with "/".
+    """
+
+    def __init__(self, root: str, pattern: str = "") -> None:
+        from fsspec.utils import glob_translate
+
+        self.root, self.pattern = root, pattern.rstrip("/")
+        self.files: dict[str, Info] = {}
+        self.names: defaultdict[str, dict[str, None]] = defaultdict(dict)
+        """The real names in each folder, also hidden ones."""
+        self._decode: Callable[[str], str] = decode_names if is_http(root) else str
+        parts = self.pattern.split("/") if pattern else []
+        if any("**" in part and part != "**" for part in parts):
+            name = public_name(root + pattern)
+            raise UsageError(f"{name}: ** must stand alone between slashes, as in **/*.csv.")
+        self._matches = re.compile(glob_translate(self.pattern)).match
+        fixed = parts[: parts.index("**")] if "**" in parts else parts
+        self.levels = [re.compile(glob_translate(part)).match for part in fixed]
+        """Patterns of the first names of a path; below these, any name may follow."""
+
+    def add_name(self, path: str) -> None:
+        """Record the name of an entry, and those of the folders above it."""
+        folder = ""
+        for name in path.rstrip("/").split("/"):
+            self.names[folder][self._decode(name)] = None
+            folder += f"{name}/"
+
+    def match(self, path: str) -> int | None:
+        """Return the number of first names of a file that match; None if it is not to be read."""
+        if is_hidden_match(name := self._decode(path), self.pattern):
+            return None
+        parts = name.split("/")
+        found = (end for end in range(1, len(parts) + 1) if self._matches("/".join(parts[:end])))
+        return next(found, None) if self.pattern else 0
+
+    def may_contain(self, folder: str) -> bool:
+        """Return whether files below a folder, which has no final slash, may match."""
+        name = self._decode(folder)
+        fits = all(level(part) for level, part in zip(self.levels, name.split("/"), strict=False))
+        return fits and not is_hidden_match(name, self.pattern)
+
+
+# --- object stores and other file systems --------------------------------------------------------
+
+
+def _walk_store(tree: _Tree, folder: str) -> None:
+    """Add the entries below a folder, without the empty objects that only mark folders."""
+    url, is_whole = tree.root + folder, folder.count("/") >= len(tree.levels)
+    entries = retry(url, partial(_list_stored, url, is_whole=is_whole))
+    for path, info in entries:
+        tree.add_name(folder + path)
+        if info["type"] == "directory" and tree.may_contain(folder + path):
+            _walk_store(tree, f"{folder}{path}/")
+    for path, info in entries:
+        is_marker = f"{folder}{path}/" in tree.names or path.endswith(_HADOOP_FOLDER)
+        if info["type"] != "directory" and path[-1] != "/" and (info.get("size") or not is_marker):
+            tree.files[folder + path] = info
+
+
+def _list_stored(url: str, *, is_whole: bool) -> list[tuple[str, Info]]:
+    """Return the relative paths in a folder, or those of all files below it in one listing."""
+    system, path = open_system(url)
+    folder = path.rstrip("/") + "/"
+    try:
+        found = system.find(folder, detail=True).values() if is_whole else system.ls(folder, True)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    below = [info for info in found if info["name"].startswith(folder) and info["name"] != folder]
+    entries = [(info["name"].removeprefix(folder), info) for info in below]
+    return [
+        (path.rstrip("/") if info["type"] == "directory" else path, info) for path, info in entries
+    ]
+
+
+# --- single files --------------------------------------------------------------------------------
+
+
+def _is_index(info: Info) -> bool:
+    return bool(info["is_page"] and info["url"].partition("?")[0].endswith("/"))
+
+
+def _is_generated(url: str, info: Info) -> bool:
+    """Return whether each request gives another version, so that it may give other data too."""
+    seen = [identity_of(info)]
+    changed, now = parse_time(info["Last-Modified"]), parse_time(info["Date"])
+    may_be_clock = not info["ETag"] and changed and now and abs(now - changed) <= 1
+    while seen[0] is not None and len(seen) < 3:  # two servers behind one name give two versions
+        if may_be_clock:
+            pause(1)  # the resolution of that time
+        if (identity := identity_of(http_info(url))) in seen:
+            return False
+        seen.append(identity)
+    return True
+
+
+def _read_manifest(url: str) -> dict[str, Any] | None:
+    if not is_http(url):
+        system, path = open_system(url)
+        with system.open(path) as file:
+            return parse_manifest(file)
+    with closing(Reply(url)) as reply:
+        source = Source(b"", reply.pieces())
+        is_ours = FORMAT.encode() in source.fill(HEAD_BYTES)[:HEAD_BYTES]
+        return parse_manifest(BytesIO(b"".join(source))) if is_ours else None
+
+
+def _make_input(url: str, info: Info) -> InputFile:
+    name, identity = path_of_url(url), identity_of(info)
+    return InputFile(name, identity, url) if identity else stream_input(name, url)

@@ -1,0 +1,234 @@
+"""Requests to the file systems of fsspec: opens these, explains their errors, and retries.
+
+Credentials in a URL reach fsspec and nothing else: messages have the URL without them.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from datetime import UTC
+from email.utils import parsedate_to_datetime
+from hashlib import blake2b
+from time import sleep, time
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
+from engine.extras import install_advice
+from engine.mapreduce.inputs.input_files import Identity, public_name
+from engine.mapreduce.inputs.url_names import is_http
+from engine.storage.files import is_disk_full
+
+FAILURE_PAUSES = (0.0, 0.5, 1.0)
+"""Seconds before each retry of a request whose connection has failed."""
+BUSY_PAUSES: tuple[float, ...] = (0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0)
+"""Seconds before each retry if the server is busy or has failed, unless it requests more."""
+RETRY_AFTER_MAX = 600
+"""A server that requests a pause of more seconds fails the job."""
+SILENCE_SECONDS = 60
+"""Timeout of an HTTP server that sends nothing; a download as a whole has none."""
+_NOTICE_SECONDS = 10
+_VERSION_FIELDS = "ETag", "etag", "generation", "Last-Modified", "LastModified", "mtime", "created"
+"""Entries of fsspec's file information that change with the content; the first one is used."""
+
+Info = dict[str, Any]
+_Result = TypeVar("_Result")
+_jitter = random.SystemRandom()  # forked workers must differ, and a job may have seeded `random`
+
+
+class RequestFailed(ConnectionFailed):
+    """A failed request, with the `pauses` before its retries and the one that the server wants."""
+
+    pauses: tuple[float, ...] = ()
+    retry_after = 0.0
+    status = 0
+
+
+def identity_of(info: Mapping[str, Any]) -> Identity | None:
+    """Return the identity of a file, or None if the server gives no size or no version."""
+    version = next((info[field] for field in _VERSION_FIELDS if info.get(field)), None)
+    if version is None or info.get("size") is None:
+        return None
+    text = str(version).encode(errors="surrogateescape")
+    return info["size"], int.from_bytes(blake2b(text, digest_size=7).digest()), 0
+
+
+# --- file systems --------------------------------------------------------------------------------
+
+
+def is_s3(url: str) -> bool:
+    """Return whether a URL is that of an object or folder in S3."""
+    return url.startswith(("s3://", "s3a://"))
+
+
+def open_system(url: str, access: str = "read") -> tuple[Any, str]:
+    """Return the file system of a URL, and its path there. Raises UsageError."""
+    name, scheme = public_name(url), url.partition("://")[0].lower()
+    if "::" in scheme or (re.search(r"::\w+://", url) and not is_http(url)):
+        raise UsageError(f"{scheme}://…: chained URLs cannot be {access}; give the last one alone.")
+    if is_s3(url) and name != url:
+        raise UsageError(
+            f"{name}: give the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, "
+            "not in the URL."
+        )
+    try:
+        import fsspec
+
+        if scheme not in fsspec.available_protocols() and scheme not in fsspec.registry:
+            raise UsageError(f"{name}: unknown protocol {scheme}; common ones are https and s3.")
+        driver = fsspec.get_filesystem_class(scheme)  # `url_to_fs` would split a key at "::"
+        options = _http_options() if is_http(url) else driver._get_kwargs_from_urls(url)
+        return driver(use_listings_cache=False, **options), driver._strip_protocol(url)
+    except ImportError as error:
+        what = f"{name} cannot be {access} without"
+        if error.name == "fsspec" or is_http(url) or is_s3(url):
+            raise UsageError(f"{what} support for URLs; {install_advice('remote')}") from None
+        raise UsageError(f"{what} a further package: {error}.") from None
+
+
+def _http_options() -> dict[str, Any]:
+    from importlib import import_module
+
+    timeout = import_module("aiohttp").ClientTimeout(
+        total=None, sock_connect=SILENCE_SECONDS, sock_read=SILENCE_SECONDS
+    )
+    # `trust_env` is for proxies and ~/.netrc. aiohttp would decompress a cut body without an error.
+    return {"client_kwargs": {"timeout": timeout, "trust_env": True, "auto_decompress": False}}
+
+
+# --- retries -------------------------------------------------------------------------------------
+
+
+def retry(url: str, request: Callable[[], _Result], *, is_optional: bool = False) -> _Result:
+    """Return the result of a request, which is repeated after errors that may pass.
+
+    A request that `is_optional` is only repeated if the server is busy.
+    """
+    failures = 0
+    while True:
+        try:
+            with explain_errors(url):
+                return request()
+        except RequestFailed as error:
+            if failures >= len(error.pauses) or (is_optional and error.status not in (429, 503)):
+                raise
+            seconds = max(error.retry_after, error.pauses[failures] * _jitter.uniform(0.8, 1.2))
+            if seconds >= _NOTICE_SECONDS:
+                notice = f"{public_name(url)}: HTTP status {error.status}; retry in {seconds:.0f} s"
+                print(f"engine: {notice}", file=sys.stderr, flush=True)
+        pause(seconds)
+        failures += 1
+
+
+def pause(seconds: float) -> None:
+    """Wait before the next request to a server."""
+    sleep(seconds)
+
+
+def parse_time(text: str | None) -> float | None:
+    """Return the time in an HTTP header in seconds since 1970, or None if it is not valid."""
+    with suppress(ValueError, OverflowError):
+        found = parsedate_to_datetime(text or "")
+        return found.replace(tzinfo=found.tzinfo or UTC).timestamp()
+    return None
+
+
+def _retry_after(headers: Mapping[str, str]) -> float:
+    """Return the seconds of the header Retry-After. A date counts by the clock of the server."""
+    text = headers.get("retry-after", "").strip()
+    if re.fullmatch(r"[0-9]+(\.[0-9]*)?", text):
+        return float(text)
+    return max(0, (parse_time(text) or 0) - (parse_time(headers.get("date")) or time()))
+
+
+# --- errors --------------------------------------------------------------------------------------
+
+
+def request_failed(
+    url: str, reason: str, pauses: tuple[float, ...] = FAILURE_PAUSES, advice: str = ""
+) -> RequestFailed:
+    """Return the error of a request that is retried after each of the `pauses`."""
+    advice = advice or "check the URL and the server"
+    error = RequestFailed(f"{public_name(url)}: cannot be read ({reason}); {advice}.")
+    error.pauses = pauses
+    return error
+
+
+def status_error(url: str, status: int, headers: Mapping[str, str]) -> EngineError:
+    """Return the error for a reply that is not the file."""
+    reason = f"HTTP status {status}"
+    if status in (404, 410):
+        return NotFoundError(f"{public_name(url)}: not found; check the URL.")
+    if status in (401, 403):
+        return _access_denied(url, reason)
+    if status not in (202, 408, 429) and (status < 500 or status in (501, 505)):
+        return request_failed(url, f"{reason}, which is not the file", ())
+    seconds, pauses = _retry_after(headers), BUSY_PAUSES
+    if status == 202:
+        reason += ": the file is not ready"
+    if seconds > RETRY_AFTER_MAX:
+        reason += f", retry after {seconds:,.0f} s, and the limit is {RETRY_AFTER_MAX} s"
+        pauses = ()
+    error = request_failed(url, reason, pauses, "check the server, or try again later")
+    error.retry_after, error.status = seconds, status
+    return error
+
+
+def s3_reply(error: BaseException | None) -> dict[str, Any]:
+    """Return the reply of S3 that has caused an error, as botocore has parsed it, or nothing."""
+    while error is not None and not isinstance(getattr(error, "response", None), dict):
+        error = error.__cause__
+    return getattr(error, "response", {})
+
+
+@contextmanager
+def explain_errors(url: str) -> Iterator[None]:
+    """Convert the errors of fsspec and its drivers, which share no class, to one sentence."""
+    try:
+        yield
+    except EngineError:
+        raise
+    except Exception as error:
+        if isinstance(error, OSError) and is_disk_full(error):
+            raise
+        # Without the cause, since a traceback would show the credentials in its text.
+        raise _explain(url, error) from None
+
+
+def _explain(url: str, error: BaseException) -> EngineError:
+    if isinstance(error, FileNotFoundError):
+        return status_error(url, 404, {})
+    if isinstance(error, PermissionError):
+        return _access_denied(url, _without_secrets(url, error))
+    if "Credentials" in type(error).__name__:
+        return UsageError(
+            f"{public_name(url)}: no credentials; set AWS_ACCESS_KEY_ID and "
+            "AWS_SECRET_ACCESS_KEY, or FSSPEC_S3_ANON=true for a public bucket."
+        )
+    if type(error).__name__ == "ClientPayloadError":
+        return request_failed(url, "the reply is cut")
+    reply = s3_reply(error).get("ResponseMetadata", {})
+    if (status := reply.get("HTTPStatusCode", 0)) == 429 or status >= 500:
+        return status_error(url, status, reply.get("HTTPHeaders", {}))
+    return request_failed(url, _without_secrets(url, error))
+
+
+def _access_denied(url: str, reason: str) -> NotFoundError:
+    return NotFoundError(f"{public_name(url)}: access denied ({reason}); check the credentials.")
+
+
+def _without_secrets(url: str, error: BaseException) -> str:
+    """Return the text of an error, or its type if the text may contain credentials.
+
+    These may also be in the query of a URL to which the server has redirected.
+    """
+    text = " ".join(str(error).split()).rstrip(".")
+    password = re.search(r"://[^/:]*:([^@]+)@", url)
+    shows_url = "?" in text or (url != public_name(url) and ("://" in text or "@" in text))
+    if not text or shows_url or (password and unquote(password[1]) in unquote(text)):
+        return type(error).__name__
+    return text[:200]
