@@ -178,7 +178,7 @@ cdef inline bint read_command(Parser *parser) except -1:
 cdef inline int plain_kind(const uint8_t *name, size_t size, size_t count) noexcept:
     cdef uint64_t word = 0
     cdef size_t n
-    if size > 6:
+    if not 0 < size <= 6 or not name[0] & 0xDF:  # a leading space or zero would vanish in `word`
         return NOT_PLAIN
     for n in range(size):
         word = word << 8 | (name[n] & 0xDF)
