@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from array import array
 
+from engine.errors import DamagedData
 from engine.record import Record
 from engine.storage.entries import LogEnd, SnapshotMarker
 from engine.storage.log_format import (
@@ -38,6 +39,8 @@ from engine.storage.log_format import (
 )
 from engine.storage.log_index import EntryColumns, GroupIndex
 from engine.storage.segments import Segment
+
+INDEX_MAX = (1 << 63) - 1
 
 
 class Finding(Record):
@@ -69,7 +72,7 @@ class Recovery:
     """Recovered groups, the end of the log, and the durable position."""
 
     def __init__(self, segments: list[Segment]) -> None:
-        """Read the log from its segments. Raises OSError."""
+        """Read the log from its segments. Raises DamagedData, OSError."""
         self.groups: dict[int, GroupIndex] = {}
         self.findings: list[Finding] = []
         self.end = self.chain = 0
@@ -120,6 +123,7 @@ class Recovery:
                 return
             data = live[at].read()
             columns = scan(data, HEADER_BYTES, header, self.chain)
+            _check_records(segment, columns)
             self._replay(segment.number, columns, data)
             del data  # before the next segment is read
             self.end, self.chain = make_position(segment.number, columns.end), columns.previous
@@ -187,6 +191,7 @@ class Recovery:
                 begin = offset_of(self.end)
             data = live_segment.read()
             columns = scan_for_records(data, begin, live_segment.header)
+            _check_records(live_segment.segment, columns)
             if not columns.sizes:
                 data = b""  # spare segments would take their size in memory
             tail.append((columns, data))
@@ -236,6 +241,15 @@ def live_segments(segments: list[Segment]) -> list[LiveSegment]:
         live.append(LiveSegment(segment, header, limit))
         limit = header.continues if limit is None else min(limit, header.continues)
     return live[::-1]
+
+
+def _check_records(segment: Segment, columns: RecordColumns) -> None:
+    """Raise DamagedData for a record that verifies, but that no log can have written."""
+    for at in columns.runs:
+        is_state = columns.kinds[2 * at] == STATE
+        if columns.indexes[at] > INDEX_MAX or (is_state and columns.sizes[at] != STATE_BODY.size):
+            why = "a valid record of another program"
+            raise DamagedData(segment.name, columns.offsets[at], why)
 
 
 def _body(columns: RecordColumns, at: int, data: bytes) -> bytes:

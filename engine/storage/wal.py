@@ -100,7 +100,7 @@ class WriteAheadLog:
     def open(cls, directory: Directory, settings: WalConfig, salts: Callable[[], int]) -> Self:
         """Recover an existing log, or create one; `salts` returns random 64-bit numbers.
 
-        Raises DiskFull, OSError, RefusedError for a log of another version.
+        Raises DamagedData, DiskFull, OSError, RefusedError for a log of another version.
         """
         if OPENING in directory.names():  # left by a process that died while opening
             directory.remove(OPENING)
