@@ -101,7 +101,7 @@ class StoreModel:
         name, text = operation.argument
         key = _get_key(state, name)
         _, value, revision, version = key
-        value = (value or "") + text if operation.kind == "append" else text
+        value = f"{value or ''}{text}" if operation.kind == "append" else text
         if not operation.completed:
             return True, _after_write(state, key, value, None)
         new_revision, new_version = operation.result
@@ -153,6 +153,10 @@ class StoreModel:
             return f"{kind} takes {ARGUMENT_COUNTS[kind]} arguments, not {len(arguments)}"
         if any(not isinstance(name, str) for name in _names(kind, arguments)):
             return f"{kind} begins with a name, which is a text"
+        if kind == "append" and not isinstance(arguments[1], str):
+            return f"append of {arguments[1]!r}, which is not a text"
+        if kind == "cas_revision" and not isinstance(arguments[1], int):
+            return f"cas_revision expects {arguments[1]!r}, which is not a revision"
         if not operation.completed or _is_valid_result(kind, operation.result):
             return ""
         return f"the result of {kind} is {operation.result!r}"
@@ -169,7 +173,9 @@ def _is_valid_result(kind: str, result: Any) -> bool:
     if kind == "delete":
         return isinstance(result, bool)
     if kind == "range":
-        return result is None or (isinstance(result, tuple) and len(result) % 4 == 0)
+        if not isinstance(result, tuple) or len(result) % 4:
+            return result is None
+        return all(isinstance(number, int) for number in (*result[2::4], *result[3::4]))
     if (kind, result) in (("get", None), ("put_version", "maybe")):
         return True
     types = RESULT_TYPES.get(kind, (bool, int, int))

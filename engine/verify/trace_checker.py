@@ -199,7 +199,8 @@ class _TraceChecker(GroupState):
             self.report(
                 "quorum", f"leads term {term} with the votes of {sorted(voters)} among {log.config}"
             )
-        index = max(last for earlier, last in self.leader_commits.items() if earlier < term)
+        commits = (last for earlier, last in self.leader_commits.items() if earlier < term)
+        index = max(commits, default=0)
         if (
             index > log.base
             and index in self.committed_terms

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from engine.errors import UsageError
 from engine.record import Record
 from engine.verify.trace_reader import CONFIG_ENTRY
 from engine.verify.trace_state import Config, ExpectedLog, Position, ReplicaState, split_appends
 
 VIOLATIONS_MAX = 100
 """Violations after which the check stops."""
+START_ENTRIES_MAX = 100_000_000
+"""Limit of the log that a member starts with; the check needs about 250 bytes for each entry."""
 
 
 class Violation(Record):
@@ -48,7 +51,7 @@ class GroupState:
         """Term of each committed entry, by index."""
         self.applied_checksums: dict[int, int] = {}
         """Checksum of each applied entry, by index."""
-        self.leader_commits: dict[int, int] = {0: 0}
+        self.leader_commits: dict[int, int] = {}
         """Last index that the leader of each term has committed."""
         self.max_commit = 0
         """Last index that any member has committed."""
@@ -76,11 +79,17 @@ class GroupState:
 
     def on_start(self, row: dict[str, Any]) -> ReplicaState:
         """Start a member with what it found on its disk, and check that."""
+        if sum(max(0, count) for _, count in row["terms"]) > START_ENTRIES_MAX:
+            path, line = self.location
+            raise UsageError(
+                f"{path}, line {line} starts with a log of more than {START_ENTRIES_MAX:,} "
+                "entries, too many to check: record the trace after a snapshot."
+            )
         terms = [term for term, count in row["terms"] for _ in range(count)]
         found = ExpectedLog(row["term"], row["vote"], tuple(row["base"]), terms)
         configs = [(index, (voters, outgoing)) for index, voters, outgoing in row["configs"]]
         found.configs = configs or found.configs
-        snapshot_index, lost = row["commit"], row["lost"] and tuple(row["lost"])
+        snapshot_index, lost = row["commit"], row.get("lost") and tuple(row["lost"])
         is_new = row["member"] not in self.members
         member = self.member = self.members.setdefault(row["member"], ReplicaState(row["member"]))
         if not is_new:
@@ -93,7 +102,7 @@ class GroupState:
         for index, term in enumerate(terms, found.base + 1):
             self.entries.setdefault((index, term), (None, 0, previous_term))
             previous_term = term
-        snapshot = row["snapshot"]
+        snapshot = row.get("snapshot")
         if found.base > (snapshot[0] if snapshot else 0):
             self.report(
                 "recovery",

@@ -183,6 +183,9 @@ TXN = Operation(1, "txn", "s", ("a", None, "a", "<1>", "b", "<2>"), 1, 2, (True,
         (TXN._replace(argument=("a", None, "a")), "txn takes a name"),
         (TXN._replace(argument=("a", None, 7, "<1>")), "begins with a name"),
         (GET._replace(kind="range", argument=(), result=("a", "b")), "the result of range"),
+        (GET._replace(kind="range", argument=(), result=("a", "b", 1, "1")), "the result of range"),
+        (PUT._replace(kind="append", argument=("a", 1)), "append of 1, which is not a text"),
+        (PUT._replace(kind="cas_revision", argument=("a", "1", "x")), "is not a revision"),
     ],
 )
 def test_invalid_operations_are_refused(operation: Operation, reason: str) -> None:
