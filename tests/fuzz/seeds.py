@@ -38,13 +38,10 @@ from engine.replica.client_messages import (
     Rejected,
     RequestTransfer,
 )
-from engine.storage.entries import COMMAND, Append, Entry, HardState, SnapshotMarker
+from engine.storage.entries import COMMAND, Entry
 from engine.storage.filesystem import LocalDirectory
-from engine.storage.log_format import segment_name
 from engine.storage.snapshots import SnapshotStore
 from engine.storage.sorted_runs import COUNTS, RunWriter
-from engine.storage.wal import WalConfig, WriteAheadLog
-from engine.wire import codec
 from engine.wire.frames import encode_frame
 from engine.wire.handshake import (
     Challenge,
@@ -57,7 +54,6 @@ from engine.wire.handshake import (
 )
 
 ROOT = Path(__file__).parent / "corpus"
-SEGMENT = WalConfig(segment_bytes=4096, spare_segments=0, cache_bytes=0)
 JOB = 7
 Samples = Iterator[tuple[str, bytes]]
 
@@ -90,13 +86,6 @@ def frames() -> Samples:
         yield type(value).__name__, encode_frame(value, 0x0102, 0x0304)
     for value in HANDSHAKE[:1]:
         yield f"first-{type(value).__name__}", encode_frame(value, 0, 0)
-
-
-def bodies() -> Samples:
-    """Yield bodies with their kind."""
-    for value in messages():
-        kind, body = codec.encode(value)
-        yield type(value).__name__, bytes([kind]) + body
 
 
 def requests() -> Samples:
@@ -146,16 +135,6 @@ def snapshots() -> Samples:
         yield "two", (Path(folder) / made.name).read_bytes()
 
 
-def segments() -> Samples:
-    with tempfile.TemporaryDirectory() as folder:
-        log = WriteAheadLog.open(LocalDirectory(folder), SEGMENT, lambda: 11)
-        log.append((SnapshotMarker(1, 0, 0, b"config"), HardState(1, 3, 2)))
-        log.append([Append(1, 1, tuple(ENTRY for _ in range(5)))])
-        log.mark_synced(log.sync())
-        log.close()
-        yield "one", (Path(folder) / segment_name(1)).read_bytes()
-
-
 def uvarint(value: int) -> bytes:
     return bytes([value & 127 | 128]) + uvarint(value >> 7) if value > 127 else bytes([value])
 
@@ -175,8 +154,8 @@ def runs() -> Samples:
 
 
 ALL = {
-    "frames": frames, "bodies": bodies, "requests": requests, "bulk": bulk, "pieces": pieces,
-    "snapshots": snapshots, "segments": segments, "runs": runs,
+    "frames": frames, "requests": requests, "bulk": bulk, "pieces": pieces,
+    "snapshots": snapshots, "runs": runs,
 }  # fmt: skip
 
 

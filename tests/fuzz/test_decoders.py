@@ -1,5 +1,6 @@
 """Decoders accept or refuse any bytes from peers, clients and disks, without other errors.
 
+These are the receivers with state and the files that `targets/` does not cover.
 Each decoder first gets its corpus, then mutations of it. For half of them the checksums are
 recomputed; otherwise the code behind the checksums would never be reached.
 """
@@ -24,12 +25,9 @@ from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Link
 from engine.storage.filesystem import LocalDirectory
-from engine.storage.log_format import segment_name
 from engine.storage.snapshots import CHUNK, HEADER, SnapshotStore, read_header
 from engine.storage.sorted_runs import open_run
-from engine.storage.wal import WriteAheadLog
 from engine.wire import codec, envelope
-from engine.wire.codec import DecodeError
 from engine.wire.connection import Connection
 from engine.wire.endpoint import Listener
 
@@ -54,31 +52,6 @@ def test_corpus_samples_are_accepted() -> None:
 
 
 # --- the wire ------------------------------------------------------------------------------------
-
-
-def test_frames() -> None:
-    def target(data: bytes) -> None:
-        found = envelope.unpack(data)
-        value = codec.decode(found.kind, found.body)
-        assert codec.encode(value)[0] == found.kind
-
-    refused = fuzz("frames", target, (DecodeError,), ROUNDS)
-    assert ROUNDS / 2 < refused < ROUNDS
-
-
-def test_bodies() -> None:
-    """An accepted frame is encoded and decoded again."""
-
-    def target(data: bytes) -> None:
-        if not data:
-            return
-        value = codec.decode(data[0], data[1:])
-        again = codec.decode(*codec.encode(value))
-        assert type(again) is type(value)
-        assert repr(again) == repr(value)
-
-    refused = fuzz("bodies", target, (DecodeError,), ROUNDS)
-    assert ROUNDS / 10 < refused < ROUNDS
 
 
 @pytest.fixture
@@ -259,28 +232,6 @@ def test_snapshots(tmp_path: Path) -> None:
         "snapshots", target, (DamagedData, RefusedError), rounds, sealed=_sealed_snapshot
     )
     assert refused > 0
-
-
-def test_log_segments(tmp_path: Path) -> None:
-    """The segment is opened and lost entries are reported, or it is refused."""
-    damaged = 0
-
-    def target(data: bytes) -> None:
-        nonlocal damaged
-        for path in tmp_path.iterdir():
-            path.unlink()
-        (tmp_path / segment_name(1)).write_bytes(data)
-        log = WriteAheadLog.open(LocalDirectory(str(tmp_path)), seeds.SEGMENT, lambda: 12)
-        try:
-            damaged += any(finding.damage for finding in log.findings)
-            for number, group in log.recovered.items():
-                first = group.base.last + 1
-                log.entries(number, first, first + len(group.terms) - 1, 1 << 20)
-        finally:
-            log.close()
-
-    fuzz("segments", target, (DamagedData, RefusedError), ROUNDS // 200)
-    assert damaged > 0
 
 
 def _sealed_run(data: bytes) -> bytes:

@@ -8,7 +8,15 @@ from collections.abc import Callable
 from typing import Any
 
 from engine.kernels.checksum import crc32c
-from engine.storage.entries import COMMAND, Append, Entry, HardState, RecoveredLog, SnapshotMarker
+from engine.storage.entries import (
+    COMMAND,
+    Append,
+    Entry,
+    HardState,
+    LogEnd,
+    RecoveredLog,
+    SnapshotMarker,
+)
 from engine.storage.wal import WalConfig, WriteAheadLog
 
 TINY = WalConfig(segment_bytes=2048, spare_segments=1, cache_bytes=512, step_bytes=1024)
@@ -65,6 +73,11 @@ class ReferenceLog:
     def snapshot(self) -> dict[int, tuple[Any, ...]]:
         empty = ReferenceGroup().snapshot()
         return {n: book.snapshot() for n, book in self.groups.items() if book.snapshot() != empty}
+
+
+def end_of(book: tuple[Any, ...]) -> LogEnd:
+    _, (last, term, _), entries = book
+    return LogEnd(entries[-1][0] if entries else term, last + len(entries))
 
 
 def torn_batch_steps(write: Any) -> list[Any]:

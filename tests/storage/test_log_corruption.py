@@ -7,7 +7,15 @@ from typing import Any
 
 import pytest
 from memory_directory import MemoryDirectory
-from reference_log import LogWriter, ReferenceLog, entry, log_contents, run_random_writes, salts
+from reference_log import (
+    LogWriter,
+    ReferenceLog,
+    end_of,
+    entry,
+    log_contents,
+    run_random_writes,
+    salts,
+)
 from support import ci_or_full
 
 from engine.errors import DamagedData, RefusedError
@@ -37,11 +45,6 @@ def two_groups(writer: LogWriter) -> list[tuple[int, int]]:
         settled.append((len(writer.records), offset_of(writer.log._end)))
     assert 3000 < settled[-1][1] < 4096, settled
     return settled
-
-
-def end_of(book: tuple[Any, ...]) -> LogEnd:
-    _, (last, term, _), entries = book
-    return LogEnd(entries[-1][0] if entries else term, last + len(entries))
 
 
 def check_damage_reported(log: WriteAheadLog, writer: LogWriter) -> set[int]:

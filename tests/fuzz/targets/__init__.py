@@ -15,8 +15,12 @@ Both first try the inputs in `tests/fuzz/regressions/TARGET`, where a long run s
 
 from __future__ import annotations
 
+import os
 import pkgutil
 import random
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
@@ -36,3 +40,16 @@ def cut(data: bytes) -> list[bytes]:
     rng = random.Random(data)
     offsets = sorted(rng.randrange(len(data) + 1) for _ in range(rng.randint(1, 8)))
     return [data[start:end] for start, end in pairwise([0, *offsets, len(data)]) if start < end]
+
+
+def rows(data: bytes, width: int, limit: int) -> list[bytes]:
+    """Return up to `limit` rows of `width` bytes, for a target that reads bytes as instructions."""
+    return [data[at : at + width] for at in range(0, len(data) - width + 1, width)][:limit]
+
+
+@contextmanager
+def scratch_folder() -> Iterator[Path]:
+    """Create a temporary folder, if possible in memory, where a sync takes no time."""
+    in_memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+    with tempfile.TemporaryDirectory(dir=in_memory) as folder:
+        yield Path(folder)
