@@ -10,17 +10,20 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError, UsageError
 from engine.mapreduce.inputs.input_files import UPLOADING, public_name
 from engine.mapreduce.inputs.remote_requests import is_s3, open_system, s3_reply
 from engine.mapreduce.outputs.output_committer import (
+    BESIDE,
     MANIFESTS,
     listed_outputs,
     manifest_name,
+    manifest_path,
     parse_manifest,
+    path_beside,
 )
 from engine.mapreduce.outputs.output_formats import format_of_manifest
 from engine.mapreduce.outputs.output_reader import read_records
@@ -37,7 +40,7 @@ class RemoteSink:
         self._names: set[str] = set()
         """Entries of the folder at the last `inspect`."""
         self._manifests: dict[str, dict[str, Any]] = {}
-        """Manifests among them, by name."""
+        """Manifests among them by name, and the one `BESIDE` the folder."""
         with self._explain_errors():
             self._system, path = self._open()
         self._folder = path.rstrip("/")
@@ -52,6 +55,10 @@ class RemoteSink:
 
     def prepare(self, request: Request) -> Request:
         """Return the request unchanged, since files of any format can be uploaded."""
+        if request.manifest == BESIDE and "/" not in self._folder:
+            raise UsageError(
+                f"--manifest {BESIDE}: {self.name} has no parent; name a folder in it."
+            )
         return request
 
     def inspect(self) -> SinkState:
@@ -60,9 +67,10 @@ class RemoteSink:
             self._names, self._manifests = self._list(), {}
             for name in (UPLOADING, *MANIFESTS):
                 if name in self._names:
-                    with self._system.open(self._path(name), "rb") as file:
-                        if (found := parse_manifest(file)) is not None:
-                            self._manifests[name] = found
+                    self._read_manifest(name)
+            if self._names and self._manifests.keys() <= {UPLOADING} and "/" in self._folder:
+                with suppress(FileNotFoundError, PermissionError):
+                    self._read_manifest(BESIDE)
         if self._names and not self._manifests:
             raise RefusedError(
                 f"{self.name} is not empty and is not the output of a job, so it is not changed; "
@@ -71,6 +79,13 @@ class RemoteSink:
         manifest = next(iter(self._manifests.values()), None)
         complete = manifest is not None and UPLOADING not in self._manifests
         return SinkState(manifest, complete, bool(self._names))
+
+    def _read_manifest(self, name: str) -> None:
+        with self._system.open(self._path(name), "rb") as file:
+            found = parse_manifest(file)
+        # A manifest beside a folder outlives it.
+        if found is not None and (name != BESIDE or listed_outputs(found) <= self._names):
+            self._manifests[name] = found
 
     def _list(self) -> set[str]:
         try:
@@ -101,8 +116,10 @@ class RemoteSink:
             system.pipe_file(self._path(UPLOADING), json.dumps(announcement).encode())
             for name in [*(self._manifests.keys() - {UPLOADING}), *stale]:
                 system.rm_file(self._path(name))
-            for name in [*sorted(new), manifest_name(manifest)]:
+            for name in sorted(new):
                 system.put_file(os.path.join(folder, name), self._path(name))
+            name = BESIDE if manifest.get("manifest") == BESIDE else manifest_name(manifest)
+            system.put_file(manifest_path(folder, manifest), self._path(name))
             system.rm_file(self._path(UPLOADING))
 
     def read_files(self) -> Iterator[tuple[str, Iterator[Any]]]:
@@ -118,7 +135,7 @@ class RemoteSink:
             yield from read_records(format_of_manifest(manifest), file)
 
     def _path(self, name: str) -> str:
-        return f"{self._folder}/{name}"
+        return path_beside(self._folder) if name == BESIDE else f"{self._folder}/{name}"
 
     @contextmanager
     def _explain_errors(self) -> Iterator[None]:
