@@ -296,7 +296,7 @@ def find_remote(url: str, warn: Any) -> Any:
     """Return the files at a URL."""
     from engine.mapreduce.inputs.remote_listing import RemoteFinder
 
-    return RemoteFinder(warn).find(url)
+    return RemoteFinder(warn, lambda folder, manifest: None).find(url)
 
 
 def _download_once(url: str, file: IO[bytes]) -> str:

@@ -38,9 +38,11 @@ from engine.mapreduce.inputs.url_names import decode_names, is_http, path_of_url
 from engine.mapreduce.outputs.output_committer import (
     FORMAT,
     MANIFEST,
+    MANIFEST_BYTES_MAX,
     MANIFESTS,
     OUTPUT_PREFIX,
     parse_manifest,
+    path_beside,
 )
 
 DEPTH_MAX = 32
@@ -49,11 +51,16 @@ _HADOOP_FOLDER = "_$folder$"
 
 
 class RemoteFinder:
-    """Finds the files of the URLs of one job, and passes its warnings to `warn`."""
+    """Finds the files of the URLs of one job.
 
-    def __init__(self, warn: Callable[[str], None]) -> None:
-        self._warn = warn
-        self._rules = FolderRules(self._list_names)
+    `on_output` gets each folder that is the output of a job, with its manifest.
+    """
+
+    def __init__(
+        self, warn: Callable[[str], None], on_output: Callable[[str, dict[str, Any]], None]
+    ) -> None:
+        self._warn, self._on_output = warn, on_output
+        self._rules = FolderRules(self._list_names, warn)
         self._query = ""
         """Query of the current pattern, which all its requests have."""
 
@@ -171,14 +178,19 @@ class RemoteFinder:
     def _read_manifests(
         self, tree: _Tree, paths: list[str]
     ) -> Iterator[tuple[str, dict[str, Any]]]:
-        """Yield the manifests of jobs that are among the files, or beside their outputs."""
+        """Yield the manifests that are among the files or describe them, by paths in the tree."""
         names = (path.rpartition("/") for path in paths)
         marks = (OUTPUT_PREFIX, MANIFEST)
-        for folder in {above + slash for above, slash, name in names if name.startswith(marks)}:
-            for name in tree.names[folder].keys() & MANIFESTS:
-                url = tree.root + folder + name + self._query
+        folders = {above + slash for above, slash, name in names if name.startswith(marks)}
+        for folder in sorted(folders):
+            url = tree.root + folder
+            places = {name: url + name for name in MANIFESTS if name in tree.names[folder]}
+            if not places and url.count("/") > len("///"):
+                places = {MANIFEST: path_beside(url)}
+            for name, place in places.items():
                 with suppress(NotFoundError):
-                    if (manifest := retry(url, partial(_read_manifest, url))) is not None:
+                    if manifest := retry(place, partial(_read_manifest, place + self._query)):
+                        self._on_output(public_name(url).rstrip("/"), manifest)
                         yield folder + name, manifest
 
     def _list_names(self, folder: str) -> list[str]:
@@ -299,7 +311,7 @@ def _read_manifest(url: str) -> dict[str, Any] | None:
     with closing(Reply(url)) as reply:
         source = Source(b"", reply.pieces())
         is_ours = FORMAT.encode() in source.fill(HEAD_BYTES)[:HEAD_BYTES]
-        return parse_manifest(BytesIO(b"".join(source))) if is_ours else None
+        return parse_manifest(BytesIO(source.read(MANIFEST_BYTES_MAX + 1))) if is_ours else None
 
 
 def _make_input(url: str, info: Info) -> InputFile:
