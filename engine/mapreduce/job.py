@@ -83,6 +83,8 @@ class Job:
     """Format of the output unless `--format` names one. See `docs/outputs.md`."""
     output_columns: ClassVar[Sequence[str] | Mapping[str, type]] = ()
     """Names of the columns of CSV, JSON lines and Parquet outputs, optionally with their types."""
+    parquet_structs: ClassVar[bool] = False
+    """True: a Parquet output has dicts and dataclasses as structs and maps, not as JSON."""
     native: ClassVar[str] = ""
     """Name of the kernel that replaces `map` and `reduce`, or "". If a subclass has methods of its
     own, these are used."""

@@ -27,6 +27,8 @@ YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
 _INPUT_ATTRIBUTES = ("records", "record_bytes", "csv_delimiter", *TABLE_SETTINGS)
 """Attributes of a pipeline that its first step inherits."""
+_OUTPUT_ATTRIBUTES = ("output_format", "output_columns", "parquet_structs", "total_order")
+"""Those that its last step inherits."""
 _CSV_OPTIONS = {name.replace("_", "-") for name in _INPUT_ATTRIBUTES if name.startswith("csv_")}
 """Options that any job takes in place of these attributes, as the flags of the same names do."""
 
@@ -207,7 +209,7 @@ def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
         else:
             attributes |= _declared(pipeline, _INPUT_ATTRIBUTES)
         if number == len(steps):
-            attributes |= _declared(pipeline, ("output_format", "output_columns", "total_order"))
+            attributes |= _declared(pipeline, _OUTPUT_ATTRIBUTES)
         found.append(type(step.__name__, (step,), attributes))
     return found
 
