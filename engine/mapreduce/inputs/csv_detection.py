@@ -102,7 +102,8 @@ def find_table(sample: str, candidates: list[Dialect], first: Dialect) -> LowerT
     used = [number for number, line in enumerate(lines) if line.strip(' \r"' + DELIMITERS)]
     others = [number for number in used if not is_comment(lines[number])][:_TITLE_LINES_MAX]
     if others and others[0] and (table := _below_comments(lines, used, others[0], candidates)):
-        return table if table.is_certain or not has_header else None
+        is_prose = sample.startswith("# ") and len(rows) > 1 and _are_names(rows[1])
+        return table if table.is_certain or is_prose or not has_header else None
     for number in [] if has_header else others:
         if number and (table := _below_titles(lines, others, number, candidates)):
             return table
@@ -121,11 +122,12 @@ def _below_comments(
         return None
     if filled_width(rows[0]) == 1 and any(mark in text for mark in DELIMITERS):
         return None  # a title may follow
-    is_wide = len(_cells(lines[above[-1]], dialect)) == len(rows[0])
+    last = _cells(lines[above[-1]], dialect)
+    is_wide = len(last) == len(rows[0])
     if _has_typed_header(rows) and (not is_wide or not re.match(r"#\w|#[,;|\t]", lines[above[-1]])):
         return LowerTable(number, dialect, True)
-    if is_wide and len(rows[0]) > 1 and len(above) > 1:  # such as #CHROM in the format VCF
-        return LowerTable(above[-1], dialect, not _are_names(rows[0]))
+    if is_wide and len(_cells(lines[0], dialect)) < len(last):  # such as #CHROM in the format VCF
+        return LowerTable(above[-1], dialect, _has_typed_header([last, *rows]))
     return LowerTable(number, dialect, not is_wide and _are_names(rows[0]))
 
 

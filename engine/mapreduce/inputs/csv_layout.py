@@ -163,9 +163,11 @@ class _LayoutReader:
         first = repr(sample.partition("\n")[0].rstrip())[:100]
         advice = setting_advice("skip_lines", self.lines_above + table.line if table else "N")
         if table and table.is_certain:
-            above = sample.split("\n")[: table.line]
+            *above, header = sample.split("\n")[: table.line + 1]
+            mark = table.dialect.delimiter
             self.has_comments = any(line.startswith("#") for line in above)
-            if not all(map(is_comment, filter(str.strip, above))):
+            are_comments = all(map(is_comment, filter(str.strip, above)))
+            if not are_comments or above[0].count(mark) == header.count(mark):
                 self.remark = (
                     f"{first} was taken for a title, and line {self.lines_above + table.line + 1} "
                     f"for the header; to confirm that, use {advice}"
