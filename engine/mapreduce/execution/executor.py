@@ -87,6 +87,7 @@ class Executor:
         self._writer: RunWriter | None = None
         self._attempts: list[int] = []
         reading = reading_of(job, config.encoding)._replace(scratch=config.scratch, beat=self._beat)
+        reading = reading._replace(note=lambda note: self._report.note(note))
         self._documents = DocumentReader(reading, config.several_inputs)
         self._input = TaskInput(self._documents)
         self._report = InputReport(self._documents, config.skip_bad)

@@ -180,6 +180,7 @@ class PythonExecutor(Executor):
             return
         subject = self._report.describe(block, bad, record)
         text = explain_error(self.job, "map", subject, error, self._table.failed_line)
+        text += self._report.advice(block, record, error)
         raise AttemptFailed("user", text, bad, user_traceback(error)) from error
 
     def _write_section(self, writer: RunWriter, task: int, attempt: int) -> Segments:
