@@ -13,6 +13,7 @@ import sys
 from hashlib import blake2b
 from typing import IO, Any
 
+from engine.closed_streams import is_stdin_closed
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.input_files import STDIN, InputFile, file_identity
@@ -118,7 +119,7 @@ def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> 
 
 def _copy_stdin(file: IO[bytes]) -> None:
     stream = getattr(sys.stdin, "buffer", None)
-    if stream is None or stream.closed:
+    if stream is None or is_stdin_closed():
         raise UsageError("INPUT - is standard input, which this program does not have.")
     while (data := stream.read(_CHUNK_BYTES)) != b"":
         if data is None:  # another program has made the pipe non-blocking
