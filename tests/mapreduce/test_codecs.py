@@ -108,6 +108,8 @@ def test_file_that_is_cut_is_called_incomplete(pa, suffix):
     for size in (40, len(data) // 2, len(data) - 5):
         with pytest.raises(JobFailed, match=rf"a\.{suffix}: the file is damaged or incomplete"):
             records(save(f"a.{suffix}", data[:size]))
+    with pytest.raises(JobFailed, match="the gzip data ends too early"):
+        records(save(f"a.{suffix}.gz", gzip.compress(data)[:-30_000]))
 
 
 @pytest.mark.parametrize("codec", ["snappy", "lz4"])
@@ -231,5 +233,6 @@ def test_failed_download_is_not_read_as_text(name, data, reason):
     save(f"in/{name}", data)
     save("in/b.txt", TEXT)
     for source in ("in", shutil.make_archive("in", "tar", "in")):
-        with pytest.raises(JobFailed, match=rf"{name}.* \({reason}"):
-            records(source)
+        for read in (count_words, records):
+            with pytest.raises(JobFailed, match=rf"{name}.* \({reason}"):
+                read(source)

@@ -36,8 +36,8 @@ EXTENDED_HEADER_MAX = 1 << 20
 
 _FILE_TYPES, _EMPTY_TYPES = b"0\x007", b"123456"
 _LONG_NAME, _PAX_TYPES, _SPARSE = ord("L"), b"xX", ord("S")
-_unusual_name = re.compile(rf"/(?:[/._~]|(?<=~/)|(?i:{'|'.join(SYSTEM_FILES)})/)")
-"""Finds all names with a part that is empty or may be hidden, sooner than `is_hidden` does."""
+_unusual_name = re.compile(rf"/(?:[/._~]|(?<=~/)|metadata/|(?i:{'|'.join(SYSTEM_FILES)})/)")
+"""Finds all names with a part that is empty, may be hidden or may be the metadata of a table."""
 _LARGE_ZIP_BYTES = 8 << 20
 _BEAT_SECONDS = 0.2
 _GZIP_HEADER = b"\x1f\x8b\x08" + bytes(7)
@@ -48,10 +48,14 @@ _ZIP_END = struct.Struct("<4s6xH10x")
 _UTF8_FLAG, _UNIX = 0x800, 3
 
 
-def visible_name(name: str) -> str:
-    """Return the name of a member without "./" and "/" before it, or "" if it is hidden."""
+def visible_name(name: str, archive: str) -> str:
+    """Return the name of a member without "./" and "/" before it, or "" if it is hidden.
+
+    Raises UsageError if it shows a folder that `folder_rules` refuses.
+    """
     if not _unusual_name.search(f"/{name}/"):
         return name
+    check_member(archive, name)
     parts = [part for part in name.split("/") if part not in ("", ".")]
     for part in parts:
         if is_hidden(part) and part != "..":
@@ -94,12 +98,11 @@ def tar_members(
         else:
             member = Source(b"", pieces := _take(source, size))
         if kind in _FILE_TYPES and name[-1:] != b"/":
-            check_member(path, text := _text(name))
-            yield text, member
+            yield _text(name), member
         for _ in pieces:
             pass
         source.read(-size % TAR_HEADER_BYTES)
-        has_visible = has_visible or (kind in _FILE_TYPES and bool(visible_name(_text(name))))
+        has_visible = has_visible or (kind in _FILE_TYPES and bool(visible_name(_text(name), path)))
         if has_visible and 4 * size < bundle_bytes and (size := _bundle_size(source, bundle_bytes)):
             yield None, Source(source.read(size))
     if not has_ended:
@@ -234,8 +237,7 @@ class ZipArchive:
             if not member.flag_bits & _UTF8_FLAG and not member.filename.isascii():
                 with suppress(UnicodeError):  # macOS and Linux write UTF-8 without the flag
                     member.filename = member.filename.encode("cp437").decode()
-            check_member(path, member.filename)
-        visible = [member for member in files if visible_name(member.filename)]
+        visible = [member for member in files if visible_name(member.filename, path)]
         self.has_visible = bool(visible)
         self.members = visible or [
             member for member in files if not member.filename.startswith("__MACOSX/")

@@ -101,6 +101,8 @@ _NOT_TEXT = (*_PACKED, *UTF16_MARKS, *(prefix for row in UNSUPPORTED for prefix 
 _NOT_TEXT_STARTS = frozenset(prefix[:2] for prefix in _NOT_TEXT)
 _ARCHIVE_SUFFIXES = (".zip", *TAR_SUFFIXES)
 _PACKED_SUFFIXES = frozenset((*COMPRESSED_SUFFIXES, *TAR_SUFFIXES, *UNSIGNED))
+_PACKED_ENDS = frozenset(suffix[-3:] for suffix in _PACKED_SUFFIXES)
+"""A quicker first test, since it is made for each small file."""
 _CONTROLS = bytes((*range(1, 9), *range(14, 27), *range(28, 32)))
 _STAND_INS = (
     ((b"<!doctype html", b"<html", b"<head"), "a web page"),
@@ -121,11 +123,10 @@ def is_plain_text(data: bytes) -> bool:
 
 def is_plain_file(path: str, data: bytes) -> bool:
     """Return whether a file that begins with `data` is a plain text, also in view of its name."""
-    if not is_plain_text(data):
-        return False
-    if _suffix(path) not in _PACKED_SUFFIXES:
-        return True
-    return not compression_of(path, data) and not failed_download(path, data)
+    if path[-3:].lower() not in _PACKED_ENDS and "#" not in path:
+        return is_plain_text(data)
+    is_plain = is_plain_text(data) and not compression_of(path, data)
+    return is_plain and not failed_download(path, data)
 
 
 def _suffix(path: str) -> str:

@@ -52,7 +52,7 @@ _TABLES = {
     ),
 }
 """Formats by the name of their folder of metadata, which is proof enough if it is hidden."""
-_find_marker = re.compile("|".join(map(re.escape, [*_TABLES, UPLOADING]))).search
+_MARKERS = (*_TABLES, UPLOADING)
 
 
 class Table(Record):
@@ -165,7 +165,7 @@ class FolderRules:
 
 def check_member(archive: str, member: str) -> None:
     """Raise UsageError if the name of a member shows a table or an unfinished upload."""
-    if not _find_marker(member):
+    if not any(map(member.__contains__, _MARKERS)):
         return
     folder, parts = archive, [part for part in member.split("/") if part not in ("", ".")]
     for part, below in zip(parts, [*parts[1:], ""], strict=False):

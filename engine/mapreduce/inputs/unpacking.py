@@ -137,7 +137,7 @@ class Unpacker:
                 yield OpenInput(archive.path, archive.member, source, None, b"", depth + 1)
                 continue
             self.member = prefix + written
-            if not (name := written if with_hidden else visible_name(written)):
+            if not (name := written if with_hidden else visible_name(written, archive.path)):
                 continue
             head = source.fill(HEAD_BYTES)
             if name.endswith(MANIFEST) and FORMAT.encode() in head[:HEAD_BYTES]:
