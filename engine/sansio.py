@@ -31,6 +31,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from engine.errors import UsageError
 from engine.record import Record
 from engine.static_typing import Any, Protocol
 
@@ -40,6 +41,14 @@ Nanos = int
 SECOND: Nanos = 1_000_000_000
 NEVER: Nanos = 1 << 62
 """A time after all others."""
+
+
+def to_nanos(seconds: float) -> Nanos:
+    """Return a timeout in nanoseconds, from 0 to about 70 years. Raises UsageError for NaN."""
+    if seconds != seconds:
+        raise UsageError("A timeout is a number of seconds, not nan.")
+    return int(min(max(seconds, 0) * SECOND, NEVER // 2))
+
 
 POLL_FRAMES_MAX = 4096
 """Maximum number of frames per loop iteration: enough to batch, few enough to take less than 10

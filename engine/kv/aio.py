@@ -24,7 +24,7 @@ from engine.kv.client.reads import RangeOptions
 from engine.kv.client.store import resolve_store
 from engine.kv.client.watch_aio import AsyncWatchStream
 from engine.runtime.forks import process_identity
-from engine.sansio import SECOND
+from engine.sansio import to_nanos
 
 __all__ = ["AsyncLease", "AsyncStore", "AsyncWatchStream"]
 
@@ -45,7 +45,7 @@ class AsyncStore:
         settings = ConnectionSettings(endpoints, token, dict(via or {}), KnownStore())
         import_transport(settings)
         self._connections = LoopConnections(settings)
-        self._timeout_ns = None if timeout is None else int(timeout * SECOND)
+        self._timeout_ns = None if timeout is None else to_nanos(timeout)
 
     @property
     def is_sharded(self) -> bool:
@@ -276,7 +276,7 @@ class AsyncStore:
         """Run a request that `engine.kv.client.operations` built, with its own timeout if one is
         given. If the task is cancelled meanwhile, the outcome of the request is unknown."""
         connection = self._connections.current()
-        timeout_ns = self._timeout_ns if timeout is None else int(timeout * SECOND)
+        timeout_ns = self._timeout_ns if timeout is None else to_nanos(timeout)
         future = connection.loop.create_future()
         request = connection.submit(plan, timeout_ns, future)
         await future

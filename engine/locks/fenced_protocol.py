@@ -27,6 +27,7 @@ from engine.kv.client.operations import KeyValue, Page, PreparedRequest, Text, i
 from engine.kv.state.event_history import Compacted
 from engine.record import Record
 from engine.runtime.forks import process_identity
+from engine.sansio import SECOND, to_nanos
 
 RENEW_BELOW_SHARE = 2 / 3
 """A lease is renewed when less than this share of it is left."""
@@ -157,7 +158,7 @@ class LockProtocol(Generic[S]):
 
     def _acquire(self, claim: Claim, timeout: float | None) -> Steps[int]:
         """Wait for the lock. After any exception the caller runs `_abandon`."""
-        deadline = None if timeout is None else monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + to_nanos(timeout) / SECOND
         while True:
             began = monotonic()
             grant = in_shard_of(self._tagged_prefix, operations.lease_grant(self.ttl))

@@ -11,7 +11,7 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.forks import process_identity
-from engine.sansio import SECOND, Core, Nanos, Server, earliest
+from engine.sansio import Core, Nanos, Server, earliest, to_nanos
 from engine.static_typing import Protocol
 
 
@@ -75,7 +75,7 @@ class CallRunner:
     @property
     def timeout_ns(self) -> Nanos | None:
         """Return `timeout` in nanoseconds, as a `RetryingCall` takes it."""
-        return None if self._timeout is None else int(self._timeout * SECOND)
+        return None if self._timeout is None else to_nanos(self._timeout)
 
     def now(self) -> Nanos:
         """Return the current time of the environment."""
@@ -118,7 +118,7 @@ class CallRunner:
         """Run loop iterations until `done` returns True. Return False if that takes longer than
         `seconds`."""
         server, environment = Server(core, self._environment), self._environment
-        deadline = None if seconds is None else environment.now() + int(seconds * SECOND)
+        deadline = None if seconds is None else environment.now() + to_nanos(seconds)
         while not done():
             wake_at = server.run_once()
             if done():

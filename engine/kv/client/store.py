@@ -33,7 +33,7 @@ from engine.kv.client.watch_stream import WatchStream
 from engine.kv.sharding import ShardConfiguration, ShardedEndpoints
 from engine.kv.state.event_history import Compacted
 from engine.runtime.forks import process_identity
-from engine.sansio import SECOND
+from engine.sansio import to_nanos
 
 __all__ = [
     "Compacted",
@@ -70,7 +70,7 @@ class Store(Closeable):
         endpoints, token = resolve_store(cluster, token)
         self._settings = ConnectionSettings(endpoints, token, dict(via or {}), KnownStore())
         import_transport(self._settings)
-        self._timeout_ns = None if timeout is None else int(timeout * SECOND)
+        self._timeout_ns = None if timeout is None else to_nanos(timeout)
         self._by_process = {process_identity(): ProcessConnections(self._settings, None)}
         """Connections of this process, and those of its ancestors, which it never touches."""
         self._is_closed = False
@@ -329,7 +329,7 @@ class Store(Closeable):
     def run(self, plan: PreparedRequest, timeout: float | None = None) -> Any:
         """Run a request that `engine.kv.client.operations` built, with its own timeout if one is
         given."""
-        timeout_ns = self._timeout_ns if timeout is None else int(timeout * SECOND)
+        timeout_ns = self._timeout_ns if timeout is None else to_nanos(timeout)
         (request,) = self._connections().exchange((plan,), timeout_ns)
         return plan.decode(request.answer, request.send_count)
 

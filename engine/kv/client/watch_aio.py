@@ -12,7 +12,7 @@ from engine.kv.client.connection_aio import LoopConnection, LoopConnections, wak
 from engine.kv.client.store_watch import StoreWatch
 from engine.kv.client.watch import Event
 from engine.runtime.forks import process_identity
-from engine.sansio import Nanos
+from engine.sansio import SECOND, Nanos, to_nanos
 
 
 class _Callback:
@@ -74,7 +74,8 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
     async def wait(self, seconds: float) -> Event | None:
         """Return the next event, or None if none arrives within `seconds`. Raises ConnectionFailed
         once the watch or its store is closed."""
-        event = await self._next_event(asyncio.get_running_loop().time() + seconds)
+        deadline = asyncio.get_running_loop().time() + to_nanos(seconds) / SECOND
+        event = await self._next_event(deadline)
         if event is None and self._is_closed:
             raise ConnectionFailed("The watch was closed.")
         return event

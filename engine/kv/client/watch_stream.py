@@ -14,7 +14,7 @@ from engine.kv.client.connection import Task
 from engine.kv.client.process_connections import ProcessConnections
 from engine.kv.client.store_watch import StoreWatch
 from engine.kv.client.watch import Event
-from engine.sansio import NEVER, SECOND, Nanos
+from engine.sansio import NEVER, Nanos, to_nanos
 
 
 class WatchStream(Iterator[Event], Closeable):
@@ -49,7 +49,7 @@ class WatchStream(Iterator[Event], Closeable):
     def wait(self, seconds: float) -> Event | None:
         """Return the next event, or None if none arrives within `seconds`. Raises ConnectionFailed
         once the watch or its store is closed."""
-        event = self._next_event(monotonic_ns() + int(min(seconds * SECOND, NEVER)))
+        event = self._next_event(monotonic_ns() + to_nanos(seconds))
         if event is None and self._is_closed:
             raise ConnectionFailed("The watch was closed.")
         return event
