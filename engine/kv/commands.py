@@ -93,6 +93,9 @@ Answers of failed requests::
     9 COMPACTED       revision oldest         the revision to read is before the oldest available
     10 FUTURE         revision                the revision to read does not exist yet
 
+If a write is refused with TOO_LARGE or TOO_MANY, the leader appends the size (nil if it is unknown)
+and the limit; a leader of 0.2 or earlier does not.
+
 Body of a log entry, little-endian; b"" is the empty entry of a new leader::
 
     entry = version:u8 0:u8 group:u16 frames:u32 time:u64  (principal:u32 size:u32) * frames

@@ -9,7 +9,7 @@ from typing import Any
 
 from engine.redis.command_table import Command
 from engine.redis.replies import CommandError
-from engine.redis.simple_commands import COMMAND_KEYS_MAX, TOO_MANY_KEYS
+from engine.redis.simple_commands import check_key_count
 from engine.redis.store_part import ReplyBudget, ReplyCallback, StorePart
 
 DIVISIBLE = {"mget", "exists", "touch", "del", "unlink"}
@@ -25,8 +25,7 @@ def run_divided(
 ) -> None:
     """Run a command of `DIVISIBLE`. `find_part` returns the part of the store that has a key.
     Raises CommandError."""
-    if len(args) > COMMAND_KEYS_MAX:
-        raise TOO_MANY_KEYS
+    check_key_count(args)
     positions: dict[StorePart, list[int]] = {}
     for position, key in enumerate(args[1:]):
         positions.setdefault(find_part(key), []).append(position)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.resp import CommandBatch, ProtocolError
+from engine.kv.commands import TOO_LARGE
 from engine.kv.messages import ClientResponse
 from engine.redis import keyspace_commands, multi, replies
 from engine.redis.acl import Acl
@@ -306,8 +307,10 @@ class Gateway:
             self.listener.drop(client)
             return
         try:
-            if sum(map(len, args)) > COMMAND_BYTES_MAX:
-                raise CommandError("ERR the command is longer than the store allows")
+            if (size := sum(map(len, args))) > COMMAND_BYTES_MAX:
+                raise CommandError(
+                    replies.store_error((TOO_LARGE, "request", size, COMMAND_BYTES_MAX))
+                )
             command = client.find_command(args)
             if command.sharded and not self.store.is_sharded:
                 raise unknown_command(args)

@@ -14,9 +14,9 @@ from lupa import lua51
 
 from engine.redis.command_table import COMMANDS, find_command
 from engine.redis.lua_jobs import Deferred, LuaCall
-from engine.redis.replies import CommandError, EncodedReply, SimpleString, reply_size
+from engine.redis.replies import CommandError, EncodedReply, SimpleString, check_limit, reply_size
 from engine.redis.scripts import script_digest
-from engine.redis.transaction import TOO_MANY_SCRIPT_KEYS, TRANSACTION_KEYS_MAX
+from engine.redis.transaction import check_script_keys
 from engine.redis.txn_view import KEEP_TTL, TxnView
 from engine.runtime.stderr_log import log_info
 
@@ -38,7 +38,6 @@ SHEBANG_FLAGS = {
 }
 
 OUT_OF_MEMORY = "ERR the script needs more than 64 MiB of memory; nothing was executed"
-UNDECLARED_KEY_TOO_LONG = "ERR a key that is not in KEYS may have at most 4096 bytes"
 ABORT_REASONS = {
     b"memory": OUT_OF_MEMORY,
     b"size": "ERR the script's reply is longer than 8 MiB; nothing was executed",
@@ -62,12 +61,17 @@ class ScriptView(TxnView):
     def require(self, keys: Sequence[bytes]) -> None:
         """Raise ScriptAbortedError unless the transaction has these keys."""
         missing = set(keys) - self.keys
-        if len(missing) > TRANSACTION_KEYS_MAX:
-            raise ScriptAbortedError(CommandError(TOO_MANY_SCRIPT_KEYS))
-        if any(len(key) > UNDECLARED_KEY_BYTES_MAX for key in missing):
-            raise ScriptAbortedError(CommandError(UNDECLARED_KEY_TOO_LONG))
-        if missing:
-            raise ScriptAbortedError(Deferred(list(missing)))
+        if not missing:
+            return
+        try:
+            check_script_keys(len(missing))
+            size = max(map(len, missing))
+            check_limit(
+                "a key that is not in KEYS may have", size, UNDECLARED_KEY_BYTES_MAX, "bytes"
+            )
+        except CommandError as error:
+            raise ScriptAbortedError(error) from None
+        raise ScriptAbortedError(Deferred(list(missing)))
 
     def ttl(self, key: bytes) -> int | None:
         remaining = super().ttl(key)

@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from engine.bounded_input import over_limit
 from engine.redis.command_table import find_command
 from engine.redis.lua_jobs import (
     CPU_SECONDS_MAX,
@@ -44,7 +45,7 @@ ADDRESS_SPACE_MAX = 1 << 30
 WRITE_BYTES_MAX = 4 << 20
 """Maximum bytes of the values that a job writes: a longer frame would block other commands.
 The store has a lower limit of its own."""
-TOO_MUCH_WRITTEN = "ERR the script writes more than the store allows; nothing was executed"
+TOO_MUCH_WRITTEN = "ERR the script writes more than the store allows ({}); nothing was executed"
 SLICE_SECONDS = 0.05
 SLICE_REPLY_BYTES = 8 << 20
 """CPU time and bytes of replies after which the other transactions of a job are deferred, so that
@@ -80,10 +81,10 @@ def _run_transaction(sandbox: Sandbox, transaction: JobTransaction, view: Script
         replies = run_commands(commands, transaction.watched, view)
         if reply_size(replies) > REPLY_BYTES_MAX:
             raise ScriptAbortedError(CommandError(REPLY_TOO_LONG))
-        if sum([len(write.value or b"") for write in view.write_set.values()]) > WRITE_BYTES_MAX:
-            raise ScriptAbortedError(
-                Deferred() if writes_before else CommandError(TOO_MUCH_WRITTEN)
-            )
+        size = sum([len(write.value or b"") for write in view.write_set.values()])
+        if size > WRITE_BYTES_MAX:
+            error = CommandError(TOO_MUCH_WRITTEN.format(over_limit("it", size, WRITE_BYTES_MAX)))
+            raise ScriptAbortedError(Deferred() if writes_before else error)
         return replies
     except ScriptAbortedError as aborted:
         result = aborted.result

@@ -13,7 +13,7 @@ from engine.redis import replies
 from engine.redis.command_table import Command
 from engine.redis.connection_commands import OK, run_connection_command
 from engine.redis.lua_jobs import LuaCall
-from engine.redis.replies import CommandError, EncodedReply
+from engine.redis.replies import CommandError, EncodedReply, check_limit
 from engine.redis.simple_commands import StoreRequest
 from engine.redis.transaction import TRANSACTION_KEYS_MAX, Transaction
 
@@ -48,10 +48,11 @@ def queue_command(
     client.queue.append((command, args))
     client.queued_bytes += sum(map(len, args))
     client.queued_keys.update(keys)
-    if len(client.queue) > QUEUED_MAX or client.queued_bytes > QUEUED_BYTES_MAX:
-        raise CommandError("ERR the transaction is too long")
-    if len(client.queued_keys | client.watched.keys()) > TRANSACTION_KEYS_MAX:
-        raise CommandError(f"ERR a transaction may have at most {TRANSACTION_KEYS_MAX} keys")
+    too_long = "the transaction is too long: it may have"
+    check_limit(too_long, len(client.queue), QUEUED_MAX, "commands")
+    check_limit(too_long, client.queued_bytes, QUEUED_BYTES_MAX, "bytes")
+    key_count = len(client.queued_keys | client.watched.keys())
+    check_limit("a transaction may have", key_count, TRANSACTION_KEYS_MAX, "keys")
     client.stream.reply(replies.QUEUED)
 
 
@@ -125,8 +126,8 @@ def watch(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> Non
         gateway.reply(client, CommandError("ERR WATCH inside MULTI is not allowed"))
         return
     keys = [key for key in dict.fromkeys(args[1:]) if key not in client.watched]
-    if len(client.watched) + len(keys) > TRANSACTION_KEYS_MAX:
-        raise CommandError(f"ERR at most {TRANSACTION_KEYS_MAX} keys can be watched")
+    if (count := len(client.watched) + len(keys)) > TRANSACTION_KEYS_MAX:
+        raise CommandError(f"ERR at most {TRANSACTION_KEYS_MAX} keys can be watched, not {count}")
     if not keys:
         gateway.reply(client, OK)
         return

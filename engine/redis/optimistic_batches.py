@@ -35,9 +35,9 @@ from engine.redis.lua_jobs import (
 from engine.redis.pending_command import PendingCommand, Submit
 from engine.redis.replies import REPLY_BYTES_MAX, CommandError, EncodedReply, reply_size
 from engine.redis.transaction import (
-    TOO_MANY_SCRIPT_KEYS,
     TRANSACTION_KEYS_MAX,
     Transaction,
+    check_script_keys,
     group_by_keys,
 )
 from engine.redis.txn_view import ABSENT, NO_EXPIRY, PendingWrite, ReadValue, TxnView
@@ -48,7 +48,9 @@ BATCH_BYTES_MAX = 1 << 20
 """Maximum bytes of the arguments of all commands in a batch."""
 LUA_READ_BYTES_MAX = 16 << 20
 """Maximum bytes of the values in a job for the Lua process, which the replica's loop encodes."""
-TOO_MUCH_READ = "ERR the keys of a script may hold at most 16 MiB; nothing was executed"
+TOO_MUCH_READ = (
+    "ERR the keys of a script may hold at most 16 MiB, not {:,} bytes; nothing was executed"
+)
 
 
 class OptimisticBatch:
@@ -155,11 +157,9 @@ class OptimisticBatch:
             self._write(view.write_set, view.read_set)
 
     def _execute_in_lua_process(self, now: int) -> None:
-        if (
-            sum([len(read.value or b"") for read in self._read_values.values()])
-            > LUA_READ_BYTES_MAX
-        ):
-            self._split_or_fail(TOO_MUCH_READ)
+        size = sum([len(read.value or b"") for read in self._read_values.values()])
+        if size > LUA_READ_BYTES_MAX:
+            self._split_or_fail(TOO_MUCH_READ.format(size))
             return
         transactions = [transaction.for_lua_process() for transaction in self.transactions]
         oldest = min([transaction.arrived_at for transaction in self.transactions])
@@ -363,8 +363,7 @@ class OptimisticBatches:
     def _add_deferred(self, transaction: Transaction) -> None:
         """Add a transaction whose scripts may have used keys that they did not declare."""
         try:
-            if len(transaction.keys) > TRANSACTION_KEYS_MAX:
-                raise CommandError(TOO_MANY_SCRIPT_KEYS)
+            check_script_keys(len(transaction.keys))
             batches = self._find_batches(transaction.keys)
         except CommandError as error:
             transaction.on_done(error)

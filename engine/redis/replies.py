@@ -6,7 +6,9 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.bounded_input import over_limit
 from engine.kv import commands
+from engine.kv.state.limits import describe_figures
 
 QUEUED = b"+QUEUED\r\n"
 UNKNOWN_OUTCOME = (
@@ -41,6 +43,12 @@ class CommandError(Exception):
 
 SYNTAX_ERROR = CommandError("ERR syntax error")
 NOT_AN_INTEGER = CommandError("ERR value is not an integer or out of range")
+
+
+def check_limit(what: str, size: int, limit: int, unit: str) -> None:
+    """Raise CommandError if `size` is above the limit; `what` is like "a script may have"."""
+    if size > limit:
+        raise CommandError(f"ERR {what} at most {limit} {unit}, not {size}")
 
 
 def encode_reply(value: Any, resp3: bool) -> bytes:
@@ -103,15 +111,20 @@ def encode_error(text: str) -> bytes:
 
 
 STORE_ERRORS: dict[tuple[Any, ...], str] = {
-    (commands.TOO_LARGE, "key"): "ERR the key is longer than the store allows",
-    (commands.TOO_LARGE, "value"): "ERR the value is longer than the store allows",
-    (commands.TOO_LARGE, "request"): "ERR the command is longer than the store allows",
-    (commands.TOO_LARGE, "space"): "OOM the store has no space left",
-    (commands.TOO_LARGE, "answer"): "ERR the response is longer than the store allows",
-    (commands.TOO_MANY, "sessions"): "OOM the store has too many sessions; nothing was executed",
-    (commands.TOO_MANY, "leases"): "OOM the store has too many expiring keys; nothing was executed",
+    (commands.TOO_LARGE, "key"): "ERR the key is longer than the store allows{}",
+    (commands.TOO_LARGE, "value"): "ERR the value is longer than the store allows{}",
+    (commands.TOO_LARGE, "request"): "ERR the command is longer than the store allows{}",
+    (commands.TOO_LARGE, "space"): "OOM the store has no space left{}",
+    (commands.TOO_LARGE, "answer"): (
+        "ERR the response is longer than the store allows "
+        f"({over_limit('it', None, commands.READ_BYTES_MAX)})"
+    ),
+    (commands.TOO_MANY, "sessions"): "OOM the store has too many sessions{}; nothing was executed",
+    (commands.TOO_MANY, "leases"): (
+        "OOM the store has too many expiring keys{}; nothing was executed"
+    ),
 }
-"""Error replies by the store's result code and detail."""
+"""Error replies by the store's result code and detail, with the place of size and limit."""
 
 
 ERROR_REPLY = 127
@@ -130,8 +143,9 @@ def store_error(response: tuple[Any, ...]) -> str:
         return str(response[1])
     if response[0] in (commands.SESSION_EXPIRED, commands.STALE):
         return "UNKNOWN the gateway's session has expired: the command may have been executed"
-    known = STORE_ERRORS.get(response[:2])
-    return known or f"ERR the store refuses: {', '.join(map(str, response))}"
+    if known := STORE_ERRORS.get(response[:2]):
+        return known.format(describe_figures(response))
+    return f"ERR the store refuses: {', '.join(map(str, response))}"
 
 
 def encode_store_error(raw: bytes) -> bytes:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from engine.kv import commands
 from engine.redis.key_pages import KeyPage, KeyPosition, count_keys, read_keys
-from engine.redis.replies import SYNTAX_ERROR, CommandError, EncodedReply
+from engine.redis.replies import SYNTAX_ERROR, CommandError, EncodedReply, check_limit
 from engine.redis.strings import parse_integer
 
 if TYPE_CHECKING:
@@ -155,8 +155,7 @@ def key_bounds(pattern: bytes) -> tuple[bytes, bytes]:
 def check_pattern(pattern: bytes) -> bytes:
     """Return the pattern. Raises CommandError if it is too long: no key could match, and matching
     would be slow."""
-    if len(pattern) > PATTERN_BYTES_MAX:
-        raise CommandError(f"ERR a pattern may have at most {PATTERN_BYTES_MAX} bytes")
+    check_limit("a pattern may have", len(pattern), PATTERN_BYTES_MAX, "bytes")
     return pattern
 
 

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from engine.extras import install_advice
 from engine.redis.client_commands import help_reply
 from engine.redis.command_table import Command, unknown_subcommand
 from engine.redis.lua_jobs import LuaCall
@@ -17,7 +18,7 @@ from engine.redis.lua_process import LuaProcess
 from engine.redis.replies import CommandError, EncodedReply, SimpleString
 from engine.redis.scripts import SCRIPTS, find_known_script, script_digest
 from engine.redis.strings import parse_integer
-from engine.redis.transaction import TOO_MANY_SCRIPT_KEYS, TRANSACTION_KEYS_MAX, Transaction
+from engine.redis.transaction import Transaction, check_script_keys
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -30,7 +31,7 @@ CACHE_BYTES_MAX = 16 << 20
 CACHE_SCRIPTS_MAX = 10_000
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
-NEEDS_LUA = "ERR this script needs Lua: install engine[lua] on the hosts of the replicas"
+NEEDS_LUA = "ERR this script needs Lua on the hosts of the replicas"
 COMPILE_ERROR = "ERR Error compiling script"
 HELP = {
     "EXISTS <sha1> [<sha1> ...]": "Return for each digest whether this replica has the script.",
@@ -59,7 +60,8 @@ class ScriptCache:
     def add(self, text: bytes) -> str:
         """Add a script and return its digest. Raises CommandError if it is too long."""
         if len(text) > SCRIPT_BYTES_MAX:
-            raise CommandError(f"ERR a script may have at most {SCRIPT_BYTES_MAX >> 10} KiB")
+            limit = f"{SCRIPT_BYTES_MAX >> 10} KiB"
+            raise CommandError(f"ERR a script may have at most {limit}, not {len(text):,} bytes")
         digest = script_digest(text)
         if self.get(digest) is None:
             self._texts[digest] = text
@@ -101,8 +103,7 @@ class ScriptCommands:
         """Run a script that `resolve` has returned. Raises CommandError."""
         on_done = partial(self._on_done, client, command, args)
         transaction = Transaction([(command, args)], None, on_done, time.monotonic_ns())
-        if len(transaction.keys) > TRANSACTION_KEYS_MAX:
-            raise CommandError(TOO_MANY_SCRIPT_KEYS)
+        check_script_keys(len(transaction.keys))
         part = self._gateway.store.find_part(transaction.keys)
         client.busy = True
         part.batches.add(transaction)
@@ -153,7 +154,7 @@ class ScriptCommands:
 
     def _add_to_cache(self, text: bytes) -> str:
         if not self._has_lupa():
-            raise CommandError(NEEDS_LUA)
+            raise CommandError(f"{NEEDS_LUA}; {install_advice('lua')}")
         return self.cache.add(text)
 
     def _has_lupa(self) -> bool:

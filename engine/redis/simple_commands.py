@@ -12,7 +12,7 @@ from engine.record import Record
 from engine.redis import strings
 from engine.redis.expire import LeaseIds
 from engine.redis.multi_key_writes import TOO_LONG, short_transactions, write_answers
-from engine.redis.replies import CommandError, SimpleString, store_error
+from engine.redis.replies import CommandError, SimpleString, check_limit, store_error
 from engine.redis.txn_view import KEEP_TTL, NO_EXPIRY, TTL_MAX
 
 ATOMIC_REQUESTS_MAX = 900
@@ -20,7 +20,6 @@ ATOMIC_REQUESTS_MAX = 900
 are split over several frames."""
 
 COMMAND_KEYS_MAX = 20_000
-TOO_MANY_KEYS = CommandError(f"ERR a command may have at most {COMMAND_KEYS_MAX} keys")
 
 Args = Sequence[bytes]
 
@@ -47,9 +46,13 @@ def make_store_request(name: str, args: Args, leases: LeaseIds, now: int) -> Sto
     build = _BUILDERS.get(name)
     if build is None:
         return None
-    if len(args) > COMMAND_KEYS_MAX:
-        raise TOO_MANY_KEYS
+    check_key_count(args)
     return build(args, leases, now)
+
+
+def check_key_count(args: Args) -> None:
+    """Raise CommandError if a command has too many keys; its name and its values count too."""
+    check_limit("a command may have", len(args), COMMAND_KEYS_MAX, "keys and other words")
 
 
 def _require_ok(responses: list[Any]) -> list[Any]:
@@ -117,8 +120,7 @@ def _read_each_key(
 
 def _mset(args: Args, _: LeaseIds, __: int) -> StoreRequest:
     values = dict(zip(args[1::2], args[2::2], strict=True))
-    if len(values) > ATOMIC_REQUESTS_MAX:
-        raise CommandError(f"ERR MSET may set at most {ATOMIC_REQUESTS_MAX} keys")
+    check_limit("MSET may set", len(values), ATOMIC_REQUESTS_MAX, "keys")
     puts = [commands.put(*pair) for pair in values.items()]
     return _write_atomically(puts, lambda _: SimpleString("OK"))
 

@@ -17,7 +17,7 @@ from engine.redis.expire import LeaseIds
 from engine.redis.lua_jobs import RunJob
 from engine.redis.optimistic_batches import OptimisticBatches
 from engine.redis.pending_command import PendingCommand, ResponsesCallback, Submit
-from engine.redis.replies import CommandError, EncodedReply
+from engine.redis.replies import CommandError, EncodedReply, check_limit
 from engine.redis.simple_commands import ATOMIC_REQUESTS_MAX, StoreRequest, make_store_request
 from engine.redis.transaction import TRANSACTION_KEYS_MAX, Transaction
 
@@ -69,8 +69,9 @@ class StorePart:
             on_reply(result[0] if type(result) is list else result)
 
         transaction = Transaction([(command, args)], None, on_done, time.monotonic_ns())
-        if len(transaction.keys) > TRANSACTION_KEYS_MAX:
-            raise CommandError(f"ERR '{command.name}' may have at most {TRANSACTION_KEYS_MAX} keys")
+        check_limit(
+            f"'{command.name}' may have", len(transaction.keys), TRANSACTION_KEYS_MAX, "keys"
+        )
         self.batches.add(transaction)
 
     def run_request(

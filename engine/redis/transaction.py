@@ -11,14 +11,18 @@ from engine.redis.lua_jobs import (
     JobTransaction,
     LuaCall,
 )
-from engine.redis.replies import CommandError
+from engine.redis.replies import CommandError, check_limit
 from engine.redis.txn_view import TxnView
 from engine.sansio import SECOND, Nanos
 
 TRANSACTION_TIMEOUT: Nanos = 5 * SECOND
 TRANSACTION_KEYS_MAX = TXN_OPS_MAX
 """Maximum number of keys that a store transaction can compare and write."""
-TOO_MANY_SCRIPT_KEYS = f"ERR a script may use at most {TRANSACTION_KEYS_MAX} keys"
+
+
+def check_script_keys(count: int) -> None:
+    """Raise CommandError if a script uses too many keys."""
+    check_limit("a script may use", count, TRANSACTION_KEYS_MAX, "keys")
 
 
 class Transaction:

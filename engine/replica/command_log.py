@@ -117,7 +117,7 @@ class CommandLogHandler(RequestHandler):
                 continue
             size += len(command)
             if len(command) > COMMAND_BYTES_MAX:
-                reason = f"a command has at most {COMMAND_BYTES_MAX} bytes"
+                reason = f"a command has at most {COMMAND_BYTES_MAX} bytes, not {len(command)}"
                 self.reply_rejected([(link, number)], reason, 0, unknown=False)
                 continue
             commands.append(command)

@@ -40,7 +40,7 @@ def test_full_store_serves_reads_and_deletes(
     status = engine(verb, "status", "--cluster", deployment.cluster.removesuffix("/client"))
     assert re.search(r"quota .* of 512 B \(\d+ %, full\)", status.out)
     for options in ({}, {"ttl": 60}):
-        with pytest.raises(RefusedError, match="the store is full"):
+        with pytest.raises(RefusedError, match=r"store is full \([\d,]+ of 512 bytes are in use"):
             store.put(f"{prefix}more", "", **options)
     assert store.get(f"{prefix}0").value == bytes(1000)
     assert store.delete_prefix(prefix) == 16

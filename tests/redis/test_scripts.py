@@ -28,7 +28,7 @@ from engine.redis import scripts
 Send = Callable[..., Any]
 GONE, FOREVER = -2, -1
 INT64_MAX = (1 << 63) - 1
-NEEDS_LUA = r"needs Lua: install engine\[lua\]"
+NEEDS_LUA = r"needs Lua .*; install it with: .* .lupa>="
 
 
 @pytest.fixture(autouse=True)

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.bounded_input import over_limit
 from engine.errors import EngineError, RefusedError
 from engine.kv import commands
 from engine.kv.client.pending_requests import InFlightFrame, PendingRequest
@@ -378,7 +379,10 @@ class ClientCore:
                 self._unsent += requests[requests.index(request) :]
                 break
             if len(body) > REQUEST_BYTES_MAX:
-                request.error = RefusedError("Nothing was done: the request is too large.")
+                figures = over_limit("it", len(body), REQUEST_BYTES_MAX)
+                request.error = RefusedError(
+                    f"Nothing was done: the request is too large for any store ({figures})."
+                )
                 self._finish(request)
                 continue
             full = size + len(body) > FRAME_BYTES or len(batch) >= FRAME_REQUESTS

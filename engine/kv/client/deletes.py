@@ -60,7 +60,7 @@ class RangeDeletion:
         request = operations.delete_range(self._start, end)
 
         def decode(answer: tuple[Any, ...], attempts: int) -> None:
-            self._was_refused = answer == (commands.TOO_MANY, "range")
+            self._was_refused = answer[:2] == (commands.TOO_MANY, "range")
             if not self._was_refused:
                 count = request.decode(answer, attempts)
                 self.deleted += count

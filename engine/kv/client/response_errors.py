@@ -7,6 +7,7 @@ from typing import Any
 from engine.errors import EngineError, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.state.event_history import Compacted
+from engine.kv.state.limits import describe_figures
 
 
 class CompareFailed(EngineError):
@@ -23,13 +24,22 @@ class CompareFailed(EngineError):
         self.modified, self.version = modified, version
 
 
+RESPONSE_TOO_LARGE = (
+    f"the response would be too large (it has more than {commands.READ_BYTES_MAX:,} bytes or "
+    f"{commands.ROWS_MAX:,} keys, which are the limits): read fewer keys at a time"
+)
 _LIMIT_MESSAGES = {
-    "key": "the key is too long",
-    "value": "the value is too long",
-    "request": "the request is too large",
-    "space": "the store is full: delete keys, or see `engine kv quota`",
-    "answer": "the response would be too large: read fewer keys at a time",
+    "key": "the key is too long{}",
+    "value": "the value is too long{}",
+    "request": "the request is too large{}",
+    "space": "the store is full{}: delete keys, or see `engine kv quota`",
+    "answer": RESPONSE_TOO_LARGE,
+    "sessions": "the store has reached its limit of sessions{}",
+    "leases": "the store has reached its limit of leases{}",
+    "lease": "the lease would have too many keys{}",
+    "range": f"one request deletes at most {commands.ROWS_MAX} keys{{}}: use `delete_range`",
 }
+"""Messages for TOO_LARGE and TOO_MANY, with the place of the size and the limit."""
 NO_LEASE_FOR_KEY = (
     "The lease does not exist; in a sharded store it must exist in the shard of the key, and a "
     "lease that was granted for a key holds only keys of that key's shard."
@@ -57,12 +67,9 @@ def unwrap(
     if code in (commands.COMPACTED, commands.FUTURE):
         raise _revision_error(code, rest[-1])
     reason = str(rest[0]) if rest else ""
-    if code == commands.TOO_LARGE:
-        reason = _LIMIT_MESSAGES.get(reason, reason)
-    elif (code, reason) == (commands.TOO_MANY, "range"):
-        reason = f"one request deletes at most {commands.ROWS_MAX} keys: use `delete_range`"
-    elif code == commands.TOO_MANY:
-        reason = f"the store has reached its limit of {reason}"
+    if code in (commands.TOO_LARGE, commands.TOO_MANY):
+        message = _LIMIT_MESSAGES.get(reason, "the store has reached its limit of {1}{0}")
+        reason = message.format(describe_figures(answer), reason)
     elif code != commands.REFUSED:
         raise UsageError(f"The store rejects the request as invalid: {reason}.")
     raise RefusedError(f"Nothing was done: {reason}.")

@@ -309,8 +309,9 @@ class RoutingCore:
             return False
         if any(part.error is not None or part.answer[0] != commands.OK for part in parts):
             return False
-        if any(part.answer[3] > commands.ROWS_MAX for part in parts):
-            request.answer, request.done = (commands.TOO_MANY, "range"), True
+        if (count := max([part.answer[3] for part in parts], default=0)) > commands.ROWS_MAX:
+            request.answer = commands.TOO_MANY, "range", count, commands.ROWS_MAX
+            request.done = True
             return False
         fan_out.parts = self._submit_parts(request, WRITE, [request.command] * len(parts))
         return True

@@ -10,6 +10,7 @@ from engine.bounded_input import parse_json
 from engine.errors import UsageError
 from engine.kv import commands
 from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
+from engine.kv.client.response_errors import RESPONSE_TOO_LARGE
 from engine.kv.commands import EQUAL, GREATER, LESS, NOT_EQUAL, Command
 
 TARGETS = {
@@ -110,7 +111,7 @@ def format_answers(operations: Sequence[Command], answers: Sequence[tuple[Any, .
 def _format_answer(op: int, answer: tuple[Any, ...]) -> Any:
     code, *rest = answer
     if code == commands.TOO_LARGE:  # null would mean that the key does not exist
-        return {"error": "The response would be too large: read fewer keys at a time."}
+        return {"error": f"{RESPONSE_TOO_LARGE.capitalize()}."}
     if code != commands.OK:
         return None
     if op == commands.GET:

@@ -44,6 +44,7 @@ from engine.kv.messages import (
 from engine.kv.server.admission import Admission
 from engine.kv.server.corruption_check import DIGEST_INTERVAL, CorruptionChecker
 from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
+from engine.kv.server.limit_figures import add_limit_figures
 from engine.kv.server.maintenance import Maintenance
 from engine.kv.server.memory_watch import MemoryReport
 from engine.kv.server.read_only import allowed_frame, newer_operation_refusal, refusal_frame
@@ -155,7 +156,7 @@ class KvRequestHandler(RequestHandler):
             if type(frame) is not bytes:
                 self.malformed += 1
             elif len(frame) > FRAME_BYTES_MAX:
-                reason = f"a frame has at most {FRAME_BYTES_MAX} bytes"
+                reason = f"a frame has at most {FRAME_BYTES_MAX} bytes, not {len(frame)}"
                 self.reply_rejected([(link, frame)], reason, 0, unknown=False)
             elif not sharded and shard_of_frame(frame) != UNSHARDED:
                 number = frame_number(frame) or 0
@@ -505,6 +506,7 @@ class KvRequestHandler(RequestHandler):
         self.outcomes["submitted"] += len(requests)
         if len(answers) != len(requests):
             answers = self.admission.client_answers(answers, len(requests))
+        add_limit_figures(self, requests, answers)
         deadline = self.store.next_deadline()
         if deadline is not None and deadline <= self.store.time:  # a lease is ending
             ready = self.revocations.hold(requests, answers, self.served_machines())

@@ -1,0 +1,89 @@
+"""Adds the size and the limit to answers that refuse a write: `[code, what, size, limit]`.
+
+The leader does this after the entry was applied. The answers of the state machine cannot have the
+figures, because replicas of all releases compare them, and a guarded entry has lowered limits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kernels.request_frames import shard_of_frame
+from engine.kv import commands
+from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.validation import write_requests
+
+if TYPE_CHECKING:
+    from engine.kv.server.request_handler import Frames, KvRequestHandler
+
+_TOO_LARGE, _TOO_MANY = bytes((0x92, commands.TOO_LARGE)), bytes((0x92, commands.TOO_MANY))
+"""First bytes of a refusal in MessagePack; other data may contain them too."""
+_VALUE_POSITIONS = {
+    commands.PUT: 2,
+    commands.APPEND: 2,
+    commands.PUT_VERSION: 2,
+    commands.CAS_VALUE: 3,
+    commands.CAS_REVISION: 3,
+}
+
+
+def add_limit_figures(handler: KvRequestHandler, frames: Frames, answers: list[bytes]) -> None:
+    """Replace the answer frames that refuse a write because of a limit."""
+    if not _may_refuse(b"".join(answers)):
+        return
+    machines, quota = handler.served_machines(), None
+    for index, (_, frame) in enumerate(frames):
+        machine = machines.get(shard_of_frame(frame)) if _may_refuse(answers[index]) else None
+        if machine is None:
+            continue
+        number, *found = msgpack.unpackb(answers[index], use_list=False)
+        for position, request in enumerate(write_requests(frame)):
+            answer = found[position]
+            if answer[0] not in (commands.TOO_LARGE, commands.TOO_MANY):
+                continue
+            if answer[1] == "space":
+                quota = quota or handler.admission.figures()
+                found[position] += (quota.quota_used_bytes, quota.quota_bytes)
+            else:
+                found[position] += _figures(machine, answer[1], request[2:], len(frame))
+        answers[index] = msgpack.packb((number, *found))
+
+
+def _may_refuse(answer: bytes) -> bool:
+    return _TOO_LARGE in answer or _TOO_MANY in answer
+
+
+def _figures(
+    machine: KvStateMachine, what: str, command: Sequence[Any], frame_bytes: int
+) -> tuple[int | None, int]:
+    """Return size and limit. The size is None if it is only known to be above the limit."""
+    limits, table, size = machine.limits, machine.key_table, 0
+    if what == "sessions":
+        return len(machine.sessions.rows), limits.sessions
+    if what == "leases":  # their limit is lower while memory is short
+        return len(machine.leases.rows), min(len(machine.leases.rows), limits.leases)
+    if what == "request":
+        size, limit = frame_bytes, limits.request_bytes
+    elif what == "lease":
+        limit = limits.lease_keys
+    elif what == "range":
+        limit = commands.ROWS_MAX
+        for op, *arguments in _operations(command):
+            if op == commands.DELETE_RANGE:
+                first, last = table.positions(*arguments)
+                size = max(size, last - first)
+    else:
+        limit = limits.key_bytes if what == "key" else limits.value_bytes
+        for write in _operations(command):
+            if (position := _VALUE_POSITIONS.get(write[0])) is not None:
+                before = table.value_bytes(write[1]) if write[0] == commands.APPEND else 0
+                size = max(size, len(write[1]) if what == "key" else before + len(write[position]))
+    return size if size > limit else None, limit
+
+
+def _operations(command: Sequence[Any]) -> Sequence[Sequence[Any]]:
+    """Return a command, or the operations in both branches of a transaction."""
+    return (*command[2], *command[3]) if command[0] == commands.TXN else (command,)
