@@ -42,14 +42,16 @@ RECOVERIES = ("resume", "force")
 
 
 def contents(folder):
-    return {path.name: path.read_bytes() for path in folder.iterdir() if path.name != ".job"}
+    paths = [*folder.iterdir(), *folder.parent.glob(f".{folder.name}.manifest.json")]
+    names = {path: path.name.removeprefix(f".{folder.name}") for path in paths}
+    return {name: path.read_bytes() for path, name in names.items() if name != ".job"}
 
 
 class Bench:
     """Inputs of an old and of a new job, and the outputs of both."""
 
-    def __init__(self, folder):
-        self.folder, self.numbers = folder, itertools.count()
+    def __init__(self, folder, manifest):
+        self.folder, self.numbers, self.manifest = folder, itertools.count(), manifest
         (folder / "old.txt").write_text("the old job has three outputs\n")
         (folder / "new.txt").write_text("to be or not to be, that is the question\n")
         self.count("old", folder / "old")
@@ -58,11 +60,13 @@ class Bench:
 
     def count(self, name, out, **flags):
         inputs, reducers = (str(self.folder / f"{name}.txt"),), 3 if name == "old" else 2
+        flags["manifest"] = self.manifest
         client.run(client.Request("wordcount", inputs, str(out), reducers=reducers, **flags))
 
     def start(self, point, out, flags, power):
         """Run the new job up to a point; return whether it has finished."""
         job = ["mr", "run", "wordcount", str(self.folder / "new.txt"), "--reducers", "2"]
+        job += ["--manifest", self.manifest] if self.manifest else []
         command = [sys.executable, "-c", PROGRAM, str(point), *job, "--out", str(out), *flags]
         ran = run(command, env={**os.environ, **power.environment()})
         assert ran.code in (0, -signal.SIGKILL), ran.err
@@ -107,9 +111,18 @@ CASES = {
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("case", ci_or_full(["small", "small over an output"], list(CASES)))
-def test_job_survives_a_crash_at_every_point(tmp_path, case):
-    bench = Bench(tmp_path)
+@pytest.mark.parametrize(
+    ("case", "manifest"),
+    ci_or_full(
+        [("small", ""), ("small over an output", ""), ("small over an output", "beside")],
+        [
+            *((case, "") for case in CASES),
+            *itertools.product(list(CASES)[:2], ("hidden", "beside")),
+        ],
+    ),
+)
+def test_job_survives_a_crash_at_every_point(tmp_path, case, manifest):
+    bench = Bench(tmp_path, manifest)
     pairs = list(itertools.product(RECOVERIES, FAULTS))
     for point in itertools.count(1):
         chosen = ci_or_full([pairs[point % len(pairs)]], pairs)

@@ -89,7 +89,7 @@ class _Layout:
         except ValueError:
             raise self._unknown_fields(fields) from None
         if row[self._columns[-1]] is value:
-            self._check_whole(key, fields)
+            self._check_whole(key, fields, row)
         else:
             self._check_places(value, len(self._columns) - len(value))
         return row
@@ -145,13 +145,12 @@ class _Layout:
             f"({', '.join(columns)}); yield one item for each column, or fields with these names"
         )
 
-    def _check_whole(self, key: Any, fields: Mapping[Any, Any]) -> None:
+    def _check_whole(self, key: Any, fields: Mapping[Any, Any], row: Row) -> None:
         """Raise ValueError if a value in the last column is a record with unknown fields."""
-        first, last = self._columns[0], self._columns[-1]
+        *others, last = self._columns
         has_field = last in fields and not self._may_be_whole
-        part = key[0] if isinstance(key, tuple) and key else key
-        has_key = key is None or (first in fields and fields[first] == part)
-        if self._is_named or (has_field and has_key):
+        repeats_key = (name in fields and fields[name] == row[name] for name in others)
+        if self._is_named or (has_field and (key is None or any(repeats_key))):
             raise self._unknown_fields(fields)
         self._notes[notes.WHOLE_WITH_FIELD + last if has_field else notes.WHOLE] = 1
 
