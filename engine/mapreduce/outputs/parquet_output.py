@@ -1,306 +1,200 @@
-"""Parquet output: the types of the columns, and files that are written one row group at a time.
+"""Parquet output: files that are written one row group at a time, and then get the same columns.
 
-A column's type is called its *kind* here: a key of `_arrow_types`, or "list " followed by the kind
-of the items. It is declared in `output_columns`, or is the narrowest one that holds all values
-(`_join`). Every value fits into "str", so a column of mixed values becomes text.
+A file has the narrowest columns for its own rows, and another file may need wider ones. Widening
+twice would depend on the partitions: 6 would become 6.0 and then "6.0". So a file whose cells
+cannot be read back as they were keeps its plain rows, until `align` has chosen the columns::
+
+    the Parquet file | the plain rows | size of the Parquet file (8 bytes) | "ROWS"
 
 Only functions that read or write files import pyarrow, so a coordinator forks its workers without.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
-from functools import cache, reduce
-from types import NoneType, UnionType
-from typing import Any, BinaryIO, Union, get_args, get_origin
+import os
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from shutil import copyfileobj
+from struct import Struct
+from typing import Any, BinaryIO
 
-from engine.errors import UsageError
+from engine.mapreduce.inputs.parquet_values import rows_of
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs.output_rows import (
+    BATCH_BYTES,
     DEFAULT_COLUMNS,
     JobOrClass,
     Row,
-    cell_text,
     check_column_count,
-    class_name,
     declared_columns,
     read_batches,
     row_builder,
-    sorted_items,
-    to_builtin,
 )
-from engine.mapreduce.outputs.pair_files import pair_encoder
+from engine.mapreduce.outputs.pair_files import decode_pairs, pair_encoder
+from engine.mapreduce.outputs.parquet_types import (
+    FIXED_KINDS,
+    Kind,
+    Misfit,
+    Profile,
+    arrow_type,
+    converter,
+    declared_kinds,
+    describe,
+    kind_of_arrow_type,
+    to_cell,
+    to_declared_cell,
+    writes_structs,
+)
 
-Columns = tuple[tuple[str, str], ...]
+Columns = tuple[tuple[str, Kind], ...]
 """Name and kind of each column."""
 
 ROW_GROUP_BYTES = 16 << 20
 """Size of the values that are kept in memory until they are written as one row group."""
 READ_BATCH_ROWS = 1024
-DECIMAL_DIGITS, DECIMAL_SCALE = 38, 18
-"""Precision of decimals, which is the one that Spark gives to those of Python."""
-
-_LIST = "list "
-_NUMBERS = ("int", "Decimal", "float")
-"""Each can take the values of those before it."""
-_FIXED_KINDS: dict[type, str] = {
-    NoneType: "null",
-    bool: "bool",
-    float: "float",
-    str: "str",
-    bytes: "bytes",
-    date: "date",
-    timedelta: "timedelta",
-}
-"""Types whose values all have one kind."""
-_DECLARED_KINDS = _FIXED_KINDS | {
-    int: "int",
-    Decimal: "Decimal",
-    datetime: "datetime",
-    time: "time",
-    dict: "str",
-}
-
-
-# --- kinds ---------------------------------------------------------------------------------------
-
-
-@cache
-def _arrow_types() -> dict[str, Any]:
-    import pyarrow
-
-    return {
-        "null": pyarrow.null(),
-        "bool": pyarrow.bool_(),
-        "int": pyarrow.int64(),
-        "Decimal": pyarrow.decimal128(DECIMAL_DIGITS, DECIMAL_SCALE),
-        "float": pyarrow.float64(),
-        "str": pyarrow.string(),
-        "bytes": pyarrow.binary(),
-        "date": pyarrow.date32(),
-        "datetime": pyarrow.timestamp("us"),
-        "datetime in UTC": pyarrow.timestamp("us", "UTC"),
-        "time": pyarrow.time64("us"),
-        "timedelta": pyarrow.duration("us"),
-    }
-
-
-def _arrow_type(kind: str) -> Any:
-    import pyarrow
-
-    if kind.startswith(_LIST):
-        return pyarrow.list_(_arrow_type(kind.removeprefix(_LIST)))
-    return _arrow_types()[kind]
-
-
-def _kind_of_arrow_type(found: Any) -> str:
-    import pyarrow
-
-    if pyarrow.types.is_list(found):
-        return _LIST + _kind_of_arrow_type(found.value_type)
-    return next(kind for kind, known in _arrow_types().items() if known == found)
-
-
-def _declared_kinds(job: JobOrClass) -> dict[str, str]:
-    """Return the kinds in `output_columns`, by name. Raises UsageError for an unknown type."""
-    if not isinstance(job.output_columns, Mapping):
-        return {}
-
-    def kind_of(name: str, declared: Any) -> str:
-        origin = get_origin(declared) or declared
-        inner = [one for one in get_args(declared) if one not in (NoneType, ...)]
-        if origin in (Union, UnionType) and len(inner) == 1:
-            return kind_of(name, inner[0])
-        if origin in (list, set, frozenset, tuple) and len(inner) == 1:
-            return _LIST + kind_of(name, inner[0])
-        if isinstance(origin, type):
-            if origin.__name__ == "UUID" or hasattr(origin, "__dataclass_fields__"):
-                return "str"
-            if origin in _DECLARED_KINDS:
-                return _DECLARED_KINDS[origin]
-        raise UsageError(
-            f"{class_name(job)}: the column {name!r} of output_columns cannot have the type "
-            f"{declared!r:.80}; give str, int, float, bool, bytes, Decimal, UUID, date, datetime, "
-            "time, timedelta, dict, or list[…] of one of these."
-        )
-
-    return {name: kind_of(name, declared) for name, declared in job.output_columns.items()}
-
-
-def _kind_of(cell: Any) -> str:
-    """Return the narrowest kind that holds a result of `_to_cell`."""
-    if (kind := _FIXED_KINDS.get(type(cell))) is not None:
-        return kind
-    if type(cell) is int and -(1 << 63) <= cell < 1 << 63:
-        return "int"
-    if isinstance(cell, int | Decimal):
-        number = Decimal(cell)
-        _, digits, exponent = number.as_tuple()
-        fits = (
-            isinstance(exponent, int)
-            and number.adjusted() < DECIMAL_DIGITS - DECIMAL_SCALE
-            and (exponent >= -DECIMAL_SCALE or not any(digits[exponent + DECIMAL_SCALE :]))
-        )
-        return "Decimal" if fits else "str"
-    if isinstance(cell, list):
-        return _LIST + _kind_of_all(cell)
-    if isinstance(cell, datetime):
-        return "datetime" if cell.utcoffset() is None else "datetime in UTC"
-    if isinstance(cell, time):
-        return "time" if cell.tzinfo is None else "str"
-    return "date" if isinstance(cell, date) else "timedelta"
-
-
-def _kind_of_all(cells: list[Any]) -> str:
-    kinds = {_FIXED_KINDS.get(cls, "") for cls in set(map(type, cells))}
-    return reduce(_join, set(map(_kind_of, cells)) if "" in kinds else kinds, "null")
-
-
-def _join(first: str, second: str) -> str:
-    """Return the narrowest kind that holds the values of two kinds."""
-    if first == second or "null" in (first, second):
-        return second if first == "null" else first
-    if first in _NUMBERS and second in _NUMBERS:
-        return max(first, second, key=_NUMBERS.index)
-    if first.startswith("datetime") and second.startswith("datetime"):
-        return "datetime in UTC"
-    if first.startswith(_LIST) and second.startswith(_LIST):
-        return _LIST + _join(first.removeprefix(_LIST), second.removeprefix(_LIST))
-    return "str"
-
-
-def merge_columns(tables: Iterable[Columns]) -> Columns:
-    """Return the columns that hold the rows of all tables. Raises JobFailed."""
-    kinds: dict[str, str] = {}
-    for columns in tables:
-        for name, kind in columns:
-            kinds[name] = _join(kinds.get(name, "null"), kind)
-        check_column_count(len(kinds))
-    return tuple(kinds.items()) or tuple((name, "null") for name in DEFAULT_COLUMNS)
-
-
-# --- values --------------------------------------------------------------------------------------
+_TRAILER, _ROWS_MARK = Struct("<Q4s"), b"ROWS"
 
 
 def row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
-    """Return the function that makes the plain row of a pair: its values by column."""
+    """Return the function that makes the plain row of a pair: its cells by column."""
     build_row, encode_pair = row_builder(job), pair_encoder()
-    declared = _declared_kinds(job)
+    declared, structs = declared_kinds(job), writes_structs(job)
 
     def encode_row(key: Any, value: Any) -> bytes:
         row = build_row(key, value)
         for name, cell in row.items():
-            if declared.get(name) == "str" and cell is not None:
-                row[name] = cell_text(cell)
-            elif type(cell) not in _FIXED_KINDS:
-                row[name] = _to_cell(cell)
-        for name, kind in declared.items():
-            if _join(kind, _kind_of(row[name])).removesuffix(" in UTC") != kind:
-                raise TypeError(
-                    f"{row[name]!r:.80} does not fit the column {name!r}, which is declared as "
-                    f"{kind}; convert it, or change output_columns"
-                )
+            if name in declared:
+                try:
+                    row[name] = to_declared_cell(cell, declared[name])
+                except Misfit:
+                    raise TypeError(
+                        f"{cell!r:.80} does not fit the column {name!r}, which is declared as "
+                        f"{describe(declared[name]):.200}; convert it, or change output_columns"
+                    ) from None
+            elif type(cell) not in FIXED_KINDS:
+                row[name] = to_cell(cell, structs)
         return encode_pair(None, row)
 
     return encode_row
 
 
-def _to_cell(value: Any) -> Any:
-    """Return a value as a built-in one or a list of such; dicts and dataclasses become JSON."""
-    if type(value) is int:
-        return value
-    if isinstance(value, set | frozenset):
-        value = sorted_items(value)
-    if isinstance(value, dict) or hasattr(type(value), "__dataclass_fields__"):
-        return cell_text(value)
-    if isinstance(value, list | tuple):
-        return [_to_cell(item) for item in value]
-    return to_builtin(value)
-
-
-def _widen(cells: list[Any], kind: str) -> list[Any]:
-    """Return the values as pyarrow accepts them for a column of this kind."""
-    if kind.startswith(_LIST):
-        inner = kind.removeprefix(_LIST)
-        return [None if cell is None else _widen(cell, inner) for cell in cells]
-    convert = _CONVERSIONS.get(kind)
-    if convert is None:
-        return cells
-    return [None if cell is None else convert(cell) for cell in cells]
-
-
-def _to_decimal(cell: int | Decimal) -> Decimal:
-    """Return the number with the scale of the column, since pyarrow refuses surplus zeros."""
-    return Decimal(f"{Decimal(cell):.{DECIMAL_SCALE}f}")
-
-
-_CONVERSIONS: dict[str, Callable[[Any], Any]] = {
-    "str": cell_text,
-    "float": float,
-    "Decimal": _to_decimal,
-}
-
-
-# --- files ---------------------------------------------------------------------------------------
-
-
 def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None:
-    """Write the rows of a plain file as Parquet."""
-    declared = _declared_kinds(job)
-
-    def tables() -> Iterator[Columns]:
-        yield tuple((name, declared.get(name, "null")) for name in declared_columns(job))
-        for batch in read_batches(path):
-            names = {name: None for row in batch for name in row}
-            check_column_count(len(names))
-            yield tuple((name, _kind_of_all([row.get(name) for row in batch])) for name in names)
-
-    _write(read_batches(path), target, merge_columns(tables()), compression)
+    """Write the rows of a plain file as Parquet, and append them if `align` may need them."""
+    declared = declared_kinds(job)
+    profiles = defaultdict(Profile, {name: Profile() for name in declared_columns(job)})
+    for name, kind in declared.items():
+        profiles[name].add_kind(kind)
+    for batch in read_batches(path):
+        names = {name: None for row in batch for name in row}
+        check_column_count(len(names.keys() | profiles.keys()))
+        for name in names:
+            profiles[name].add([row.get(name) for row in batch])
+    _write(read_batches(path), target, _columns_of(profiles), compression)
+    open_ended = (one for name, one in profiles.items() if name not in declared)
+    if not all(one.is_reversible() or one.kind() == "str" for one in open_ended):
+        size = target.tell()
+        with open(path, "rb") as rows:
+            copyfileobj(rows, target)
+        target.write(_TRAILER.pack(size, _ROWS_MARK))
 
 
 def align(paths: Sequence[str], copies: Sequence[str], compression: str) -> list[int]:
-    """Give the files of a job the same columns; see `OutputFormat.align`."""
-    layouts = []
-    for path in paths:
-        with open(path, "rb") as source:
-            layouts.append(read_layout(source))
-    common = merge_columns([columns for columns, filled in layouts if filled] or [layouts[0][0]])
-    changed = [index for index, (columns, _) in enumerate(layouts) if columns != common]
-    for index in changed:
-        with open(paths[index], "rb") as source, open(copies[index], "wb") as target:
-            copy_table(source, target, common, compression)
+    """Give the files of a job the same columns, and remove their plain rows.
+
+    A file that has to change is written to its path in `copies`. Returns the indexes of these.
+    """
+    files, changed = list(map(_File, paths)), []
+    layouts = [file.layout() for file in files] if len(files) > 1 else [((), False)]
+    filled = {file: one for file, (one, has_rows) in zip(files, layouts, strict=True) if has_rows}
+    common = _common_columns(filled) if filled else layouts[0][0]
+    for index, (file, (columns, _)) in enumerate(zip(files, layouts, strict=True)):
+        if columns != common or file.rows_bytes:
+            changed.append(index)
+            with open(copies[index], "wb") as target:
+                if columns == common:
+                    file.copy_table(target)
+                else:
+                    _write(file.batches(), target, common, compression)
     return changed
 
 
-def read_layout(source: BinaryIO) -> tuple[Columns, bool]:
-    """Return the columns of a Parquet file, and whether it has rows."""
-    from pyarrow import parquet
-
-    file = parquet.ParquetFile(source)
-    columns = tuple((field.name, _kind_of_arrow_type(field.type)) for field in file.schema_arrow)
-    return columns, file.metadata.num_rows > 0
-
-
-def copy_table(source: BinaryIO, target: BinaryIO, columns: Columns, compression: str) -> None:
-    """Copy a Parquet file with more or wider columns."""
-    _write(_read_batches(source), target, columns, compression)
-
-
 def read_rows(source: BinaryIO) -> Iterator[Row]:
-    """Yield the rows of a Parquet file."""
+    """Yield the rows of a finished Parquet file."""
     for batch in _read_batches(source):
         yield from batch
 
 
-def _read_batches(source: BinaryIO) -> Iterator[list[Row]]:
+class _File:
+    """A result of `write_table`."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        with open(path, "rb") as file:
+            end = file.seek(-_TRAILER.size, os.SEEK_END)
+            size, mark = _TRAILER.unpack(file.read())
+        self._table_bytes = size if mark == _ROWS_MARK else end + _TRAILER.size
+        self.rows_bytes = max(0, end - self._table_bytes)
+
+    def layout(self) -> tuple[Columns, bool]:
+        """Return the columns, and whether there are rows."""
+        import pyarrow
+        from pyarrow import parquet
+
+        with pyarrow.OSFile(os.fsencode(self._path)) as source:
+            if self.rows_bytes:
+                with pyarrow.memory_map(os.fsencode(self._path)) as mapped:
+                    source = pyarrow.BufferReader(mapped.read_buffer(self._table_bytes))
+            file = parquet.ParquetFile(source)
+            columns = tuple((one.name, kind_of_arrow_type(one.type)) for one in file.schema_arrow)
+            return columns, file.metadata.num_rows > 0
+
+    def batches(self, names: list[str] | None = None) -> Iterator[list[Row]]:
+        """Yield the rows as they were before they were written; at least these columns."""
+        with open(self._path, "rb") as file:
+            if not self.rows_bytes:
+                yield from _read_batches(file, names)
+                return
+            end = file.seek(self._table_bytes) + self.rows_bytes
+            while data := file.read(min(BATCH_BYTES, end - file.tell())):
+                lines = data if data.endswith(b"\n") else data + file.readline()
+                yield [row for _, row in decode_pairs(lines)]
+
+    def copy_table(self, target: BinaryIO) -> None:
+        """Write the Parquet file without the plain rows."""
+        with open(self._path, "rb") as file:
+            while data := file.read(min(BATCH_BYTES, self._table_bytes - file.tell())):
+                target.write(data)
+
+
+def _common_columns(layouts: dict[_File, Columns]) -> Columns:
+    """Return the columns that one file with the rows of all would have. Raises JobFailed."""
+    profiles: dict[str, Profile] = defaultdict(Profile)
+    kinds: dict[str, set[Kind]] = defaultdict(set)
+    for columns in layouts.values():
+        for name, kind in columns:
+            profiles[name].add_kind(kind)
+            kinds[name].add(kind)
+        check_column_count(len(kinds))
+    # Kinds alone do not show whether a double holds the integers of another file.
+    mixed = [name for name, some in kinds.items() if len(some - {"null"}) > 1 and "str" not in some]
+    for file in layouts if mixed else ():
+        for batch in file.batches(mixed):
+            for name in mixed:
+                profiles[name].add([row.get(name) for row in batch])
+    return _columns_of(profiles)
+
+
+def _columns_of(profiles: dict[str, Profile]) -> Columns:
+    columns = tuple((name, profile.kind()) for name, profile in profiles.items())
+    return columns or tuple((name, "null") for name in DEFAULT_COLUMNS)
+
+
+def _read_batches(source: BinaryIO, names: list[str] | None = None) -> Iterator[list[Row]]:
     from pyarrow import parquet
 
     file = parquet.ParquetFile(source, pre_buffer=False)
     for group in range(file.num_row_groups):  # a batch within one group has a limited size
-        for batch in file.iter_batches(READ_BATCH_ROWS, [group], use_threads=False):
-            yield batch.to_pylist()
+        yield from map(rows_of, file.iter_batches(READ_BATCH_ROWS, [group], names, False))
 
 
 def _write(
@@ -309,15 +203,15 @@ def _write(
     import pyarrow
     from pyarrow import parquet
 
-    schema = pyarrow.schema([(name, _arrow_type(kind)) for name, kind in columns])
+    def array_of(batch: list[Row], name: str, kind: Kind) -> Any:
+        cells, convert = [row.get(name) for row in batch], converter(kind)
+        return pyarrow.array(list(map(convert, cells)) if convert else cells, arrow_type(kind))
+
+    schema = pyarrow.schema([(name, arrow_type(kind)) for name, kind in columns])
     with parquet.ParquetWriter(target, schema, compression=compression or "snappy") as writer:
         group, size = [], 0
         for batch in batches:
-            arrays = [
-                pyarrow.array(_widen([row.get(name) for row in batch], kind), _arrow_type(kind))
-                for name, kind in columns
-            ]
-            group.append(pyarrow.table(arrays, schema=schema))
+            group.append(pyarrow.table([array_of(batch, *one) for one in columns], schema=schema))
             size += group[-1].nbytes
             if size >= ROW_GROUP_BYTES:
                 writer.write_table(pyarrow.concat_tables(group))

@@ -1,0 +1,431 @@
+"""Types of the columns of a Parquet output: declared ones, and those that hold given values.
+
+A column's type is called its *kind* here, and a value that is ready for a column a *cell*. Every
+cell fits into "str", so a column of mixed values becomes text. `docs/parquet.md` has the rules.
+
+Only functions about Arrow's types import pyarrow, so a coordinator forks its workers without.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import cache
+from types import NoneType, UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
+
+from engine.errors import JobFailed, UsageError
+from engine.kernels.shuffle_values import ParquetMap, ParquetStruct, dataclass_layout
+from engine.mapreduce.outputs.output_rows import (
+    COLUMNS_MAX,
+    JobOrClass,
+    cell_text,
+    class_name,
+    sorted_items,
+    to_builtin,
+)
+from engine.record import Record
+
+DECIMAL_DIGITS, DECIMAL_SCALE = 38, 18
+"""Precision of decimals, which is the one that Spark gives to those of Python."""
+DEPTH_MAX = 24
+"""Dicts that are nested more deeply are JSON, since readers limit the depth of a schema."""
+
+
+class Nested(Record):
+    """The kind of a list, a map or a struct."""
+
+    shape: str
+    parts: tuple[tuple[str, Any], ...]
+    """Name and kind of each field; a list has "item", and a map "key" and "value"."""
+
+
+Kind = str | Nested
+"""A text is a key of `_arrow_types`."""
+
+_UTC = "datetime in UTC"
+_NUMBERS = ("int", "Decimal", "float")
+_EMPTY_MAP = Nested("map", (("key", "str"), ("value", "null")))
+"""Kind of dicts that are all empty; Parquet has no struct without fields."""
+_DAYS_MAX = (1 << 63) // (86_400 * 10**6) - 1
+FIXED_KINDS: dict[type, str] = {
+    NoneType: "null",
+    bool: "bool",
+    float: "float",
+    str: "str",
+    bytes: "bytes",
+    date: "date",
+}
+"""Types whose values are cells, and all have one kind."""
+_DECLARED_KINDS = FIXED_KINDS | {
+    int: "int",
+    Decimal: "Decimal",
+    datetime: "datetime",
+    time: "time",
+    timedelta: "timedelta",
+    dict: "str",
+}
+
+
+# --- Arrow ---------------------------------------------------------------------------------------
+
+
+@cache
+def _arrow_types() -> dict[str, Any]:
+    import pyarrow
+
+    return {
+        "null": pyarrow.null(),
+        "bool": pyarrow.bool_(),
+        "int": pyarrow.int64(),
+        "Decimal": pyarrow.decimal128(DECIMAL_DIGITS, DECIMAL_SCALE),
+        "float": pyarrow.float64(),
+        "str": pyarrow.string(),
+        "bytes": pyarrow.binary(),
+        "date": pyarrow.date32(),
+        "datetime": pyarrow.timestamp("us"),
+        _UTC: pyarrow.timestamp("us", "UTC"),
+        "time": pyarrow.time64("us"),
+        "timedelta": pyarrow.duration("us"),
+    }
+
+
+def arrow_type(kind: Kind) -> Any:
+    """Return the type of pyarrow for a kind."""
+    import pyarrow
+
+    if isinstance(kind, str):
+        return _arrow_types()[kind]
+    parts = {name: arrow_type(part) for name, part in kind.parts}
+    if kind.shape == "struct":
+        return pyarrow.struct(parts.items())
+    return (pyarrow.list_ if kind.shape == "list" else pyarrow.map_)(*parts.values())
+
+
+def kind_of_arrow_type(found: Any) -> Kind:
+    """Return the kind for a result of `arrow_type`."""
+    from pyarrow import types
+
+    if types.is_struct(found):
+        return Nested("struct", tuple((one.name, kind_of_arrow_type(one.type)) for one in found))
+    if types.is_map(found):
+        return _map_of(kind_of_arrow_type(found.key_type), kind_of_arrow_type(found.item_type))
+    if types.is_list(found):
+        return _list_of(kind_of_arrow_type(found.value_type))
+    return next(kind for kind, known in _arrow_types().items() if known == found)
+
+
+def _list_of(item: Kind) -> Nested:
+    return Nested("list", (("item", item),))
+
+
+def _map_of(key: Kind, value: Kind) -> Nested:
+    return Nested("map", (("key", key), ("value", value)))
+
+
+@cache
+def converter(kind: Kind) -> Callable[[Any], Any] | None:
+    """Return the function that makes a cell acceptable to pyarrow, or None if it is already."""
+    if isinstance(kind, str):
+        convert = _CONVERSIONS.get(kind)
+        return convert and (lambda cell: None if cell is None else convert(cell))
+    found = {name: converter(part) for name, part in kind.parts}
+    if kind.shape == "list":
+        item = found["item"]
+        return item and (lambda cell: cell and list(map(item, cell)))
+    parts = {name: one or (lambda cell: cell) for name, one in found.items()}
+    if kind.shape == "map":
+        key, value = parts.values()
+        return lambda cell: None if cell is None else [(key(k), value(v)) for k, v in cell.items()]
+    return lambda cell: cell and {name: one(cell.get(name)) for name, one in parts.items()}
+
+
+def _to_decimal(cell: int | float | Decimal) -> Decimal:
+    """Return the number with the scale of the column, since pyarrow refuses surplus zeros."""
+    return Decimal(f"{Decimal(str(cell)):.{DECIMAL_SCALE}f}")
+
+
+_CONVERSIONS: dict[str, Callable[[Any], Any]] = {
+    "str": cell_text,
+    "float": float,
+    "Decimal": _to_decimal,
+}
+
+
+# --- cells ---------------------------------------------------------------------------------------
+
+
+def to_cell(value: Any, structs: bool, depth: int = 0) -> Any:
+    """Return a value as a cell. Without `structs`, dicts of the job's own become JSON."""
+    cls: type = type(value)
+    if cls in FIXED_KINDS or cls is int:
+        return value
+    if isinstance(value, set | frozenset):
+        value = sorted_items(value)
+    if isinstance(value, dict) or hasattr(cls, "__dataclass_fields__"):
+        is_nested = (structs or cls in (ParquetMap, ParquetStruct)) and depth < DEPTH_MAX
+        return _nested_cell(value, depth + 1) if is_nested else cell_text(value)
+    if isinstance(value, list | tuple):
+        return [to_cell(item, structs, depth + 1) for item in value]
+    return to_builtin(value)
+
+
+def _nested_cell(value: Any, depth: int) -> Any:
+    if not isinstance(value, dict):
+        value = _fields_of(value)
+    classes = set(map(type, value.keys()))
+    if classes <= {str} and type(value) is not ParquetMap:
+        return ParquetStruct({name: to_cell(one, True, depth) for name, one in value.items()})
+    if len(classes) > 1 or any(issubclass(one, tuple | frozenset | NoneType) for one in classes):
+        return cell_text(value)  # the keys of a map are single values of one type
+    return ParquetMap(
+        {to_cell(key, False): to_cell(one, True, depth) for key, one in value.items()}
+    )
+
+
+def _fields_of(dataclass: Any) -> dict[str, Any]:
+    cls: type = type(dataclass)
+    return {name: getattr(dataclass, name) for name in dataclass_layout(cls)[1]}
+
+
+def _scalar_kind(cell: Any) -> str:
+    """Return the narrowest kind that holds a cell; "text" if only its text does."""
+    if (kind := FIXED_KINDS.get(type(cell))) is not None:
+        return kind
+    if type(cell) is int and -(1 << 63) <= cell < 1 << 63:
+        return "int"
+    if isinstance(cell, int | Decimal):
+        return "Decimal" if _fits_decimal(Decimal(cell)) else "text"
+    if isinstance(cell, datetime):
+        return "datetime" if cell.utcoffset() is None else _UTC
+    if isinstance(cell, time):
+        return "time" if cell.tzinfo is None else "text"
+    if isinstance(cell, timedelta):
+        return "timedelta" if abs(cell.days) <= _DAYS_MAX else "text"
+    return "date" if isinstance(cell, date) else "text"
+
+
+def _fits_decimal(number: Decimal) -> bool:
+    _, digits, exponent = number.as_tuple()
+    return (
+        isinstance(exponent, int)
+        and number.adjusted() < DECIMAL_DIGITS - DECIMAL_SCALE
+        and (exponent >= -DECIMAL_SCALE or not any(digits[exponent + DECIMAL_SCALE :]))
+    )
+
+
+def _fits_float(number: int | Decimal) -> bool:
+    """Return whether a double has the value of a number, or the digits of a Decimal."""
+    near = float(number)
+    if isinstance(number, int):
+        return near == number
+    return number in (Decimal(repr(near)), Decimal.from_float(near))
+
+
+# --- declared kinds ------------------------------------------------------------------------------
+
+
+def declared_kinds(job: JobOrClass) -> dict[str, Kind]:
+    """Return the kinds in `output_columns`, by name. Raises UsageError for an unknown type."""
+    columns = job.output_columns.items() if isinstance(job.output_columns, Mapping) else ()
+    kinds = {}
+    for name, declared in columns:
+        try:
+            kinds[name] = _declared_kind(declared, writes_structs(job), 0)
+        except (TypeError, NameError) as error:
+            raise UsageError(
+                f"{class_name(job)}: the column {name!r} of output_columns cannot have the type "
+                f"{declared!r:.80}; give str, int, float, bool, bytes, Decimal, UUID, date, "
+                "datetime, time, timedelta, dict, or a list[…], dict[…] or dataclass of these."
+            ) from error
+    return kinds
+
+
+def writes_structs(job: JobOrClass) -> bool:
+    """Return whether the dicts and dataclasses of a job become structs and maps."""
+    return getattr(job, "parquet_structs", False) is True
+
+
+def _declared_kind(declared: Any, structs: bool, depth: int) -> Kind:
+    """Return the kind of a type. Raises TypeError, or NameError for an unknown annotation."""
+    origin = get_origin(declared) or declared
+    inner = [one for one in get_args(declared) if one not in (NoneType, ...)]
+    if origin in (Union, UnionType) and len(inner) == 1:
+        return _declared_kind(inner[0], structs, depth)
+    if not isinstance(origin, type) or (structs and depth > DEPTH_MAX):
+        raise TypeError(declared)
+
+    def kind_of(part: Any) -> Kind:
+        return _declared_kind(part, structs, depth + 1)
+
+    if origin in (list, set, frozenset, tuple) and len(inner) == 1:
+        return _list_of(kind_of(inner[0]))
+    is_dataclass = hasattr(origin, "__dataclass_fields__")
+    if structs and origin is dict and len(inner) == 2:
+        return _map_of(kind_of(inner[0]), kind_of(inner[1]))
+    if structs and is_dataclass and (names := dataclass_layout(origin)[1]):
+        hints = get_type_hints(origin)
+        return Nested("struct", tuple((name, kind_of(hints[name])) for name in names))
+    if is_dataclass or origin.__name__ == "UUID":
+        return "str"
+    if origin not in _DECLARED_KINDS:
+        raise TypeError(declared)
+    return _DECLARED_KINDS[origin]
+
+
+class Misfit(Exception):
+    """A value does not have its declared kind."""
+
+
+def to_declared_cell(value: Any, kind: Kind) -> Any:
+    """Return a value as a cell of exactly this kind. Raises Misfit, TypeError and ValueError."""
+    if value is None:
+        return None
+    if kind == "str":
+        return cell_text(value)
+    if isinstance(kind, str):
+        found = _scalar_kind(cell := to_cell(value, False))
+        if found.removesuffix(" in UTC") == kind:
+            return cell
+        if kind == "float" and (type(cell) is int or isinstance(cell, Decimal)):
+            return float(cell)
+        if (kind, found) == ("Decimal", "int"):
+            return Decimal(cell)
+        raise Misfit
+    parts = dict(kind.parts)
+    if kind.shape == "list" and isinstance(value, list | tuple | set | frozenset):
+        items = to_cell(value, _has_dicts(kind))
+        return [to_declared_cell(item, parts["item"]) for item in items]
+    if hasattr(type(value), "__dataclass_fields__"):
+        value = _fields_of(value)
+    if kind.shape == "struct" and isinstance(value, dict) and value.keys() <= parts.keys():
+        return ParquetStruct({n: to_declared_cell(value.get(n), one) for n, one in parts.items()})
+    if kind.shape == "map" and isinstance(value, dict) and None not in value:
+        pairs = ([*map(to_declared_cell, pair, parts.values())] for pair in value.items())
+        if len(cell := ParquetMap(pairs)) == len(value):
+            return cell
+    raise Misfit
+
+
+def _has_dicts(kind: Kind) -> bool:
+    return isinstance(kind, Nested) and (kind.shape != "list" or _has_dicts(kind.parts[0][1]))
+
+
+def describe(kind: Kind) -> str:
+    """Return a kind for messages."""
+    if isinstance(kind, str):
+        return kind
+    if kind.shape == "struct":
+        return f"struct({', '.join(f'{name}: {describe(one)}' for name, one in kind.parts)})"
+    return f"{kind.shape} {' to '.join(describe(one) for _, one in kind.parts)}"
+
+
+# --- inferred kinds ------------------------------------------------------------------------------
+
+
+class Profile:
+    """Summary of the cells of a column, from which its kind follows whatever their order."""
+
+    def __init__(self) -> None:
+        self._seen: set[str] = set()
+        """Kinds of single values, shapes of nested ones, and "empty" for an empty dict."""
+        self._lossy: set[str] = set()
+        """Kinds of numbers that would change one of the cells."""
+        self._parts: dict[str, dict[str, Profile]] = {}
+        """For each shape, the profiles of its parts."""
+        self._orders: set[tuple[str, ...]] = set()
+        """Up to two different lists of the fields of structs."""
+
+    def add_kind(self, kind: Kind) -> None:
+        """Make the result at least as wide as a kind."""
+        if kind == _EMPTY_MAP:
+            self._seen.add("empty")
+        elif isinstance(kind, Nested):
+            if kind.shape == "struct":
+                self._orders.add(tuple(name for name, _ in kind.parts))
+            for name, part in kind.parts:
+                self._part(kind.shape, name).add_kind(part)
+        elif kind != "null":
+            self._seen.add(kind)
+
+    def add(self, cells: list[Any]) -> None:
+        """Add cells. Raises JobFailed if structs have too many fields."""
+        classes = set(map(type, cells))
+        for cls in classes - {NoneType}:
+            if cls in FIXED_KINDS:
+                self._seen.add(FIXED_KINDS[cls])
+                if cls is not float:
+                    continue
+            some: list[Any] = cells
+            if len(classes) > 1:
+                some = [one for one in cells if type(one) is cls]
+            if cls is list:
+                self._part("list", "item").add([item for cell in some for item in cell])
+            elif cls in (ParquetMap, ParquetStruct):
+                self._add_dicts(some)
+            elif cls is float:
+                self._add_floats(some)
+            elif cls is int and max(-min(some), max(some)) <= 1 << 53:
+                self._seen.add("int")
+            else:
+                self._seen.update(kinds := set(map(_scalar_kind, some)))
+                is_number = cls in (int, Decimal) and "text" not in kinds
+                if is_number and "float" not in self._lossy and not all(map(_fits_float, some)):
+                    self._lossy.add("float")
+
+    def _add_floats(self, cells: list[float]) -> None:
+        if "Decimal" not in self._lossy:  # a double has at most 17 digits
+            others = (one for one in cells if one and not 0.01 <= abs(one) < 1e19)
+            if not all(_fits_decimal(Decimal(repr(one))) for one in others):
+                self._lossy.add("Decimal")
+
+    def _add_dicts(self, cells: list[Any]) -> None:
+        filled = [cell for cell in cells if cell]
+        if not filled:
+            self._seen.add("empty")
+        elif type(filled[0]) is ParquetMap:
+            self._part("map", "key").add([key for cell in filled for key in cell.keys()])  # noqa: SIM118
+            self._part("map", "value").add([one for cell in filled for one in cell.values()])
+        else:
+            orders = set(map(tuple, filled))
+            names = {name for order in orders for name in order}
+            if len(names | self._parts.get("struct", {}).keys()) > COLUMNS_MAX:
+                raise JobFailed(
+                    f"A struct of the output would have more than {COLUMNS_MAX:,} fields, one for "
+                    "each key of a dict; declare its column in output_columns as a map, such as "
+                    "dict[str, int]."
+                )
+            self._orders = set([*(self._orders | orders)][:2])
+            for name in names:
+                self._part("struct", name).add([cell.get(name) for cell in filled])
+
+    def _part(self, shape: str, name: str) -> Profile:
+        self._seen.add(shape)
+        return self._parts.setdefault(shape, {}).setdefault(name, Profile())
+
+    def kind(self) -> Kind:
+        """Return the narrowest kind that holds all cells."""
+        seen = self._seen
+        if not seen or seen == {"empty"}:
+            return _EMPTY_MAP if seen else "null"
+        if seen.issubset(_NUMBERS):
+            widest = max(seen, key=_NUMBERS.index)
+            if widest == "float" and "float" in self._lossy:
+                return "str" if "Decimal" in self._lossy else "Decimal"
+            return widest
+        if seen == {"datetime", _UTC}:
+            return _UTC
+        if seen in ({"list"}, {"map"}, {"map", "empty"}, {"struct"}, {"struct", "empty"}):
+            ((shape, parts),) = self._parts.items()
+            is_alike = shape == "struct" and len(self._orders) == 1
+            names = next(iter(self._orders)) if is_alike else sorted(parts)
+            return Nested(shape, tuple((name, parts[name].kind()) for name in names))
+        return next(iter(seen)) if len(seen) == 1 and "text" not in seen else "str"
+
+    def is_reversible(self) -> bool:
+        """Return whether the cells can be read back from their column just as they are."""
+        if self._seen == {"list"}:
+            return self._parts["list"]["item"].is_reversible()
+        changed = {"Decimal", _UTC, "text", "empty", *self._parts}
+        return len(self._seen) <= 1 and self._seen.isdisjoint(changed)
