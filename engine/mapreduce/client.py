@@ -131,8 +131,12 @@ def _validate(request: Request) -> None:
         raise UsageError(f"--workers {request.workers}: give a number from 1 to 512.")
     if request.workers == 0 and request.listen is None:
         raise UsageError("--workers 0 without --listen: there would be no worker.")
-    if request.memory is not None and request.memory < MEMORY_BYTES_MIN:
-        raise UsageError("--memory: at least 1 MB.")
+    if request.memory is not None and not MEMORY_BYTES_MIN <= request.memory <= 1 << 50:
+        raise UsageError(f"--memory of {request.memory:,} bytes: give at least 1 MB, up to 1024T.")
+    if request.skip_bad >= 1 << 64:
+        raise UsageError(f"--skip-bad {request.skip_bad}: give a number below 2^64.")
+    if request.record_timeout is not None and not request.record_timeout <= 1e9:
+        raise UsageError(f"--record-timeout {request.record_timeout:g}: give at most 1e9 seconds.")
     if request.on not in ("", "inline", "local") and not request.on.startswith("spark://"):
         raise UsageError(f"--on {request.on}: runs on inline, local or spark://HOST:PORT.")
     if request.on == "inline" and request.listen is not None:

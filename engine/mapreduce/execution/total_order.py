@@ -222,7 +222,8 @@ def _sample_in_child(places: _Sampling, timeout: float | None) -> tuple[list[Sam
     try:
         poll = select.poll()
         poll.register(reader, select.POLLIN)
-        while not ended and poll.poll(None if timeout is None else timeout * 1000):
+        milliseconds = None if timeout is None else min(timeout * 1000, (1 << 31) - 1)
+        while not ended and poll.poll(milliseconds):
             data = os.read(reader, 1 << 20)
             unpacker.feed(data)
             found += (keys for keys in unpacker if keys is not None)
