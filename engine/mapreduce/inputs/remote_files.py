@@ -11,12 +11,13 @@ import io
 import os
 from contextlib import closing
 from functools import partial
-from tempfile import SpooledTemporaryFile
+from tempfile import SpooledTemporaryFile, gettempdir
 from typing import IO, Any
 from urllib.parse import urlsplit
 
 from engine.errors import JobFailed
 from engine.mapreduce.inputs.block_checksums import BLOCK_BYTES, BlockChecksums
+from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.http_replies import Reply, cut_short, http_info
 from engine.mapreduce.inputs.input_files import Identity, public_name
 from engine.mapreduce.inputs.remote_requests import (
@@ -238,6 +239,9 @@ class _HttpFile:
             if whole.info["size"] not in (None, self._size):
                 raise _changed(self._url)
             source = Source(b"", whole.pieces())
+            reserve = DiskReserve(
+                self._scratch or gettempdir(), public_name(self._url), "--scratch"
+            )
             for start in range(0, self._size, PIECE_BYTES):
                 size = min(PIECE_BYTES, self._size - start)
                 if len(data := source.read(size)) < size:
@@ -245,6 +249,7 @@ class _HttpFile:
                     raise _changed(self._url) if whole.has_end else cut
                 self.check_blocks(start, data)
                 if copy is not None:
+                    reserve.check(start)
                     copy.write(data)
             if source.read(1):
                 raise _changed(self._url)

@@ -1,0 +1,125 @@
+"""Runs jobs on URLs in one process of their own, which records its pauses instead of waiting.
+
+fsspec leaves a thread behind that would keep later tests from forking, and it is slow to import.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from ast import literal_eval
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from mapreduce import input_jobs
+from support import import_or_skip
+
+from engine.errors import EngineError
+from engine.mapreduce import client
+from engine.mapreduce.inputs import remote_requests
+from engine.mapreduce.inputs.listing import find_inputs
+from engine.mapreduce.inputs.remote_files import RemoteFile
+
+TESTS = str(Path(__file__).parents[1])
+
+
+class Outcome(NamedTuple):
+    """What a function of this module has returned or raised in the other process."""
+
+    value: Any
+    error: str
+    warnings: list[str]
+    pauses: list[float]
+
+
+class JobProcess:
+    """Calls the functions below in the working directory of the test."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self._process = process
+
+    def call(self, function: str, *arguments: Any, **options: Any) -> Outcome:
+        print(ascii((os.getcwd(), function, arguments, options)), file=self._process.stdin)
+        return Outcome(*literal_eval(self._process.stdout.readline()))
+
+    def collect(self, *urls: str, **fields: Any) -> Outcome:
+        return self.call("collect", *urls, **fields)
+
+
+def environment(home: Path | str, s3_endpoint: str = "") -> dict[str, str]:
+    """Return an environment without proxies and credentials, in which S3 is a server of a test."""
+    kept = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("AWS_", "FSSPEC_")) and not name.lower().endswith("_proxy")
+    }
+    kept |= {"HOME": str(home), "AWS_EC2_METADATA_DISABLED": "true"}
+    kept["PYTHONPATH"] = os.pathsep.join([TESTS, *filter(None, [kept.get("PYTHONPATH")])])
+    if s3_endpoint:
+        kept |= dict.fromkeys(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), "testing")
+        kept |= {"AWS_ENDPOINT_URL": s3_endpoint, "AWS_DEFAULT_REGION": "us-east-1"}
+        kept["FSSPEC_S3"] = json.dumps({"config_kwargs": {"retries": {"max_attempts": 0}}})
+    return kept
+
+
+@contextmanager
+def job_process(home: Path, s3_endpoint: str = "") -> Iterator[JobProcess]:
+    import_or_skip("fsspec", "remote")
+    command = [sys.executable, "-c", "from mapreduce import remote_jobs; remote_jobs.serve()"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+    with subprocess.Popen(command, env=environment(home, s3_endpoint), **pipes) as process:
+        try:
+            yield JobProcess(process)
+        finally:
+            process.kill()
+
+
+# --- in the other process ------------------------------------------------------------------------
+
+_warnings: list[str] = []
+
+
+def serve() -> None:
+    for line in sys.stdin:
+        folder, function, arguments, options = literal_eval(line)
+        os.chdir(folder)
+        value, error, pauses = None, "", []
+        remote_requests.sleep = pauses.append
+        _warnings.clear()
+        try:
+            value = globals()[function](*arguments, **options)
+        except EngineError as raised:
+            error = str(raised)
+        print(ascii((value, error, _warnings, pauses)), flush=True)
+
+
+def collect(*urls: str, resume: bool = False, **fields: Any) -> list | None:
+    """Return the documents and records that a job gets, unless it has an `out` of its own."""
+    request = input_jobs.request(*urls, resume=resume)._replace(**fields)
+    _warnings.extend(client.run(request).warnings)
+    return None if "out" in fields else input_jobs.collected()
+
+
+def kill(*urls: str) -> None:
+    input_jobs.leave_killed_job(input_jobs.request(*urls))
+
+
+def paths(*urls: str) -> list[str]:
+    inputs = find_inputs(urls)
+    _warnings.extend(inputs.warnings())
+    return [entry.path for entry in inputs]
+
+
+def read_parts(url: str, *readers: list[tuple[int, int]]) -> list[bytes]:
+    """Read (start, size) pairs with one file for each of the `readers`, as attempts of a job do."""
+    (entry,), parts = find_inputs([url]), []
+    for reader in readers:
+        with RemoteFile(entry.source, entry.identity, ".") as file:
+            for start, size in reader:
+                file.seek(start)
+                parts.append(file.read(size))
+    return parts

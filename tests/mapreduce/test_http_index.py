@@ -1,0 +1,168 @@
+"""Folders and patterns over HTTP: index pages of real servers, and links that others write."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from pathlib import Path
+
+import pytest
+from mapreduce.remote_jobs import job_process
+from mapreduce.web_servers import Answer, real_server, scripted_server
+
+NAMES = [
+    *("app.log", "httpd.log", "http-gw/x.log", "2026-01-05T10:30.log", "r&d.log", "o'neil.log"),
+    *("my book.txt", "été.txt", 'say "a".txt', "a+b.txt", "100%.txt", "a%20b.txt", "a?b.txt"),
+    *("a#b.txt", "a[1].txt", "a;b,c=d@e.txt", "<b>.txt", "&amp;.txt", "a::b.txt", "x" * 120),
+    *("_day=1/part 0.txt", "a b/c:d/e.txt"),
+]
+
+
+@pytest.fixture(scope="module")
+def jobs(tmp_path_factory):
+    with job_process(tmp_path_factory.mktemp("home")) as process:
+        yield process
+
+
+@pytest.fixture
+def web(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with scripted_server() as server:
+        yield server
+
+
+@pytest.mark.parametrize("program", ["nginx", "apache2", "caddy"])
+def test_index_pages_give_all_files_under_their_real_names(program, jobs, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with tempfile.TemporaryDirectory(dir="/tmp") as top:  # only its owner can enter `tmp_path`
+        home, folder = Path(top), Path(top, "site", "my logs")
+        for name in (*NAMES, "_SUCCESS", ".hidden/a.txt", "../outside.txt", "../linked/a.txt"):
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(f"{name}\n")
+        (folder / "empty").mkdir()
+        (folder / "link").symlink_to("../linked")
+        for path in (home, *home.rglob("*")):
+            path.chmod(0o777)
+        expected = sorted(jobs.collect(str(folder)).value)
+        assert len(expected) == len(NAMES) + 1
+        with real_server(program, home / "site", home) as url:
+            found = jobs.collect(f"{url}/my%20logs")
+            assert (found.error, found.warnings) == ("", [])
+            assert sorted(found.value) == expected
+            paths = jobs.call("paths", f"{url}/my logs/").value
+            assert set(paths) == {f"{url}/my logs/{name}" for name in (*NAMES, "link/a.txt")}
+            for pattern, name in (
+                ("my *", "my book.txt"),
+                ("%C3%A9*", "été.txt"),
+                ("a%5B1%5D*", "a[1].txt"),
+                ("http*/*.log", "http-gw/x.log"),
+                ("**/e.txt", "a b/c:d/e.txt"),
+            ):
+                found = jobs.call("paths", f"{url}/my%20logs/{pattern}")
+                assert found.value == [f"{url}/my logs/{name}"], found.error
+
+
+def page(*links: str, more: str = "", **headers: str) -> Answer:
+    text = "".join(f'<a href="{link}">a file</a>\n' for link in links) + more
+    return Answer(text.encode(), 200, {"Content-Type": "text/html", **headers})
+
+
+def serve(web, replies: dict[str, Answer]) -> None:
+    """Serve these replies by path, and a line for any other name of a log or a Parquet file."""
+
+    def answer(request):
+        path = request.target.partition("?")[0]
+        is_file = path.endswith((".log", ".parquet")) or "mr-out-" in path
+        return replies.get(path, Answer(b"line\n", 200 if is_file else 404, {"ETag": "1"}))
+
+    web.answer = answer
+
+
+def names(jobs, web, path: str = "d/") -> list[str]:
+    found = jobs.call("paths", f"{web.url}/{path}")
+    assert (found.error, found.warnings) == ("", [])
+    return [one.removeprefix(f"{web.url}/d/") for one in found.value]
+
+
+def test_links_are_resolved_as_by_a_browser(jobs, web):
+    other = web.url.replace("http:", "https:")
+    links = ["/d/a.log", f"{web.url}/d/b.log", f"{other}/d/c.log", "../d/d.log", "e.log#top"]
+    links += ["./a.log", "%61.log", "a.log?view", "deep/f.log", " g.log ", "bare", "direct", "loop"]
+    links += ["..", "/", "?C=N;O=D", "#", "mailto:a@b", "/dx/no.log", "//host.invalid/d/no.log"]
+    more = "<A class=x HREF=h.log>h</A><!-- <a href='no.log'> --><a name=x><a href='http://[x'>"
+    serve(
+        web,
+        {
+            "/d/": page(*links, more=more),
+            "/d/bare": Answer(b"", 301, {"Location": "bare/"}),
+            "/d/bare/": page("i.log"),
+            "/d/direct": page("direct/j.log"),
+            "/d/direct/": page("direct/j.log", more="<base href='/d/'>"),
+            "/d/loop": Answer(b"", 302, {"Location": "/d/"}),
+            "/d/loop/": Answer(b"", 302, {"Location": "/d/"}),
+        },
+    )
+    expected = ["a", "b", "bare/i", "c", "d", "deep/f", "direct/j", "e", "g", "h"]
+    assert names(jobs, web) == names(jobs, web, "d/**/*.log") == [f"{x}.log" for x in expected]
+
+
+def test_query_of_a_pattern_is_sent_with_each_request(jobs, web):
+    serve(web, {"/d/": page("a.log", "s/"), "/d/s/": page("b.log")})
+    assert len(jobs.collect(f"{web.url}/d/*?key=a%2Fb").value) == 2
+    assert {request.target.partition("?")[2] for request in web.requests} == {"key=a%2Fb"}
+
+
+@pytest.mark.parametrize(
+    ("reply", "text"),
+    [
+        (page("b.log?signature=secret"), "links with a query were left out, such as b.log."),
+        (page("b.log", "?page=2"), "it has further pages"),
+        (page("b.log", more="<link rel=next href=2>"), "it has further pages"),
+        (page("/", ETag="1"), "it has no links to files"),
+    ],
+)
+def test_page_that_may_hide_files_is_a_warning(jobs, web, reply, text):
+    serve(web, {"/d/": page("a.log", "s/"), "/d/s/": reply})
+    (warning,) = jobs.collect(f"{web.url}/d/").warnings
+    assert f"{web.url}/d/s/ may not give all files: {text}" in warning
+
+
+@pytest.mark.parametrize(
+    ("reply", "text"),
+    [
+        (Answer(status=404), ": not found"),
+        (Answer(status=403), ": access denied"),
+        (Answer(b"[]", 200, {"Content-Type": "application/json"}), " has no index page"),
+        (page("b.log", "c.log")._replace(cut=30), ": cannot be read (the reply is cut)"),
+        (page("gone"), "gone: not found"),
+    ],
+)
+def test_subfolder_that_cannot_be_read_completely_fails_the_job(jobs, web, reply, text):
+    serve(web, {"/d/": page("a.log", "s/"), "/d/s/": reply})
+    assert jobs.collect(f"{web.url}/d/").error.startswith(f"{web.url}/d/s/{text}")
+
+
+def test_endless_folders_are_refused(jobs, web):
+    web.answer = lambda request: page("again/")
+    assert "more than 32 folders deep" in jobs.collect(f"{web.url}/").error
+
+
+@pytest.mark.parametrize("path", ["d/", "d/day%3D1/", "d/*/*.parquet"])
+def test_table_is_refused(jobs, web, path):
+    log = page(f"{0:020}.json")
+    pages = {"/d/": page("_delta_log/", "day%3D1/"), "/d/day%3D1/": page("a.parquet")}
+    serve(web, {**pages, "/d/_delta_log/": log})
+    assert f"{web.url}/d is a Delta table" in jobs.collect(f"{web.url}/{path}").error
+
+
+@pytest.mark.parametrize("path", ["d/", "d/mr-out-*"])
+def test_unfinished_upload_is_refused(jobs, web, path):
+    serve(web, {"/d/": page("mr-out-0", "_uploading.json")})
+    assert "is an unfinished upload" in jobs.collect(f"{web.url}/{path}").error
+
+
+@pytest.mark.parametrize("place", ["d/manifest.json", "d/_manifest.json", ".d.manifest.json"])
+def test_sorted_output_is_read_in_the_order_of_its_manifest(jobs, web, place):
+    manifest = Answer(json.dumps({"format": "engine.mapreduce/1", "sorted": True}).encode())
+    serve(web, {"/d/": page("mr-out-10", "mr-out-2", f"/{place}"), f"/{place}": manifest})
+    assert names(jobs, web) == ["mr-out-2", "mr-out-10"]
