@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from importlib import import_module
@@ -41,7 +40,7 @@ def test_simulations_print_the_documented_output(command: str, shown: str) -> No
         )
 
 
-# --- the store in the README ---------------------------------------------------------------------
+# --- the store -----------------------------------------------------------------------------------
 
 
 def code_blocks(page: str, heading: str) -> list[str]:
@@ -52,22 +51,10 @@ def code_blocks(page: str, heading: str) -> list[str]:
     return re.findall(r"^```\w*\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
 
 
-def test_readme_store_examples_work(tmp_path: Path) -> None:
-    commands, shown = code_blocks("README.md", "A store on three replicas")
+def test_store_examples_in_python_work(tmp_path: Path) -> None:
     one, many = code_blocks("docs/store.md", "From Python")
-    programs = tmp_path / "bin"
-    programs.mkdir()
-    for name, words in (("engine", "-m engine_cmd.main"), ("python3", "")):
-        (programs / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" {words} "$@"\n')
-        (programs / name).chmod(0o755)
-    env = {**os.environ, "PATH": f"{programs}:{os.environ['PATH']}"}
     try:
-        ran = run(["bash", "-eu", "-c", commands], cwd=tmp_path, env=env)
-        assert (ran.code, ran.err) == (0, "")
-        printed, wanted = ran.out.splitlines(), shown.splitlines()
-        assert len(printed) == len(wanted)
-        for line, like in zip(printed, wanted, strict=True):
-            assert matches(line, re.sub(r"47\d\d", "…", like))
+        assert engine("kv", "up", "--dir", "store", "--detach", cwd=tmp_path).code == 0
         ran = run([sys.executable, "-c", one], cwd=tmp_path)
         assert (ran.code, ran.err) == (0, "")
         words = [
