@@ -9,7 +9,7 @@ from __future__ import annotations
 import io
 from collections.abc import Callable, Iterator
 
-import pyarrow as pa  # type: ignore[import-untyped]
+import pyarrow as pa
 
 from engine.mapreduce.inputs.compression import DamagedInput
 from engine.mapreduce.inputs.file_types import HADOOP_CHUNK_MAX, HADOOP_LZ4, HADOOP_SNAPPY
