@@ -31,6 +31,7 @@ from engine.static_typing import TYPE_CHECKING, Any, Callable, Iterable, Iterato
 
 if TYPE_CHECKING:
     from engine.mapreduce.inputs.folder_rules import FolderRules
+    from engine.mapreduce.inputs.remote_listing import RemoteFinder
 
 _TYPE_AND_ACCESS, _PUBLIC_FILE = 0o170000 | S_IROTH, S_IFREG | S_IROTH
 _MANY_FILES = 200
@@ -75,6 +76,7 @@ class _Finder:
         """Paths of the inputs that are not local, by their whole URLs."""
         self._urls: dict[str, int] = {}
         self._folder_rules: FolderRules | None = None
+        self._remote: RemoteFinder | None = None
         self._table_files: dict[str, str] = {}
         """The file that was named of each table."""
 
@@ -94,9 +96,11 @@ class _Finder:
         elif is_store_url(name):
             entries = [stream_input(str(parse_store_url(name)), name)]
         else:
-            from engine.mapreduce.inputs.remote_files import find_remote
+            from engine.mapreduce.inputs.remote_listing import RemoteFinder
 
-            entries = find_remote(name, self._inputs.warn)
+            if self._remote is None:
+                self._remote = RemoteFinder(self._inputs.warn, self._warn_of_spreadsheet)
+            entries = self._remote.find(name)
         for entry in entries:
             key = entry.path if name == "-" or is_store_url(name) else entry.source
             if key not in self._sources:

@@ -113,7 +113,7 @@ def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> 
     else:
         from engine.mapreduce.inputs.remote_files import download
 
-        return download(entry.source, file.name)
+        return download(entry.source, file)
     return ""
 
 
