@@ -5,18 +5,18 @@ from __future__ import annotations
 import io
 import os
 import re
-import shutil
-import tempfile
 from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
+from tempfile import SpooledTemporaryFile, gettempdir
 from typing import IO, Any
 
 from engine.bounded_input import over_limit
 from engine.closeable import Closeable
-from engine.errors import RefusedError, UsageError
+from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce.inputs.compression import DamagedInput
+from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.file_types import check_supported
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
 from engine.mapreduce.inputs.source import PIECE_BYTES, Source
@@ -26,8 +26,6 @@ from engine_cmd.flags import standard_input
 
 CHARACTERS_MAX = 128 << 20
 """Limit of the text that is in memory at once. The largest value fits, however it is escaped."""
-RESERVED_BYTES = 1 << 30
-"""Space that the copy of a pipe leaves free, or a tenth of the free space if that is less."""
 _IN_MEMORY_BYTES = 1 << 20
 _BLOCK_CHARACTERS = 1 << 16
 _UNDECODED = re.compile("[\udc80-\udcff]")
@@ -63,10 +61,10 @@ class TextFile(Closeable):
         self._file: Any = file
         self._pipe: Any = None
         """The pipe, until all of it is in `_file`."""
-        self._copy_bytes_max = 0
+        self._reserve: DiskReserve | None = None
         if path == "-" or not os.path.isfile(path):
             self._pipe = file
-            self._file = self._files.enter_context(tempfile.SpooledTemporaryFile(_IN_MEMORY_BYTES))
+            self._file = self._files.enter_context(SpooledTemporaryFile(_IN_MEMORY_BYTES))
 
     def _unreadable(self, error: OSError) -> UsageError:
         return UsageError(f"{self.name} cannot be read: {error.strerror}.")
@@ -80,20 +78,18 @@ class TextFile(Closeable):
         self._pipe = None
 
     def _copy(self, piece: bytes) -> None:
-        advice = "set TMPDIR to a folder with enough space, or name a regular file"
         try:
-            if (size := self._file.tell() + len(piece)) > _IN_MEMORY_BYTES:
-                if not self._copy_bytes_max:
-                    free = shutil.disk_usage(tempfile.gettempdir()).free
-                    self._copy_bytes_max = free - min(free // 10, RESERVED_BYTES)
-                if size > self._copy_bytes_max:
-                    reason = over_limit(self.name, None, self._copy_bytes_max)
-                    raise UsageError(f"{reason} for its copy in {tempfile.gettempdir()}: {advice}.")
             self._file.write(piece)
             self._file.flush()
+            if (size := self._file.tell()) > _IN_MEMORY_BYTES:
+                self._reserve = self._reserve or DiskReserve(gettempdir(), self.name, "TMPDIR")
+                self._reserve.check(size)
+        except JobFailed as error:
+            raise UsageError(str(error)) from None
         except OSError as error:
             raise UsageError(
-                f"{self.name} cannot be copied into a temporary file ({error.strerror}): {advice}."
+                f"{self.name} cannot be copied into a temporary file ({error.strerror}): set "
+                "TMPDIR to a folder with enough space, or name a regular file."
             ) from None
 
     def _whole_file(self) -> Any:

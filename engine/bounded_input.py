@@ -98,7 +98,7 @@ def cause(error: Exception) -> str:
 
 def check_depth(value: Any) -> None:
     """Raise ValueError if lists and dicts are nested more than `DEPTH_MAX` levels deep."""
-    level = [[value]]
+    level: list[Any] = [[value]]
     for _ in range(DEPTH_MAX + 1):
         level = [
             item

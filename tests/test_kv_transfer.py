@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import bz2
 import gzip
+import itertools
 import json
 import os
-import shutil
 import subprocess
 import sys
 import zipfile
@@ -286,12 +286,13 @@ def test_long_pipe_is_read_twice(kv: Kv, store: PipelinedStore, pack: str) -> No
 def test_copy_of_an_endless_pipe_leaves_free_space(
     kv: Kv, store: PipelinedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=2_000_000))
+    free = itertools.count(2_000_000, -300_000)
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=next(free), f_frsize=1))
     line = json.dumps({"key": "k", "value": "v" * 1000})
     with subprocess.Popen(["yes", line], stdout=subprocess.PIPE) as writer:
         ran = kv("import", f"/dev/fd/{writer.stdout.fileno()}")
     assert (ran.code, store.count()) == (2, 0)
-    assert "more than 1,800,000 bytes, which is the limit for its copy" in ran.err
+    assert "beside a reserve of 200,000; free some, or name another disk with TMPDIR" in ran.err
 
 
 @pytest.mark.parametrize("name", ["-", "/dev/stdout", "/dev/fd/1"])

@@ -124,8 +124,9 @@ class Leader(Role):
         if self.transfer_target:
             return "a leadership transfer is in progress"
         log, commit = raft.log, raft.commit_index
-        if commit < log.last and log.size_after(commit) > raft.config.uncommitted_max:
-            return "too many bytes are uncommitted"
+        limit = raft.config.uncommitted_max
+        if commit < log.last and (size := log.size_after(commit)) > limit:
+            return f"too many bytes are uncommitted ({size:,}, and the limit is {limit:,})"
         return ""
 
     def _has_disk_space(self, member: int) -> bool:

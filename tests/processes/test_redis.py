@@ -324,6 +324,22 @@ def test_leases_of_deleted_keys_are_revoked(gateways: Addresses, group: Cluster)
         assert int(wire.call("ttl", "day4")[1:-2]) > 86_000
 
 
+def test_errors_name_the_size_and_the_limit(gateways: Addresses) -> None:
+    value = b"v" * ((1 << 20) + 1)
+    for address in gateways.values():
+        with RawRedisClient(address) as wire:
+            assert wire.call("set", "k" * 5000, "v") == (
+                b"-ERR the key is longer than the store allows (it has 5,000 bytes, and the limit "
+                b"is 4,096)\r\n"
+            )
+            figures = b"(it has 1,048,577 bytes, and the limit is 1,048,576)"
+            assert figures in wire.call("mset", "a", "v", "b", value)
+            assert figures in wire.call("getset", "a", value)
+            assert b"at most 128 keys can be watched, not 129" in wire.call(
+                "watch", *map(str, range(129))
+            )
+
+
 def test_renamed_key_expires(gateways: Addresses) -> None:
     with RawRedisClient(gateways[1]) as wire:
         for command in ("multi", "set brief v px 200", "rename brief renamed"):

@@ -105,9 +105,9 @@ def test_process_has_limits_and_none_of_the_gateways_files(client: RawRedisClien
         ("local t = {} t[1] = t return t", "100 levels"),
         ("local s = ('x'):rep(2^20) return {s, s, s, s, s, s, s, s, s}", "longer than 8 MiB"),
         ("redis.call('set', 'b', ('x'):rep(2^20 + 1))", "longer than the store allows"),
-        ("redis.call('set', 'b', ('x'):rep(2^23))", "more than the store allows"),
-        ("redis.call('get', ('x'):rep(5000))", "at most 4096 bytes"),
-        ("for n = 1, 200 do pcall(redis.call, 'get', n) end", "at most 128 keys"),
+        ("redis.call('set', 'b', ('x'):rep(2^23))", "more than the store allows (it has 8,388,6"),
+        ("redis.call('get', ('x'):rep(5000))", "at most 4096 bytes, not 5000"),
+        ("for n = 1, 200 do pcall(redis.call, 'get', n) end", "at most 128 keys, not 129"),
     ],
 )
 def test_script_over_a_limit_has_no_effect(client: RawRedisClient, script: str, error: str) -> None:

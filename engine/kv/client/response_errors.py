@@ -37,7 +37,7 @@ _LIMIT_MESSAGES = {
     "sessions": "the store has reached its limit of sessions{}",
     "leases": "the store has reached its limit of leases{}",
     "lease": "the lease would have too many keys{}",
-    "range": f"one request deletes at most {commands.ROWS_MAX} keys{{}}: use `delete_range`",
+    "range": "one request deletes at most {rows} keys{}: use `delete_range`",
 }
 """Messages for TOO_LARGE and TOO_MANY, with the place of the size and the limit."""
 NO_LEASE_FOR_KEY = (
@@ -69,7 +69,7 @@ def unwrap(
     reason = str(rest[0]) if rest else ""
     if code in (commands.TOO_LARGE, commands.TOO_MANY):
         message = _LIMIT_MESSAGES.get(reason, "the store has reached its limit of {1}{0}")
-        reason = message.format(describe_figures(answer), reason)
+        reason = message.format(describe_figures(answer), reason, rows=commands.ROWS_MAX)
     elif code != commands.REFUSED:
         raise UsageError(f"The store rejects the request as invalid: {reason}.")
     raise RefusedError(f"Nothing was done: {reason}.")

@@ -85,7 +85,7 @@ class CoordinatorEnvironment(JobEnvironment):
         for link, message in sends:
             if isinstance(message, messages.JobConfig):
                 if link.node not in self._slots and not self._free_slots:
-                    message = messages.Stop("too many workers")
+                    message = messages.Stop(f"too many workers: the limit is {PROGRESS_PAGES}")
                 else:
                     message = message._replace(slot=self._assign_slot(link.node))
             self.listener.send(link, message)
