@@ -118,7 +118,7 @@ def read_parts(url: str, *readers: list[tuple[int, int]]) -> list[bytes]:
     """Read (start, size) pairs with one file for each of the `readers`, as attempts of a job do."""
     (entry,), parts = find_inputs([url]), []
     for reader in readers:
-        with RemoteFile(entry.source, entry.identity, ".") as file:
+        with RemoteFile(entry.source, entry.identity, shared=".") as file:
             for start, size in reader:
                 file.seek(start)
                 parts.append(file.read(size))

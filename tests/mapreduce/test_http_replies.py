@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from mapreduce.remote_jobs import environment, job_process
 from mapreduce.web_servers import Answer, part_of, scripted_server, with_ranges
-from support import run, scaled_timeout
+from support import import_or_skip, run, scaled_timeout
 
 from engine.mapreduce.inputs.url_names import path_of_url, query_digest
 
@@ -84,6 +84,15 @@ def test_cut_body_is_requested_again_and_never_used(jobs, web, kind, version):
 def test_body_without_an_end_is_compared_with_the_length_of_head(jobs, web, version):
     on_get(web, lambda _: Answer(TEXT, 200, version | NO_LENGTH, 900), Answer(TEXT, 200, version))
     assert "the data ends after 900 " in jobs.collect(f"{web.url}/a").error
+
+
+@pytest.mark.parametrize(("encoding", "codec"), [("br", "brotli"), ("zstd", "zstd")])
+def test_cut_body_of_an_optional_codec_is_never_used(jobs, web, encoding, codec):
+    body = import_or_skip("pyarrow", "parquet").compress(TEXT, codec, asbytes=True)
+    whole = Answer(body, 200, {"Content-Encoding": encoding, **NO_LENGTH})
+    replies = iter([whole._replace(cut=len(body) - 9)] * 2)
+    on_get(web, lambda _: next(replies, whole), whole)
+    assert_whole(jobs.collect(f"{web.url}/a"))
 
 
 def test_body_whose_end_cannot_be_checked_is_a_warning(jobs, web):

@@ -31,8 +31,14 @@ from engine.mapreduce.inputs.source import PIECE_BYTES, Source
 
 REDIRECTS_MAX = 10
 _REDIRECTS, _WHOLE, _PARTIAL = (301, 302, 303, 307, 308), (200, 203), 206
-_ENCODINGS = ("gzip", "x-gzip", "deflate", "zstd", "br", "compress")
-"""Other values of Content-Encoding are mistakes of servers, such as "utf-8"."""
+_ENCODINGS = {
+    "gzip": "gzip",
+    "x-gzip": "gzip",
+    "deflate": "deflate",
+    "zstd": "zstd",
+    "br": "brotli",
+}
+"""Compressions by Content-Encoding. Other values are mistakes of servers, such as "utf-8"."""
 
 
 class Reply:
@@ -54,8 +60,8 @@ class Reply:
         if response.status not in (*_WHOLE, _PARTIAL):
             self.close()
             raise status_error(url, response.status, found)
-        codings = ",".join(found.getall("Content-Encoding", ())).lower().split(",")
-        self.encodings = [name.strip() for name in codings if name.strip() in _ENCODINGS]
+        codings = re.split("[, ]", ",".join(found.getall("Content-Encoding", ())).lower())
+        self.encodings = [_ENCODINGS[name] for name in codings if name in _ENCODINGS]
         is_chunked = "chunked" in found.get("Transfer-Encoding", "").lower()
         size = None if is_chunked else response.content_length
         self.has_end = is_chunked or size is not None or bool(self.encodings)
@@ -97,16 +103,13 @@ class Reply:
             raise cut_short(self._url, size)
 
     def _decode(self, name: str, source: Source) -> Iterator[bytes]:
-        if name in ("br", "compress"):
-            advice = "turn that off at the server, or download the file first"
-            raise request_failed(self._url, f"it has the Content-Encoding {name}", (), advice)
         try:
             if not source.fill(2) and self.end != 0:
                 raise DamagedInput(f"the {name} data is missing")
             if name == "deflate":
                 yield from _inflate(source)
             else:
-                yield from decompress(public_name(self._url), source, name.removeprefix("x-"), bool)
+                yield from decompress(public_name(self._url), source, name, bool)
         except (DamagedInput, zlib.error) as error:
             raise request_failed(self._url, f"the reply is cut or damaged: {error}") from None
 

@@ -40,14 +40,18 @@ _COPY_MEMORY_BYTES = 1 << 20
 class RemoteFile(io.RawIOBase):
     """The file at a URL, read while it is downloaded. A broken connection continues where it was.
 
-    `scratch` is the job's folder, if several tasks or readers use the file. Raises JobFailed if the
-    file has changed, and another EngineError if it cannot be read.
+    `scratch` is a folder for a copy, and `shared` one that all tasks reach which read the file.
+    Raises JobFailed if the file has changed, and another EngineError if it cannot be read.
     """
 
-    def __init__(self, url: str, identity: Identity, scratch: str | None = None) -> None:
+    def __init__(
+        self, url: str, identity: Identity, scratch: str | None = None, shared: str = ""
+    ) -> None:
         self._url, self._size = url, identity[0]
         self._file = (
-            _HttpFile(url, identity, scratch) if is_http(url) else _StoredFile(url, identity)
+            _HttpFile(url, identity, scratch, shared)
+            if is_http(url)
+            else _StoredFile(url, identity)
         )
         self._position = self._sought = 0
         self._blocks, self._blocks_start = b"", 0
@@ -187,11 +191,11 @@ class _HttpFile:
     So the job's result is always that of one content.
     """
 
-    def __init__(self, url: str, identity: Identity, scratch: str | None) -> None:
+    def __init__(self, url: str, identity: Identity, scratch: str | None, shared: str) -> None:
         self._url, self._identity, self._size = url, identity, identity[0]
         self._scratch = scratch
         name = f"{urlsplit(url).username} {path_of_url(url)} {query_digest(url)} {identity}"
-        self._checksums = BlockChecksums(name, scratch)
+        self._checksums = BlockChecksums(name, shared or scratch)
         self._reply: Reply | None = None
         self._copy: IO[bytes] | None = None
         self._compared = identity
@@ -291,17 +295,7 @@ def download(url: str, file: IO[bytes]) -> str:
 
     Raises an EngineError, or OSError for a full disk.
     """
-    if isinstance(file, str):
-        with open(file, "wb") as opened:
-            return download(url, opened)
     return retry(url, partial(_download_once, url, file))
-
-
-def find_remote(url: str, warn: Any) -> Any:
-    """Return the files at a URL."""
-    from engine.mapreduce.inputs.remote_listing import RemoteFinder
-
-    return RemoteFinder(warn, lambda folder, manifest: None).find(url)
 
 
 def _download_once(url: str, file: IO[bytes]) -> str:
