@@ -90,7 +90,7 @@ def describe_cause(method: str, error: BaseException) -> str:
         )
     if "surrogates not allowed" in text:
         text = (
-            "a text has half of a surrogate pair, as JSON has for an emoji that was cut; "
+            "a text holds a lone surrogate, as JSON has for an emoji that was cut; "
             'text.encode("utf-8", "replace").decode() replaces it'
         )
     if _user_frames(error):
