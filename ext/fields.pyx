@@ -38,6 +38,7 @@ cdef extern from "csv_field.h" nogil:
         size_t column, width, header_size
         uint8_t delimiter
         const uint8_t *header_field
+        bint refuses_merged
     size_t csv_field_capacity(size_t size)
     field_status c_csv_field "csv_field"(
         const uint8_t *data, size_t size, const csv_layout *layout, field_text *field)
@@ -150,7 +151,7 @@ def json_field(data, tuple path not None, separator):
 
 
 def csv_field(data, Py_ssize_t column, Py_ssize_t width, bytes delimiter not None, separator,
-              bytes header_field not None):
+              bytes header_field not None, bint refuses_merged=False):
     """Return a column of CSV rows, or None if `csv` must parse the block."""
     cdef _Input block = _Input(data)
     cdef _Output output = _Output(csv_field_capacity(block.size), separator)
@@ -164,6 +165,7 @@ def csv_field(data, Py_ssize_t column, Py_ssize_t width, bytes delimiter not Non
         return None
     layout.column, layout.width, layout.delimiter = column, width, delimiter[0]
     layout.header_field, layout.header_size = header_field, len(header_field)
+    layout.refuses_merged = refuses_merged
     with nogil:
         status = c_csv_field(block.at, block.size, &layout, &output.field)
     return output.result(status)

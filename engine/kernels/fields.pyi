@@ -38,6 +38,7 @@ def csv_field(
     delimiter: bytes,
     separator: bytes,
     header_field: bytes,
+    refuses_merged: bool = False,
 ) -> _FieldText | None:
     """Return the field `column`, counted from 0, of whole CSV rows that have `width` fields.
 
@@ -48,6 +49,8 @@ def csv_field(
     follows, and unless `delimiter` is one ASCII character other than a quote, CR or LF. If `width`
     is above 1, it also returns None if a row may be a repeated header: its field is `header_field`,
     with or without byte-order marks before it, or `header_field` is malformed or contains U+FFFD.
+    With `refuses_merged`, it returns None if a quoted field has several lines, each of which is
+    empty or has as many delimiters as a row.
     """
 
 def arrow_field(

@@ -50,7 +50,7 @@ static field_status run_json(field_text *field) {
 }
 
 static field_status run_csv(field_text *field) {
-    csv_layout layout;
+    csv_layout layout = {.refuses_merged = 0};
     size_t size, delimiter_size;
     const uint8_t *data = read_bytes(&size);
     layout.column = read_number();

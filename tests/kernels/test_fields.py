@@ -130,6 +130,22 @@ def test_csv_result_has_text_and_ends():
     assert (text, list(ends), missing) == (b'a "b"\r\nc||5" disk|', [9, 10, 18], [0, -1])
 
 
+@pytest.mark.parametrize(
+    ("data", "is_merged"),
+    [
+        (b'1,"a\n2,b"', True),
+        (b'1,"a\r\n\r\n\n2,b"\r\n', True),
+        (b'"a\nb,c","d\ne,f"\n', False),
+        (b'"a\nb","c\nd,e"\n', True),
+        (b'1,"a\nb"\n', False),
+        (b'1,"a\n2,b\nc,d,"\n', False),
+    ],
+)
+def test_csv_field_whose_lines_look_like_rows_is_refused_on_request(data, is_merged):
+    assert csv_field(data, 0, 2, b",", b"", b"id") is not None
+    assert (csv_field(data, 0, 2, b",", b"", b"id", True) is None) == is_merged
+
+
 def test_csv_random_blocks_equal_the_reference():
     rng = random.Random("csv")
     results = [check_csv(*csv_case(rng), rng.choice(SEPARATORS)) for _ in range(ROUNDS)]

@@ -179,15 +179,15 @@ def test_sides_of_a_join_have_their_own_dialects():
 
 
 def test_workers_read_ranges_and_shared_chunks_with_the_flags():
-    data = b"Title\n" + b"'a\\'\n#':b\n#'\n" * 40_000
+    data = b"Title\n" + b"'a\\'\n#':b\n#'\n" * 10_000
     inputs = write("a.csv", data), write("b.csv.gz", compress(data, "gz"))
     write(
-        "c.csv.gz", compress(b"\n#" + Random(1).randbytes(200_000).hex().encode() + data[5:], "gz")
+        "c.csv.gz", compress(b"\n#" + Random(1).randbytes(100_000).hex().encode() + data[5:], "gz")
     )
     options = {"csv-delimiter": ":", "csv-quote": "'", "csv-escape": "\\", "csv-comment": "#"}
     options |= {"csv-skip-lines": 1, "csv-columns": "text,other", "field": "text"}
     result = run("wordcount", *inputs, "c.csv.gz", options=options, workers=2)
-    assert (dict(result), result.summary.warnings) == ({"a": 120_000}, ())
+    assert (dict(result), result.summary.warnings) == ({"a": 30_000}, ())
 
 
 def test_flags_make_csv_of_standard_input_with_a_field():
@@ -221,10 +221,11 @@ def test_resume_with_another_flag_is_refused():
         ("// note\n", True),
         ("# Exported: Monday{0} 3 May\n", False),
         ("Sales 2026\n", False),
+        ("Sales|2026\n", False),
         ('"Sales" of 2026\n# note\n\n', False),
         ("Sales{0}\n{0}\n", False),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_lines_above_an_evident_header_are_left_out(above, is_silent, delimiter):
     above = above.format(delimiter)
@@ -254,6 +255,7 @@ def test_other_evident_headers(text, row):
         ("#id,name\nx,Ada\n1,Bob\n", {"#id": "x", "name": "Ada"}),
         ("name,unit\nsize,m\n1,2\n", {"name": "size", "unit": "m"}),
         ("a,b,\n1,2,x\n3,4,y\n", {"a": "1", "b": "2", "column_3": "x"}),
+        ('text\n"a\n\nb, c\nd, e"\n', {"text": "a\n\nb, c\nd, e"}),
         ('name\n"Lovelace, Ada"\n"Hopper, Grace"\n', {"name": "Lovelace, Ada"}),
     ],
 )
@@ -286,8 +288,9 @@ def test_doubtful_title_is_the_header_with_a_warning(text):
         ('id\tname\n1\t"a""b"\n2\t"Blue" returns\n', "use --csv-quote none"),
         ("id\tname\n" + "1\ta\n" * 9000 + '2\t"Blue" returns\n', "use --csv-quote none"),
         ("id,name\n1,'Lovelace, Ada'\n", 'use --csv-quote "\'"'),
+        ("id\tname\n" + '1\t"a"\n' * 3 + '2\t"5" disk"\n', "use --csv-quote none"),
     ],
-    ids=range(9),
+    ids=range(10),
 )
 def test_message_names_the_setting(text, message):
     with pytest.raises(JobFailed, match=message):

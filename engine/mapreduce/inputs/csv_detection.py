@@ -35,6 +35,8 @@ def choose_dialect(sample: str, candidates: list[Dialect], suffix: str, width: i
         return usual
     scores = {}
     for dialect in candidates:
+        if dialect.delimiter not in sample:
+            continue
         widths = [len(row) for row in sample_rows(sample, dialect)]
         wanted = width or (widths[0] if widths else 0)
         if wanted > 1 and wanted in widths:
@@ -47,7 +49,7 @@ def choose_dialect(sample: str, candidates: list[Dialect], suffix: str, width: i
 
 def shows_quoting(sample: str, delimiter: str) -> bool:
     """Return whether a table was written with quoting: it has a quoted name, or a doubled quote."""
-    if '"' not in sample:
+    if '""' not in sample and not sample.startswith('"'):
         return False
     mark = re.escape(delimiter)
     doubled = rf'"(?<![^{mark}\n]")(?:[^"]*[^"\\{mark}\n])?""'
@@ -62,8 +64,9 @@ def lacks_quoting(sample: str) -> bool:
     if len({line.count("\t") for line in lines}) > 1:
         return False
     # The end of the sample may be inside of a field, so a quote that is not closed proves nothing.
-    fields = re.finditer(r'"(?<![^\t\n]")[^"]*(?:""[^"]*)*(?:"([^\t\r\n])?|\Z)', sample)
-    return any(field[1] for field in fields)
+    fields = re.findall(r'"(?<![^\t\n]")[^"]*(?:""[^"]*)*(?:" *([^ \t\r\n])?|\Z)', sample)
+    malformed = sum(map(bool, fields))
+    return 0 < len(fields) <= 3 * malformed  # otherwise it has quoting, and some damaged rows
 
 
 # --- titles and comments -------------------------------------------------------------------------
@@ -84,18 +87,16 @@ def is_comment(line: str) -> bool:
     return line.removeprefix('"').startswith(COMMENT_MARKS)
 
 
-def find_table(sample: str, candidates: list[Dialect], first: Dialect) -> LowerTable | None:
+def find_table(sample: str, candidates: list[Dialect], rows: list[list[str]]) -> LowerTable | None:
     """Return the table below titles or comments; None if the first line seems to be the header.
 
-    `first` is the dialect that fits the first line best.
+    `rows` are the first ones, in the dialect that fits the first line best.
     """
-    rows = _filled(sample_rows(sample, first))
-    if not rows:
+    if not (rows := _filled(rows)):
         return None
     width = filled_width(rows[0])
-    has_header = (
-        width > 1 and _is_table(rows) and all(filled_width(row) <= width for row in rows[:2])
-    )
+    second_fits = all(filled_width(row) <= width <= len(row) for row in rows[:2])
+    has_header = width > 1 and second_fits and _is_table(rows)
     if has_header and not is_comment(sample):
         return None
     lines = sample.split("\n")
@@ -137,6 +138,8 @@ def _below_titles(
     """Return the table whose header is line `number`, if the lines above it are narrower."""
     if not (candidates := [one for one in candidates if one.delimiter in lines[number]]):
         return None
+    if sum(lines[one].count('"') for one in others if one < number) % 2:
+        return None  # the line may be inside of a quoted field
     text = "\n".join(lines[number:])
     dialect = choose_dialect(text, candidates, "")
     rows = _filled(sample_rows(text, dialect))

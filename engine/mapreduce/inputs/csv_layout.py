@@ -78,9 +78,9 @@ class _LayoutReader:
 
     def __init__(self, path: str, file: IO[bytes], settings: CsvSettings) -> None:
         self.path, self.file, self.verbatim = path, file, bool(_job_output.search(path))
-        self.settings = settings = (
-            CsvSettings(quote='"', skip_lines=0) if self.verbatim else settings
-        )
+        if self.verbatim:
+            settings = CsvSettings(quote='"', skip_lines=0)
+        self.settings = settings
         self.start = self.lines_above = 0
         self.remark, self.has_comments = "", False
         declared = self._skip_preamble()
@@ -100,11 +100,10 @@ class _LayoutReader:
         dialect = choose_dialect(sample, self.candidates, suffix, width)
         if settings.skip_lines is None and not settings.columns:
             dialect, sample = self._skip_titles(dialect, sample)
-        is_open = not (
-            settings.quote or settings.escape or shows_quoting(sample, dialect.delimiter)
-        )
-        if is_open and dialect.delimiter == "\t" and lacks_quoting(sample):
-            dialect, is_open = dialect._replace(quote=""), False
+        is_set = settings.quote or settings.escape
+        may_lack_quoting = not is_set and not shows_quoting(sample, dialect.delimiter)
+        if may_lack_quoting and dialect.delimiter == "\t" and lacks_quoting(sample):
+            dialect, may_lack_quoting = dialect._replace(quote=""), False
         if settings.columns:
             header, data = list(settings.columns), b""
         else:
@@ -115,9 +114,9 @@ class _LayoutReader:
         if len(header) == 1 and "csv-delimiter" in settings.flags:
             self._check_delimiter(header[0])
         names = _column_names(header if self.verbatim else [name.strip() for name in header])
-        place = (filled_width(header) or len(header), self.start + len(data))
-        facts = (self.verbatim, is_open, self.has_comments, b"" if is_utf8(data) else data)
-        return Layout(dialect, tuple(header), names, *place, *facts, self.remark)
+        required, end = filled_width(header) or len(header), self.start + len(data)
+        doubts = (may_lack_quoting, self.has_comments, b"" if is_utf8(data) else data, self.remark)
+        return Layout(dialect, tuple(header), names, required, end, self.verbatim, *doubts)
 
     def _skip_preamble(self) -> str:
         """Pass the lines that are left out; return the delimiter of Excel's line `sep=;`, or ""."""
@@ -159,7 +158,10 @@ class _LayoutReader:
 
         Raises JobFailed if they are not certain, and the first line cannot be the header.
         """
-        table, rows = find_table(sample, self.candidates, dialect), sample_rows(sample, dialect)
+        rows = sample_rows(sample, dialect)
+        table = find_table(sample, self.candidates, rows)
+        if not table and not (rows and filled_width(rows[0]) == 1):
+            return dialect, sample
         first = repr(sample.partition("\n")[0].rstrip())[:100]
         advice = setting_advice("skip_lines", self.lines_above + table.line if table else "N")
         if table and table.is_certain:
@@ -175,7 +177,7 @@ class _LayoutReader:
             self.file.seek(self.start)
             self.start += sum(len(read_line(self.path, self.file)) for _ in above)
             return table.dialect, self._read_sample()
-        if rows and filled_width(rows[0]) == 1:
+        if filled_width(rows[0]) == 1:
             is_padded = len(rows[0]) > 2 and any(all(row[1:3]) for row in rows if len(row) > 2)
             if is_padded or (table and len(rows[0]) == 1 and _are_most_wider(rows)):
                 raise JobFailed(

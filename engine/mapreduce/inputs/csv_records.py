@@ -110,7 +110,8 @@ class CsvReader(RecordReader):
                     records.append(record)
                     if reason:
                         on_unreadable(index, reason)
-        self._note_doubts(block, len(records))
+        self._note_doubts(block)
+        self._note_merged_rows(block, len(records))
         return records
 
     def field_values(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
@@ -121,22 +122,15 @@ class CsvReader(RecordReader):
     def field_text(self, block: Block, separator: bytes) -> Extracted | None:
         """Return a column of a table without irregularities."""
         layout, field = layout_from(block.document.layout), self.reading.field
-        delimiter, quote, escape, comment, spaces = layout.dialect
-        is_regular = len(layout.names) == layout.required and not (spaces or layout.verbatim)
-        unknown = [escape, comment, *([quote, '"'] if quote != '"' else [])]  # to the kernel
-        if not is_regular or field not in layout.names:
+        if field not in layout.names:
             return None
-        if any(mark and mark.encode() in block.data for mark in unknown):
-            return None
-        column, mark = layout.names.index(field), delimiter.encode()
-        written = layout.header[column].encode()
-        extracted = csv_field(block.data, column, layout.required, mark, separator, written)
+        extracted = _extract_column(block.data, layout, layout.names.index(field), separator)
         if extracted is not None:
-            self._note_doubts(block, len(extracted[1]))
+            self._note_doubts(block)
         return extracted
 
-    def _note_doubts(self, block: Block, rows: int) -> None:
-        """Add notes on what may have been misread in a block that has so many rows."""
+    def _note_doubts(self, block: Block) -> None:
+        """Add notes on the header, and on lines that may be comments."""
         layout, note = layout_from(block.document.layout), self.reading.note
         path, data = block.document.path, block.data
         if self._settings.flags and not layout.verbatim:
@@ -154,15 +148,22 @@ class CsvReader(RecordReader):
                 f"the header, but was read as data; to leave it out, use "
             )
             note(InputNote(CSV_COMMENT, path, 1, detail=detail + setting_advice("comment", "#")))
-        if layout.may_lack_quoting and count_lines(data) + (data[-1:] != b"\n") > rows:
-            data = blank_comments(data, layout.dialect)
-            if (position := find_merged_rows(data, layout.dialect, len(layout.names))) >= 0:
-                detail = (
-                    f"the quote at {self.place(block, position)} has merged lines that look like "
-                    f"rows into one field; if quotes are plain text in this file, use "
-                    f"{setting_advice('quote', NO_QUOTE)}, and otherwise --csv-quote '\"'"
-                )
-                note(InputNote(CSV_MERGED, path, 1, detail=detail))
+
+    def _note_merged_rows(self, block: Block, rows: int) -> None:
+        """Add a note if a stray quote may have merged some of the lines of a block."""
+        layout, data = layout_from(block.document.layout), block.data
+        if not layout.may_lack_quoting or count_lines(data) + (data[-1:] != b"\n") == rows:
+            return
+        if b'"' not in data or _extract_column(data, layout, 0, b""):  # the kernel is faster
+            return
+        data = blank_comments(data, layout.dialect)
+        if (position := find_merged_rows(data, layout.dialect, len(layout.names))) >= 0:
+            detail = (
+                f"the quote at {self.place(block, position)} has merged lines that look like "
+                "rows into one field; if quotes are plain text in this file, use "
+                f"{setting_advice('quote', NO_QUOTE)}, and otherwise --csv-quote '\"'"
+            )
+            self.reading.note(InputNote(CSV_MERGED, block.document.path, 1, detail=detail))
 
     def field_names(self, block: Block, position: int) -> Sequence[str]:
         """Return the names of the columns."""
@@ -183,6 +184,18 @@ class _Head(BytesIO):
         line = super().readline(size)
         self.furthest = max(self.furthest, self.tell())
         return line
+
+
+def _extract_column(data: bytes, layout: Layout, column: int, separator: bytes) -> Extracted | None:
+    """Return a column as the kernel extracts it; None for anything unusual, such as merged rows."""
+    delimiter, quote, escape, comment, spaces = layout.dialect
+    if len(layout.names) != layout.required or spaces or layout.verbatim:
+        return None
+    unknown = [escape, comment, *([quote, '"'] if quote != '"' else [])]  # to the kernel
+    if any(mark and mark.encode() in data for mark in unknown):
+        return None
+    marks = (delimiter.encode(), separator, layout.header[column].encode())
+    return csv_field(data, column, layout.required, *marks, layout.may_lack_quoting)
 
 
 def _parse_at_once(block: Block) -> list[dict[str, str]]:

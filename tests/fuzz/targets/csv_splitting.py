@@ -14,6 +14,8 @@ from unittest.mock import patch
 from engine.errors import JobFailed
 from engine.mapreduce.inputs import csv_syntax
 from engine.mapreduce.inputs.blocks import Block, Document, Reading
+from engine.mapreduce.inputs.csv_advice import find_merged_rows
+from engine.mapreduce.inputs.csv_layout import layout_from
 from engine.mapreduce.inputs.csv_records import CsvReader
 from engine.mapreduce.inputs.csv_settings import CsvSettings
 from engine.mapreduce.inputs.source import Source
@@ -53,7 +55,10 @@ def content_of(reader: CsvReader, blocks: Iterable[Block]) -> tuple[list[Any], d
         first = list(bad)[:40]  # each position costs a pass over the block
         reasons |= {block.offset + reader.position(block, index): bad[index] for index in first}
         if (extracted := reader.field_text(block, b"\n")) is not None:
+            layout = layout_from(block.document.layout)
+            merged = find_merged_rows(block.data, layout.dialect, layout.required)
             assert not bad
+            assert merged < 0 or not layout.may_lack_quoting
             assert extracted[0].decode("utf-8", "replace") == "".join(f"{r['a']}\n" for r in rows)
     return records, dict(sorted(reasons.items())[:40])
 
