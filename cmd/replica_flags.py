@@ -71,8 +71,11 @@ def replica_config(
 
     endpoints = (flags.listen, flags.clients, flags.admin)
     segment_bytes = default_segment_bytes() if flags.segment_bytes is None else flags.segment_bytes
-    if segment_bytes < SEGMENT_BYTES_MIN:
-        raise UsageError(f"Log segments have {SEGMENT_BYTES_MIN} bytes or more.")
+    if not SEGMENT_BYTES_MIN <= segment_bytes <= 64 << 30:
+        raise UsageError(
+            f"Log segments have {SEGMENT_BYTES_MIN} bytes or more, up to 64 GiB, not "
+            f"{segment_bytes:,}."
+        )
     tcp_endpoint = next((endpoint for endpoint in endpoints if endpoint.startswith("tcp://")), "")
     log = WalConfig(segment_bytes)
     if cache_bytes is not None:

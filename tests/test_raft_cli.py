@@ -133,6 +133,7 @@ def test_serve_begins_with_one_sentence(tmp_path: Path) -> None:
         (2, "is not MEMBER=ENDPOINT", ("--initial", "x=ipc://y")),
         (2, "is not MEMBER=ENDPOINT", ("--initial", "7")),
         (2, "have 4096 bytes or more", ("--segment-bytes", "4095")),
+        (2, "up to 64 GiB", ("--segment-bytes", "9" * 30)),
         (6, "not on this machine's loopback", ("--listen", "tcp://192.0.2.1:9")),
     ],
 )
