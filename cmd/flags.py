@@ -211,7 +211,8 @@ def parse_client_flags(
 ) -> argparse.Namespace:
     """Parse a command line whose last flags are those of every client command."""
     client_flags(parser, cluster, timeout)
-    return parser.parse_args(argv)
+    flags: argparse.Namespace = parser.parse_args(argv)
+    return flags
 
 
 def cluster_flag(parser: Parser, cluster: str) -> None:

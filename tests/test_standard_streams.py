@@ -125,6 +125,7 @@ def test_file_with_the_descriptor_of_stderr_gets_no_message() -> None:
         "verify - --model register <&-",
         "keys user add ada --role read --dir . --password - <&-",
         "mr run wordcount - --out out <&-",
+        "mr run wordcount - --out out 0> /dev/null",
     ],
 )
 def test_closed_stdin_is_an_error(line: str) -> None:
