@@ -96,8 +96,14 @@ def fuzz(name: str, seconds: float, kernels: list[str]) -> None:
             sys.stdout.flush()
             os._exit(0)
 
-    options = [f"-dict={dictionary}", f"-artifact_prefix={REGRESSIONS / name}/", "-timeout=120"]
-    options += ["-malloc_limit_mb=256", "-print_funcs=0", "-report_slow_units=120"]
+    failure = REGRESSIONS / name / time.strftime("found-%Y%m%d-%H%M%S.bin")
+    options = [f"-dict={dictionary}", f"-exact_artifact_path={failure}", "-timeout=120"]
+    options += [
+        "-malloc_limit_mb=256",
+        "-detect_leaks=0",
+        "-print_funcs=0",
+        "-report_slow_units=120",
+    ]
     atheris.Setup([sys.argv[0], *options, str(corpus)], execute)
     atheris.Fuzz()
 

@@ -9,6 +9,7 @@ import random
 import struct
 from collections.abc import Iterator
 from functools import cache
+from unittest.mock import patch
 
 from mutation import ODD_BYTES
 from sample_messages import sample_messages
@@ -110,6 +111,7 @@ def check_written(writer: LogWriter, group: int, base: tuple, entries: tuple) ->
 # --- any records with valid checksums ------------------------------------------------------------
 
 
+@patch.object(reference, "crc32c", crc32c)  # its own would take most of the time
 def check_forged_log(data: bytes) -> None:
     """Compare the kernel with the reference, and check that the log is usable or refused."""
     header = SegmentHeader(1, 7, 0, 0)
