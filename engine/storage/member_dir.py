@@ -24,10 +24,12 @@ from __future__ import annotations
 import json
 import os
 
+from engine.bounded_input import parse_json, read_limited
 from engine.errors import RefusedError, UsageError, unreadable_file
 from engine.storage.files import DirectoryLock, remove_tree, sync_directory, write_atomically
 from engine.storage.filesystem import LocalDirectory
 
+ID_FILE_BYTES_MAX = 4096
 VERSION = 1
 VERSION_MAX = 2
 """Highest version of `member`, and highest format level of a store, that this release knows."""
@@ -156,7 +158,7 @@ def _read_forced(name: str) -> tuple[int, int]:
     """Return the ID and the former ID in a file `forced`. Raises RefusedError, UsageError."""
     try:
         with open(name, "rb") as file:
-            content = json.loads(file.read(4096))
+            content = parse_json(read_limited(file, ID_FILE_BYTES_MAX, name, RefusedError))
         ids = content["member"], content["former"]
         is_valid = content["version"] == VERSION and all(type(n) is int and n > 0 for n in ids)
     except OSError as error:
@@ -181,7 +183,7 @@ def _read_member(path: str) -> tuple[int, int]:
     name = os.path.join(path, "member")
     try:
         with open(name, "rb") as file:
-            content = json.loads(file.read(4096))
+            content = parse_json(read_limited(file, ID_FILE_BYTES_MAX, name, RefusedError))
         version, member = content["version"], content["member"]
     except OSError as error:
         missing = f"{path} is not a member's data directory: create one with `init`."

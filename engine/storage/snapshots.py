@@ -287,7 +287,7 @@ def read_header(file: File, name: str, group: int) -> Snapshot | None:
     if len(data) < HEADER.size:
         return None
     magic, version, file_group, last, term, length, crc = HEADER.unpack(data)
-    if magic != MAGIC or file_group != group or length > size:
+    if magic != MAGIC or file_group != group or length > min(size, CHUNK_BYTES_MAX):
         return None
     config = file.read(HEADER.size, length)
     if crc != crc32c(config, crc32c(data[:-4])):
@@ -321,7 +321,7 @@ def read_file_chunks(file: File, snapshot: Snapshot) -> Iterator[bytes]:
         offset += CHUNK.size
         if length == 0:
             break
-        body = file.read(offset, length) if length <= size - offset else b""
+        body = file.read(offset, length) if length <= min(size - offset, CHUNK_BYTES_MAX) else b""
         crc = crc32c(body, crc)
         if not body or crc != expected:
             raise DamagedData(name, offset, "a chunk does not verify")

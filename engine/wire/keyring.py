@@ -41,6 +41,7 @@ import os
 import re
 import stat
 
+from engine.bounded_input import read_limited
 from engine.errors import NotFoundError, RefusedError, UsageError, unreadable_file
 from engine.record import Record
 from engine.wire.read_only import READER
@@ -196,13 +197,11 @@ def _read(path: str, forbidden: int, mode: int) -> str:
         raise unreadable_file(path, error, missing=missing, error_class=RefusedError) from None
     with open(fd, "rb") as file:
         status = os.fstat(fd)
-        data = file.read(FILE_MAX + 1)
+        data = read_limited(file, FILE_MAX, path, RefusedError)
     if status.st_uid not in (os.geteuid(), 0):
         raise RefusedError(f"{path} belongs to another user, so it is not trusted.")
     if status.st_mode & forbidden:
         raise RefusedError(f"{path} is open to other users: run chmod {mode} {path}.")
-    if len(data) > FILE_MAX:
-        raise RefusedError(f"{path} has more than {FILE_MAX} bytes.")
     return data.decode("utf-8", "replace")
 
 

@@ -284,7 +284,7 @@ def _compile_annotation(hint: Any, unfinished: dict[type, MessageSchema]) -> Fie
 
 def type_error(value: Any) -> SchemaError:
     if type(value) is tuple and len(value) > LENGTH_MAX:
-        return SchemaError(f"{len(value)} elements are too many")
+        return SchemaError(f"{len(value)} elements; the limit is {LENGTH_MAX}")
     return SchemaError(f"{_type_name(type(value))} is wrong here")
 
 
@@ -422,8 +422,8 @@ def _check_keys(found: Collection[Any], keys: frozenset[type]) -> None:
     key_types = set(map(type, found))
     for other in key_types.difference(keys):
         raise SchemaError(f"{_type_name(other)} is wrong as a key here")
-    if len(found) > (INT_KEYS_MAX if int in key_types else LENGTH_MAX):
-        raise SchemaError(f"{len(found)} entries are too many")
+    if len(found) > (limit := INT_KEYS_MAX if int in key_types else LENGTH_MAX):
+        raise SchemaError(f"{len(found)} entries; the limit is {limit}")
 
 
 # --- values with their own type ------------------------------------------------------------------

@@ -12,8 +12,10 @@ from __future__ import annotations
 import os
 import stat
 
+from engine.bounded_input import read_limited
 from engine.errors import RefusedError, unreadable_file
 
+FILE_BYTES_MAX = 4096
 TOKEN_BYTES = 32
 NONCE_BYTES = 16
 
@@ -48,8 +50,8 @@ def read_token(path: str) -> str:
         missing = f"There is no token file {path}: give the server's token file."
         name = f"The token file {path}"
         raise unreadable_file(name, error, missing=missing, error_class=RefusedError) from None
-    with open(fd, "rb", buffering=0) as file:
-        status, text = os.fstat(fd), file.read(4096)
+    with open(fd, "rb") as file:
+        status, text = os.fstat(fd), read_limited(file, FILE_BYTES_MAX, path, RefusedError)
     if status.st_uid != os.geteuid():
         raise RefusedError(f"The token file {path} belongs to another user, so it is not trusted.")
     if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):

@@ -604,7 +604,7 @@ def test_array_length_is_limited(hint: Any) -> None:
 
     with lent(cls):
         assert same(decode(*encode(value(1000))), value(1000))
-        with pytest.raises(TypeError, match=r"Long\.f: 1001 elements are too many"):
+        with pytest.raises(TypeError, match=r"Long\.f: 1001 elements; the limit is"):
             encode(value(1001))
         with pytest.raises(DecodeError, match="1001"):
             decode(LENT, msgpack.packb(value(1001)))
@@ -621,9 +621,9 @@ def test_map_length_is_limited(hint: Any, key: type, limit: int) -> None:
         found = {key(number): number for number in range(limit)}
         assert same(decode(*encode(cls(found))), cls(found))
         found[key(limit)] = 0
-        with pytest.raises(TypeError, match=f"Long.f: {limit + 1} entries are too many"):
+        with pytest.raises(TypeError, match=f"Long.f: {limit + 1} entries; the limit is"):
             encode(cls(found))
-        with pytest.raises(DecodeError, match=f"Long.f: {limit + 1} entries are too many"):
+        with pytest.raises(DecodeError, match=f"Long.f: {limit + 1} entries; the limit is"):
             decode(LENT, msgpack.packb([found]))
 
 
