@@ -64,8 +64,6 @@ class SparkJob:
         """Largest resident memory of any task, in bytes."""
         self._session, self._request, self._output = session, request, output
         self._archive = archive
-        self._is_revised = False
-        """The tasks run for the second time, since their rows disagreed about the columns."""
 
     def _count_cores(self) -> int:
         """Return the cores of the executors, after a first task has shown that they are usable."""
@@ -75,6 +73,10 @@ class SparkJob:
 
     def run(self, plan: Plan) -> JobResult:
         """Run all tasks, and publish the output. Raises JobFailed."""
+        return self._run_round(plan, is_first=True)
+
+    def _run_round(self, plan: Plan, *, is_first: bool) -> JobResult:
+        """Run the job, and once more if its rows disagree about the layout of the columns."""
         cores = self._count_cores()
         tasks = group_splits(_map_messages(plan, cores), cores)
         config = make_job_config(plan, self._output)
@@ -86,9 +88,8 @@ class SparkJob:
             text = f"{skipped} bad records, more than the {allowed} that --skip-bad allows"
             return JobResult(False, text, "\n".join(samples))
         notes = dict(state.totals()).get("notes", ())
-        if not self._is_revised and revise_layout(notes, self._output.parts_path):
-            self._is_revised = True
-            return self.run(plan)
+        if is_first and revise_layout(notes, self._output.parts_path):
+            return self._run_round(plan, is_first=False)
         self._publish(plan, state)
         self.peak_memory = max(report.peak_memory for report in reports)
         counters = (
