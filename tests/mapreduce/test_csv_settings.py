@@ -13,7 +13,8 @@ from documented_examples import run_page
 from mapreduce import corpora
 from mapreduce.corpora import PythonCount, command, compress, counts, run_inline, write
 from mapreduce.input_jobs import leave_killed_job, request
-from support import scaled_timeout
+from mapreduce.web_servers import Answer, scripted_server
+from support import import_or_skip, scaled_timeout
 
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce import Job, JoinJob, Pipeline, client, run
@@ -188,6 +189,17 @@ def test_workers_read_ranges_and_shared_chunks_with_the_flags():
     options |= {"csv-skip-lines": 1, "csv-columns": "text,other", "field": "text"}
     result = run("wordcount", *inputs, "c.csv.gz", options=options, workers=2)
     assert (dict(result), result.summary.warnings) == ({"a": 30_000}, ())
+
+
+def test_compressed_file_at_a_url_is_read_with_the_flags(monkeypatch):
+    import_or_skip("fsspec", "remote")
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    body = compress(b"Title\nOslo:1\nLima:2\n", "gz")
+    options = {"csv-skip-lines": 1, "csv-columns": "city,amount", "csv-delimiter": ":"}
+    with scripted_server() as server:
+        server.answer = lambda _: Answer(body, headers={"ETag": '"1"'})
+        result = run_inline(ByCity, f"{server.url}/a.csv.gz", options=options)
+    assert dict(result) == {"Oslo": "1", "Lima": "2"}
 
 
 def test_flags_make_csv_of_standard_input_with_a_field():
