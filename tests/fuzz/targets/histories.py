@@ -1,7 +1,7 @@
 """The files that `engine verify` reads: histories of each model, and traces of a Raft group.
 
 The first byte of an input selects a valid sample. The rest is either a whole file of the same kind,
-or edits of the sample that keep it valid JSON, so that they reach the code behind the parser.
+or edits of the sample, most of which keep it valid JSON and so reach the code behind the parser.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ VALUES = (
     1.5, "", "a", "b", "x", "<a>", "é", "\ud800", "\0", [], [1], [1, 2], [[1, 2]], ["a", 1, 1], {},
     "ok", "unknown", "fail", "maybe", "get", "put", "append", "range", "leader", "follower",
 )  # fmt: skip
-TOKENS = (*[json.dumps(value).encode() for value in VALUES], b"\\", b"\xff", b",", b"\n", b"\f")
+NOT_JSON = (b"01", b"-", b"1e", b"[1,]", b"[1 2]", b'"\\x"', b'"\t"', b'"\xff"', b"NaN", b"nul")
+TOKENS = (*[json.dumps(value).encode() for value in VALUES], *NOT_JSON, b"\\", b",", b"\n", b"\f")
 VALUE = re.compile(rb'"[^"]*":|("[^"]*"|[-\w.]+|\[\])')
 NEXT_FILE = b"\f"
 OPERATIONS_MAX = 12
@@ -97,10 +98,10 @@ def check(data: bytes) -> None:
 def edited(text: bytes, edits: bytes) -> bytes:
     """Replace values by others, and remove or repeat lines."""
     for high, low, choice in rows(edits, 3, 8):
-        if choice < 5 * len(VALUES):
+        if choice < 4 * len(TOKENS):
             spans = [match.span() for match in VALUE.finditer(text) if match[1]] or [(0, 0)]
             start, end = spans[(high << 8 | low) % len(spans)]
-            text = text[:start] + TOKENS[choice % len(VALUES)] + text[end:]
+            text = text[:start] + TOKENS[choice % len(TOKENS)] + text[end:]
         elif lines := text.splitlines(keepends=True):
             lines[low % len(lines)] += lines[high % len(lines)]
             text = b"".join(lines[: high % len(lines)] + lines[high % len(lines) + choice % 2 :])
