@@ -21,6 +21,7 @@ from support import CommandResult, engine, run
 
 from engine.corpora import npm
 from engine_cmd import mr
+from engine_cmd.flags import DESCRIBE, Described
 from engine_cmd.main import VERBS, verb_main
 
 COMMANDS = """\
@@ -33,7 +34,8 @@ mr coordinator: --fold-case --set --encoding --json --isa --record-timeout --lis
 mr coordinator: --keys --workers
 mr worker: --join --keys --token --json
 mr apps: --json
-data: fetch|generate =fetch =generate
+data fetch: --to --mirror --source --any-edition --list --json
+data generate: --to --size --seed --preset --script --distinct --files --json
 lock serve: --primary --backup --peer --listen --json --keys --token --via
 lock acquire: NAME --cluster --timeout --json --keys --token --via
 lock release: NAME --cluster --timeout --json --keys --token --via
@@ -491,21 +493,11 @@ def test_old_name_of_the_registry_is_the_configured_one(monkeypatch: pytest.Monk
 # --- command line --------------------------------------------------------------------------------
 
 
-class Parsed(Exception):
-    """Raised in place of parsing; has the parser."""
-
-
 def parser_of(verb: Callable[[list[str]], int]) -> argparse.ArgumentParser:
     """Return the parser that a verb builds."""
-    with pytest.MonkeyPatch.context() as patch:
-
-        def parse_args(self: argparse.ArgumentParser, *_: Any) -> None:
-            raise Parsed(self)
-
-        patch.setattr(argparse.ArgumentParser, "parse_args", parse_args)
-        with pytest.raises(Parsed) as found:
-            verb([])
-    parser: argparse.ArgumentParser = found.value.args[0]
+    with pytest.raises(Described) as found:
+        verb([DESCRIBE])
+    parser: argparse.ArgumentParser = found.value.subject
     return parser
 
 
@@ -526,6 +518,7 @@ def words_of(parser: argparse.ArgumentParser) -> Iterator[str]:
     for action in parser._actions:
         name = "/".join(action.option_strings) or str(action.metavar or action.dest)
         if action.dest != "help":
+            yield from action.option_strings
             yield name if action.option_strings or action.metavar else "{}"
             yield from (
                 f"{name if action.option_strings else ''}={one}" for one in action.choices or ()
