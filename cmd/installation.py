@@ -6,7 +6,8 @@ pip ensures these versions, but packages of the system, or later installations, 
 from __future__ import annotations
 
 import re
-from importlib import import_module, metadata
+import sys
+from importlib import import_module
 
 from engine.extras import install_command
 
@@ -24,6 +25,8 @@ def package_of(requirement: str) -> str:
 
 def installed_version(requirement: str) -> str | None:
     """Return the version of the required package, or None if it is not installed."""
+    from importlib import metadata
+
     try:
         return metadata.version(package_of(requirement))
     except metadata.PackageNotFoundError:
@@ -59,3 +62,18 @@ def dependency_problem() -> tuple[str, str] | None:
         found = f"pyzmq {installed_version('pyzmq')} has no {ZMQ_BACKEND}, which engine needs"
         return found, install_command("--force-reinstall", TESTED_PYZMQ)
     return None
+
+
+def installation_problem(error: BaseException) -> str | None:
+    """Return the fault of the installation that explains an unexpected exception, if any."""
+    if isinstance(error, ModuleNotFoundError) and error.name in sys.stdlib_module_names:
+        return (
+            f"This command needs the module {error.name.lstrip('_')}, without which "
+            f"{sys.executable} was built; install engine in a Python that has it."
+        )
+    if isinstance(error, ImportError) and error.name == "engine.kernels":
+        return str(error)
+    if not isinstance(error, ImportError | AttributeError | TypeError):
+        return None
+    problem = dependency_problem()
+    return problem and f"{problem[0]}; run: {problem[1]}"

@@ -197,29 +197,14 @@ def report_failure(error: BaseException, as_json: bool) -> int:
 
         error = EngineError(out_of_memory())
     if not isinstance(error, EngineError):
+        from engine_cmd.installation import installation_problem
+
         problem = installation_problem(error)
         if problem is None:
             return report_bug(error, as_json)
         error = RefusedError(problem)
     print_error(error, as_json)
     return error.exit_code
-
-
-def installation_problem(error: BaseException) -> str | None:
-    """Return the fault of the installation that explains an unexpected exception, if any."""
-    if isinstance(error, ModuleNotFoundError) and error.name in sys.stdlib_module_names:
-        return (
-            f"This command needs the module {error.name.lstrip('_')}, without which "
-            f"{sys.executable} was built; install engine in a Python that has it."
-        )
-    if isinstance(error, ImportError) and error.name == "engine.kernels":
-        return str(error)
-    if not isinstance(error, ImportError | AttributeError | TypeError):
-        return None
-    from engine_cmd.installation import dependency_problem
-
-    problem = dependency_problem()
-    return problem and f"{problem[0]}; run: {problem[1]}"
 
 
 def print_error(error: EngineError, as_json: bool) -> None:

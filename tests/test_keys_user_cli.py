@@ -112,7 +112,7 @@ def test_comments_are_kept_and_malformed_file_is_not_overwritten(keys: Keys) -> 
             "Other users can see",
         ),
         (("remove", "x"), b"", 3, "There is no user 'x'"),
-        (("rename", "x"), b"", 2, "there is add, remove, list"),
+        (("change", "x"), b"", 2, "there is add, remove, list"),
     ],
 )
 def test_invalid_arguments_are_rejected_with_one_sentence(
