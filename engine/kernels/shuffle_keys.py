@@ -9,10 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from engine.kernels.shuffle_values import dataclass_layout, is_instance, make_dataclass_object
+from engine.kernels.shuffle_values import (
+    ParquetMap,
+    dataclass_layout,
+    is_instance,
+    make_dataclass_object,
+)
 
 DATE, DATETIME, INSTANT, TIME, TIMEDELTA, UUID, SET, DATACLASS = range(0x28, 0x30)
 """Tags. An instant is a datetime with a time zone."""
+TUPLE = 0x05
+"""Tag of the tuples of the kernel; a map of Parquet is sorted as the tuple of its pairs."""
 DECIMAL_DIGITS_MAX = 1000
 """Maximum number of digits of a Decimal before its point, and after it."""
 
@@ -38,7 +45,7 @@ def key_parts(key: Any, encode: Callable[[Any], bytes]) -> tuple[int, tuple[Any,
         return UUID, (key.bytes,)
     if isinstance(key, set | frozenset):
         return SET, tuple(sorted(key, key=encode))
-    return None
+    return (TUPLE, tuple(key)) if cls is ParquetMap else None
 
 
 def _clock(time: Any) -> tuple[int, ...]:

@@ -92,6 +92,12 @@ class ParquetMap(dict[Any, Any]):
     def __ne__(self, other: object) -> bool:
         return not self == other
 
+    def __lt__(self, other: Any) -> bool:
+        return list(self.items()) < list(other)
+
+    def __hash__(self) -> int:  # type: ignore[override]
+        return hash(frozenset(self.items()))  # `reduce` got tuples, and may put them into a set
+
     def _has_number_keys(self) -> bool:
         return hasattr(next(iter(self.keys()), 0), "as_integer_ratio")
 

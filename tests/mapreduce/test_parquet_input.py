@@ -119,6 +119,21 @@ def test_map_is_a_dict_and_a_list_of_pairs_in_map_and_in_reduce(arrow):
     assert plain == row["m"] == pairs
 
 
+def test_maps_can_be_sorted_and_hashed_in_reduce_like_tuples_of_pairs(arrow):
+    def map_(self, document, row):
+        yield "", row["m"]
+
+    def reduce(self, key, maps):
+        yield maps, (max(maps), len(set(maps)))
+
+    a, b = [("a", 2)], [("b", 1)]
+    path = save_table(
+        "a.parquet", {"m": arrow.array([b, a, b], arrow.map_(arrow.string(), arrow.int8()))}
+    )
+    run_rows(path, map=map_, reduce=reduce, secondary_sort=True)
+    assert list(read_output("out")) == [([a, b, b], (b, 2))]
+
+
 def test_keys_of_maps_may_be_numbers_repeated_or_nested(arrow):
     def column(key_type, pairs):
         return arrow.array([pairs], arrow.map_(key_type, arrow.string()))

@@ -58,6 +58,7 @@ FIXED_KINDS: dict[type, str] = {
     date: "date",
 }
 """Types whose values are cells, and all have one kind."""
+_CELL_TYPES = frozenset((*FIXED_KINDS, int, Decimal, datetime, time, timedelta))
 _DECLARED_KINDS = FIXED_KINDS | {
     int: "int",
     Decimal: "Decimal",
@@ -159,7 +160,7 @@ _CONVERSIONS: dict[str, Callable[[Any], Any]] = {
 def to_cell(value: Any, structs: bool, depth: int = 0) -> Any:
     """Return a value as a cell. Without `structs`, dicts of the job's own become JSON."""
     cls: type = type(value)
-    if cls in FIXED_KINDS or cls is int:
+    if cls in _CELL_TYPES:
         return value
     if isinstance(value, set | frozenset):
         value = sorted_items(value)
@@ -217,6 +218,8 @@ def _fits_decimal(number: Decimal) -> bool:
 
 def _fits_float(number: int | Decimal) -> bool:
     """Return whether a double has the value of a number, or the digits of a Decimal."""
+    if len(str(number)) <= 15:  # a double keeps that many digits
+        return True
     near = float(number)
     if isinstance(number, int):
         return near == number
