@@ -89,7 +89,7 @@ class Executor:
         reading = reading_of(job, config.encoding)._replace(scratch=config.scratch, beat=self._beat)
         reading = reading._replace(note=lambda note: self._report.note(note))
         self._documents = DocumentReader(reading, config.several_inputs)
-        self._input = TaskInput(self._documents)
+        self._input = TaskInput(self._documents, config.parts_path)
         self._report = InputReport(self._documents, config.skip_bad)
         self._block_bytes = BLOCK_BYTES
         self._bytes = self._input_bytes = self._records = 0

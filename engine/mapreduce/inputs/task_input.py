@@ -36,8 +36,10 @@ DOWNLOAD_THREADS = 8
 class TaskInput:
     """Reads tasks, one at a time. After an EngineError or OSError it must be closed."""
 
-    def __init__(self, documents: DocumentReader) -> None:
+    def __init__(self, documents: DocumentReader, shared: str) -> None:
         self.documents = documents
+        self._shared = shared
+        """A folder that all workers reach, also those of Spark."""
         self.file_number = 0
         """Position in its batch of the file of the current block."""
         self.input_bytes = 0
@@ -108,7 +110,7 @@ class TaskInput:
         cursor = self._cursor
         if cursor is None or cursor.entry != _input_of(task) or cursor.number > task.start:
             self.close()
-            cursor = self._cursor = _Cursor(self.documents, task)
+            cursor = self._cursor = _Cursor(self.documents, task, self._shared)
         while cursor.number < task.start and not cursor.has_ended:
             for _ in cursor.next_chunk():
                 pass
@@ -133,9 +135,9 @@ class TaskInput:
 class _Cursor:
     """Position in a stream: the number of its next chunk."""
 
-    def __init__(self, documents: DocumentReader, task: Map) -> None:
+    def __init__(self, documents: DocumentReader, task: Map, shared: str) -> None:
         self.entry, self.number, self.has_ended = _input_of(task), 0, False
-        self.opener = _Opener(self.entry, documents.reading)
+        self.opener = _Opener(self.entry, documents.reading, shared)
         self._sizes = task.chunk_bytes, documents.reading.split_bytes
         self.opener.check_unchanged()
         size = _block_size(task, documents.reading)
@@ -162,8 +164,8 @@ class _Cursor:
 class _Opener:
     """Opens a local or remote input, as often as needed, and closes it."""
 
-    def __init__(self, entry: InputFile, reading: Reading) -> None:
-        self._entry, self._beat, self._scratch = entry, reading.beat, reading.scratch
+    def __init__(self, entry: InputFile, reading: Reading, shared: str = "") -> None:
+        self._entry, self._beat, self._folders = entry, reading.beat, (reading.scratch, shared)
         self.check_unchanged: Callable[[], None] = partial(check_unchanged, *entry[:2])
         self._files: list[BinaryIO] = []
 
@@ -178,7 +180,7 @@ class _Opener:
         if is_url(entry.source):
             from engine.mapreduce.inputs.remote_files import RemoteFile
 
-            remote = RemoteFile(entry.source, entry.identity, self._scratch)
+            remote = RemoteFile(entry.source, entry.identity, *self._folders)
             self.check_unchanged = remote.check_unchanged
             file: BinaryIO = BufferedReader(remote, PIECE_BYTES)
             can_seek, tail = remote.has_ranges, b""
