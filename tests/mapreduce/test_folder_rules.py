@@ -111,6 +111,7 @@ def test_partitions_cost_no_further_listings():
 
 def test_partition_that_begins_with_an_underscore_is_not_hidden():
     make("in", "_day=1/a.txt", "_day=1/_SUCCESS", "_temporary/b.txt", ".day=1/c.txt")
+    make("in", "_day=1_$folder$", "day=2_$folder$")
     assert found("in") == found("in/*") == found("in/**/*.txt") == ["a.txt"]
     assert records(shutil.make_archive("in", "tar", "in")) == ["a.txt"]
 

@@ -36,7 +36,7 @@ EXTENDED_HEADER_MAX = 1 << 20
 
 _FILE_TYPES, _EMPTY_TYPES = b"0\x007", b"123456"
 _LONG_NAME, _PAX_TYPES, _SPARSE = ord("L"), b"xX", ord("S")
-_unusual_name = re.compile(rf"/(?:[/._~]|(?<=~/)|metadata/|(?i:{'|'.join(SYSTEM_FILES)})/)")
+_unusual_name = re.compile(rf"/(?:[/._~]|(?<=[~$]/)|metadata/|(?i:{'|'.join(SYSTEM_FILES)})/)")
 """Finds all names with a part that is empty, may be hidden or may be the metadata of a table."""
 _LARGE_ZIP_BYTES = 8 << 20
 _BEAT_SECONDS = 0.2

@@ -26,6 +26,7 @@ COMPRESSED_SUFFIXES = (
 
 SYSTEM_FILES = ("desktop.ini", "thumbs.db")
 """Files that Windows adds to directories, in lower case."""
+FOLDER_MARKER = "_$folder$"
 UPLOADING = "_uploading.json"
 """File that exists while the output of a job is uploaded."""
 FOLDER_MARKS = ("_delta_log", ".hoodie", "metadata", ".parquet", "mr-out-", "_temporary", UPLOADING)
@@ -112,17 +113,21 @@ def is_hidden(name: str) -> bool:
 
     These are names that begin with "." or "_", as for Hadoop and Spark, backup copies of editors
     ("notes.txt~"), lock files of Office ("~$notes.docx") and the files that Windows adds. As in
-    Spark, the name of a partition ("_day=1") is not hidden.
+    Spark, the name of a partition ("_day=1") is not hidden. Hadoop's marker of a folder in S3 is.
     """
     if name[:1] == "_" and "=" not in name:
         return True
-    return name.startswith((".", "~$")) or name[-1:] == "~" or name.lower() in SYSTEM_FILES
+    return (
+        name.startswith((".", "~$"))
+        or name.endswith(("~", FOLDER_MARKER))
+        or name.lower() in SYSTEM_FILES
+    )
 
 
 def visible_names(names: list[str]) -> list[str]:
     """Return the names that are not hidden; mostly one search in all of them shows that."""
     text = "/".join(["", *names]).lower()
-    if not any(mark in text for mark in ("/.", "/_", "~", *SYSTEM_FILES)):
+    if not any(mark in text for mark in ("/.", "/_", "~", FOLDER_MARKER, *SYSTEM_FILES)):
         return names
     return [name for name in names if not is_hidden(name)]
 
