@@ -11,15 +11,13 @@ from typing import Protocol
 from engine.errors import UsageError
 from engine.extras import install_advice
 from engine.mapreduce.inputs.file_types import DECOMPRESS, HADOOP_LZ4, HADOOP_SNAPPY, unsupported
-from engine.mapreduce.inputs.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.source import PIECE_BYTES, DamagedInput, Source
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
+
+__all__ = ["DamagedInput", "decompress"]
 
 _INPUT_BYTES = 128 << 10
 _ARROW_CODECS = ("lz4", "brotli", HADOOP_SNAPPY, HADOOP_LZ4)
-
-
-class DamagedInput(Exception):
-    """Compressed data or an archive is damaged. The reader of the file adds its name."""
 
 
 class Decompressor(Protocol):

@@ -10,6 +10,10 @@ PIECE_BYTES = 256 << 10
 _EXCESS_MAX = 2 << 20
 
 
+class DamagedInput(Exception):
+    """Compressed data or an archive is damaged. The reader of the file adds its name."""
+
+
 class _Pieces:
     """An iterator of pieces, with others before them. The last of `returned` is the next."""
 
