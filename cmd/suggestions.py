@@ -28,9 +28,12 @@ def advice(tree: CommandTree, group: Command, word: str) -> str:
     if word.startswith("-"):
         return f"flags come after the verb, which is one of {', '.join(verbs)}"
     commands = _intended(tree, group, list(verbs), word)[:SUGGESTIONS_MAX]
-    if not commands:
-        return f"there is {', '.join(verbs)}"
-    return "perhaps you mean " + " or ".join(f"`engine {' '.join(one)}`" for one in commands)
+    parts = []
+    if not commands or commands[0][: len(group)] != group:  # another group may be another service
+        parts.append(f"there is {', '.join(verbs)}")
+    if commands:
+        parts.append("perhaps you mean " + " or ".join(f"`engine {' '.join(c)}`" for c in commands))
+    return "; ".join(parts)
 
 
 def _intended(tree: CommandTree, group: Command, verbs: list[str], word: str) -> list[Command]:

@@ -32,6 +32,7 @@ Capture = pytest.CaptureFixture[str]
         ("mr wordcount texts", "mean `engine mr run wordcount`."),
         ("mr my_job.py texts", "mean `engine mr run my_job.py`."),
         ("kv doctor", "mean `engine doctor`."),
+        ("pb delete k", "there is serve, get, put, append; perhaps you mean `engine kv delete`."),
         ("kv grant 5", "mean `engine kv lease grant`."),
         ("data fech", "mean `engine data fetch`."),
         ("sim rfat", "mean `engine sim raft`."),
