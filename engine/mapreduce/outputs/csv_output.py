@@ -27,8 +27,9 @@ from engine.mapreduce.outputs.spreadsheet_cells import protect_text, restore_tex
 Columns = tuple[str, ...]
 
 _is_formula = re.compile(r"\s*(?![-+]\d*\.?\d+(?:[eE][-+]?\d+)?\s*\Z)[-=+@]\s*\S", re.ASCII).match
-_CLASSES = bytes.maketrans(b"\n+@", b",==")
-_may_have_formula = re.compile(rb',(?:=|-(?!\d+(?:\.\d+)?,)|"[\s,]*[-=]|\s+[-=])').search
+_CLASSES = bytes.maketrans(b"\n+@", b",-=")
+_SUSPECTS = (rb"=(?<=[,\s]=)", rb"-(?<=[,\s]-)(?![0-9]+(?:\.[0-9]+)?,)", rb'"[\s,]*[-=]')
+"""Patterns of CSV that may have a formula. Each begins with a rare byte, which makes it fast."""
 
 
 class CsvTable:
@@ -55,9 +56,10 @@ class CsvTable:
             row for batch in read_batches(path) for row in batch
         )
         target.write(self._header(columns))
+        line, blanks = self._line, [""] * len(columns)
         formula = None if self._start else next(filter(_is_formula, columns), None)
         for batch in read_batches(path):
-            lines = [self._line([row.get(name, "") for name in columns]) for row in batch]
+            lines = [line([*map(row.get, columns, blanks)]) for row in batch]
             target.write(data := b"".join(lines))
             if formula is None and not self._start:
                 formula = _find_formula(batch, data)
@@ -127,8 +129,8 @@ class SpreadsheetTable(CsvTable):
 
 def _find_formula(rows: list[Row], data: bytes) -> str | None:
     """Return the column of a cell that looks like a formula. `data` is the CSV of the rows."""
-    # This search is many times faster than a look at each cell.
-    if not _may_have_formula(b"," + data.translate(_CLASSES)):
+    classes = b"," + data.translate(_CLASSES)
+    if not any(re.search(pattern, classes) for pattern in _SUSPECTS):
         return None
     return next((name for row in rows for name, cell in row.items() if _is_formula(cell)), None)
 

@@ -77,10 +77,8 @@ class _Layout:
         self._key_widths = [f"{notes.KEY_WIDTH}{width}" for width in widths]
 
     def build_row(self, key: Any, value: Any) -> Row:
-        fields = _fields_of(value)
-        if fields is None:
-            return self._row_by_position(key, value)
-        if self._is_pair and self._keeps_dict:
+        fields = None if type(value) in _SCALAR_TYPES else _fields_of(value)
+        if fields is None or (self._is_pair and self._keeps_dict):
             return self._row_by_position(key, value)
         if fields.keys() <= self._known and (fields or self._is_named or not self._is_pair):
             return self._row_by_names(key, fields)
@@ -147,12 +145,15 @@ class _Layout:
 
     def _check_whole(self, key: Any, fields: Mapping[Any, Any], row: Row) -> None:
         """Raise ValueError if a value in the last column is a record with unknown fields."""
-        *others, last = self._columns
-        has_field = last in fields and not self._may_be_whole
-        repeats_key = (name in fields and fields[name] == row[name] for name in others)
-        if self._is_named or (has_field and (key is None or any(repeats_key))):
+        last = self._columns[-1]
+        if self._is_named:
             raise self._unknown_fields(fields)
-        self._notes[notes.WHOLE_WITH_FIELD + last if has_field else notes.WHOLE] = 1
+        if last not in fields or self._may_be_whole:
+            self._notes[notes.WHOLE] = 1
+        elif key is None or _repeats_key(fields, row):
+            raise self._unknown_fields(fields)
+        else:
+            self._notes[notes.WHOLE_WITH_FIELD + last] = 1
 
     def _check_places(self, items: Any, start: int) -> None:
         """Raise ValueError if a named tuple from this column on has a column's name elsewhere."""
@@ -172,6 +173,10 @@ class _Layout:
             f"which lacks {unknown:.200}; name all fields there, leave the others out, or {whole} "
             "to write the value as one cell"
         )
+
+
+def _repeats_key(fields: Mapping[Any, Any], row: Row) -> bool:
+    return any(name in fields and fields[name] == row[name] for name in list(row)[:-1])
 
 
 def _fields_of(value: Any) -> Mapping[Any, Any] | None:
