@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
-from engine.errors import EngineError, OutcomeUnknown
+from engine.errors import EngineError, OutcomeUnknown, RefusedError
 
 
 class CheckFailed(EngineError):
@@ -35,12 +35,15 @@ def run_check(check: Callable[[list[str]], int], argv: list[str]) -> int:
     raise OutcomeUnknown(f"There is no verdict. {out_of_memory()}")
 
 
-def _failure(error: Exception) -> CheckFailed:
+def _failure(error: Exception) -> EngineError:
     import errno
     import traceback
 
     from engine import __version__
+    from engine_cmd.installation import installation_problem
 
+    if problem := installation_problem(error):
+        return RefusedError(problem)
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
         name = error.filename or "the output"
         return CheckFailed(f"There is no verdict: {name} cannot be written ({error.strerror}).")

@@ -14,6 +14,7 @@ from support import CommandResult, run
 from engine.errors import RefusedError
 from engine.kv.part_list import read_part_list
 from engine.redis.tls import Certificate
+from engine.wire.token_auth import read_token
 
 pytestmark = [
     pytest.mark.processes,
@@ -62,6 +63,9 @@ REFUSALS = [
     ("mv huge c.toml; engine kv get k --cluster c.toml", 2, huge(256 << 10)),
     ("(printf a=; cat deep) > c.toml; engine kv get k --cluster c.toml", 2, DEEP),
     ("mv dotted c.toml; engine kv get k --cluster c.toml", 2, DEEP),
+    ("mv huge d/member; engine raft serve --dir d", 6, huge(4096)),
+    ("head -c 2000 deep > d/member; engine raft serve --dir d", 6, "is damaged"),
+    ("mv huge a.public; engine keys allow d a.public --role client", 6, huge(1 << 20)),
     ("engine kv restore /dev/zero --dir new", 1, "it is not a backup"),
     ("engine mr run wordcount deep --top 1 --stop-words /dev/zero", 2, endless(4 << 20)),
     ("yes | engine keys user add a --role read --password - --dir d", 2, endless(4098)),
@@ -110,12 +114,34 @@ def test_endless_history_has_no_verdict() -> None:
     assert ran.err.startswith("engine: There is no verdict. The command needs more than 51,200,000")
 
 
+def test_input_within_its_limit_may_need_more_than_the_cap() -> None:
+    Path("txn").write_text(f"[{'[],' * 2_000_000}0]")
+    ran = capped(f"engine kv txn txn {NO_STORE}", kilobytes=80_000)
+    assert (ran.code, ran.err.count("\n")) == (1, 1)
+    assert "more than 81,920,000 bytes of memory, which is the limit (ulimit -d)" in ran.err
+
+
+@pytest.mark.parametrize("number", ["1e300", "inf", "nan"])
+@pytest.mark.parametrize(
+    "line", ["kv put k v --timeout {}", "kv put k v --ttl {}", "kv lock l --wait {} -- true"]
+)
+def test_extreme_number_of_seconds_is_refused_or_capped(store: str, line: str, number: str) -> None:
+    ran = capped(f"engine {line.format(number)}", store)
+    is_refused = number == "nan" or "--ttl" in line or ("--timeout" in line and number == "inf")
+    assert (ran.code, ran.err.count("\n")) == ((2, 1) if is_refused else (0, 0))
+
+
 def test_list_of_parts_has_limits() -> None:
     os.mkdir("shards")
     for name, message in (("deep", DEEP), ("huge", huge(16 << 20))):
         os.replace(name, "shards/parts.json")
         with pytest.raises(RefusedError, match=message):
             read_part_list(".")
+
+
+def test_token_file_has_a_limit() -> None:
+    with pytest.raises(RefusedError, match=huge(4096)):
+        read_token("huge")
 
 
 def test_files_of_tls_have_a_limit() -> None:

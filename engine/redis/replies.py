@@ -8,7 +8,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.bounded_input import over_limit
 from engine.kv import commands
-from engine.kv.state.limits import describe_figures
+from engine.kv.client.response_errors import describe_figures
 
 QUEUED = b"+QUEUED\r\n"
 UNKNOWN_OUTCOME = (

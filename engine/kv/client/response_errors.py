@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from engine.bounded_input import over_limit
 from engine.errors import EngineError, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.state.event_history import Compacted
-from engine.kv.state.limits import describe_figures
 
 
 class CompareFailed(EngineError):
@@ -73,6 +73,17 @@ def unwrap(
     elif code != commands.REFUSED:
         raise UsageError(f"The store rejects the request as invalid: {reason}.")
     raise RefusedError(f"Nothing was done: {reason}.")
+
+
+def describe_figures(refusal: tuple[Any, ...]) -> str:
+    """Return the size and limit of an answer TOO_LARGE or TOO_MANY in parentheses, or "" if the
+    server has not sent them."""
+    if len(refusal) < 4:
+        return ""
+    _, what, size, limit, *_ = refusal
+    if what in ("space", "sessions", "leases"):
+        return f" ({size:,} of {limit:,} {'bytes' if what == 'space' else what} are in use)"
+    return f" ({over_limit('it', size, limit, 'keys' if what in ('lease', 'range') else 'bytes')})"
 
 
 def _revision_error(code: int, nearest: int) -> EngineError:

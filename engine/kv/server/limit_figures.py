@@ -6,18 +6,16 @@ figures, because replicas of all releases compare them, and a guarded entry has 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
+from engine.kv.server.admission import Admission, Frames
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.validation import write_requests
-
-if TYPE_CHECKING:
-    from engine.kv.server.request_handler import Frames, KvRequestHandler
 
 _TOO_LARGE, _TOO_MANY = bytes((0x92, commands.TOO_LARGE)), bytes((0x92, commands.TOO_MANY))
 """First bytes of a refusal in MessagePack; other data may contain them too."""
@@ -30,7 +28,15 @@ _VALUE_POSITIONS = {
 }
 
 
-def add_limit_figures(handler: KvRequestHandler, frames: Frames, answers: list[bytes]) -> None:
+class Leader(Protocol):
+    """The parts of a request handler that know the sizes and the limits."""
+
+    admission: Admission
+
+    def served_machines(self) -> Mapping[int, KvStateMachine]: ...
+
+
+def add_limit_figures(handler: Leader, frames: Frames, answers: list[bytes]) -> None:
     """Replace the answer frames that refuse a write because of a limit."""
     if not _may_refuse(b"".join(answers)):
         return

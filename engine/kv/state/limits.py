@@ -4,9 +4,7 @@ entry is applied, so that all replicas reject the same requests."""
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
-from engine.bounded_input import over_limit
 from engine.errors import UsageError
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
@@ -39,17 +37,6 @@ LIMITS_MIN = Limits(1, 0, 64, 0, 0, 0, 0, 0, 0, SECOND)
 LIMITS_MAX = Limits(
     1 << 16, 95 << 17, 96 << 17, 1 << 24, 1 << 24, 1 << 24, 1 << 24, 1 << 36, 1 << 50, YEAR
 )
-
-
-def describe_figures(refusal: Sequence[Any]) -> str:
-    """Return the size and limit of an answer TOO_LARGE or TOO_MANY in parentheses, or "" if the
-    server has not sent them."""
-    if len(refusal) < 4:
-        return ""
-    _, what, size, limit, *_ = refusal
-    if what in ("space", "sessions", "leases"):
-        return f" ({size:,} of {limit:,} {'bytes' if what == 'space' else what} are in use)"
-    return f" ({over_limit('it', size, limit, 'keys' if what in ('lease', 'range') else 'bytes')})"
 
 
 def by_position(changes: Mapping[str, int]) -> list[int | None]:
