@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test releases lint newest lowest compat bench figures soak fuzz lab kernels clean help
+.PHONY: wordcount test releases readme lint newest lowest compat bench figures soak fuzz lab kernels clean help
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
@@ -49,11 +49,14 @@ define all_tests
 	exit $$failed
 endef
 
-test: $(VENV)/.ready $(VENV)/.extras  ## the tests of CI but `lowest` and `releases`: about 20 minutes on two cores
-	$(call all_tests,$${ENGINE_DOSE:-ci},600,--ignore tests/releases)
+test: $(VENV)/.ready $(VENV)/.extras  ## the tests of CI but `lowest`, `releases` and `readme`: about 20 minutes on two cores
+	$(call all_tests,$${ENGINE_DOSE:-ci},600,--ignore tests/releases --ignore tests/test_readme.py)
 
 releases: $(VENV)/.ready  ## upgrades from the earlier releases, which are built from the history
 	$(PY) -m pytest -n $(WORKERS) --timeout 900 tests/releases $(PYTEST_ARGS)
+
+readme: $(VENV)/.ready  ## the commands of the README, in a new virtual environment
+	$(PY) -m pytest tests/test_readme.py $(PYTEST_ARGS)
 
 lint: $(VENV)/.ready  ## style, types, kernels
 	$(VENV)/bin/ruff check .

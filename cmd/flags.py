@@ -14,6 +14,8 @@ from engine_cmd.plain_flags import STDOUT_NAMES
 
 PATH_METAVARS = ("FILE", "DIR", "OUT", "KEYS", "STORE", "CERT", "CA", "KEYFILE")
 """Metavars of arguments that name a file or a folder."""
+WRITTEN_IN_PLACE = ("html", "trace")
+"""Arguments whose file is not replaced by another, so that it can be /dev/stdout."""
 DESCRIBE = "\0describe"
 """The argument with which `command_tree` calls a verb; no command line can contain it."""
 
@@ -92,8 +94,9 @@ class Parser(argparse.ArgumentParser):
         if value in STDOUT_NAMES and "stdout" in help_text:
             setattr(flags, action.dest, "-")
             return
+        refused = ("-",) if action.dest in WRITTEN_IN_PLACE else STDOUT_NAMES
         for path in value if isinstance(value, list) else [value]:
-            if path in STDOUT_NAMES and not (path == "-" and "stdin" in help_text):
+            if path in refused and not (path == "-" and "stdin" in help_text):
                 name = next(iter(action.option_strings), action.metavar)
                 advice = "a path, such as ./- for the name -" if path == "-" else "another path"
                 self.error(f"{name} {path} cannot be a standard stream: give {advice}")

@@ -187,6 +187,13 @@ def test_job_refuses_stdout_as_a_path(capsys: Capture, flag: str, path: str) -> 
     assert os.listdir() == ["in.txt"]
 
 
+def test_picture_of_a_violation_can_be_piped() -> None:
+    read = '"client": 1, "op": "read", "key": "k", "args": [], "call": 1, "return": 2'
+    Path("h.jsonl").write_text(f'{{{read}, "result": "x", "outcome": "ok"}}\n')
+    _, out, _ = shell("engine verify h.jsonl --model register --html /dev/stdout | cat")
+    assert "</html>" in out
+
+
 def test_value_is_written_to_stdout_or_to_a_file_of_that_name(capsys: Capture) -> None:
     assert program.run(["kv", "get", "a", "--output", "-"]) == 0
     assert (capsys.readouterr().out, os.listdir()) == ("1", ["in.txt"])
