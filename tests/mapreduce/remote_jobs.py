@@ -11,8 +11,9 @@ import subprocess
 import sys
 from ast import literal_eval
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any, NamedTuple
 
 from mapreduce import input_jobs
@@ -20,9 +21,15 @@ from support import import_or_skip
 
 from engine.errors import EngineError
 from engine.mapreduce import client
+from engine.mapreduce.execution.attempt_failed import AttemptFailed
+from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs import remote_requests
 from engine.mapreduce.inputs.listing import find_inputs
 from engine.mapreduce.inputs.remote_files import RemoteFile
+from engine.mapreduce.messages import Map, Split
+from engine.mapreduce.outputs.output_committer import OutputDirectory
+from engine.mapreduce.planner import make_job_config, make_plan
+from engine.mapreduce.progress import PAGE_WORDS
 
 TESTS = str(Path(__file__).parents[1])
 
@@ -92,7 +99,7 @@ def serve() -> None:
         _warnings.clear()
         try:
             value = globals()[function](*arguments, **options)
-        except EngineError as raised:
+        except (EngineError, AttemptFailed) as raised:
             error = str(raised)
         print(ascii((value, error, _warnings, pauses)), flush=True)
 
@@ -102,6 +109,23 @@ def collect(*urls: str, resume: bool = False, **fields: Any) -> list | None:
     request = input_jobs.request(*urls, resume=resume)._replace(**fields)
     _warnings.extend(client.run(request).warnings)
     return None if "out" in fields else input_jobs.collected()
+
+
+def map_chunks(url: str, *numbers: int) -> None:
+    """Map chunks of a file as Spark does, whose tasks have scratch folders of their own."""
+    request, output = input_jobs.request(url), OutputDirectory("out")
+    output.acquire(force=True, resume=False)
+    try:
+        plan = make_plan(request, output, False, 1)
+        for number in numbers:
+            config = make_job_config(plan, output)._replace(scratch=mkdtemp(dir="."))
+            page = memoryview(bytearray(8 * PAGE_WORDS)).cast("Q")
+            split = Split(*plan.splits[0])._replace(start=number, end=number + 1)
+            executor = make_executor(config, page, plan.job)
+            with closing(executor._input):
+                executor.scan(Map.of(1, 0, split))
+    finally:
+        output.release()
 
 
 def kill(*urls: str) -> None:

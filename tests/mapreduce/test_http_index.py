@@ -155,6 +155,30 @@ def test_table_is_refused(jobs, web, path):
     assert f"{web.url}/d is a Delta table" in jobs.collect(f"{web.url}/{path}").error
 
 
+JOIN = """
+from engine.mapreduce import JoinJob
+
+class Pairs(JoinJob):
+    left_input = "{}"
+
+    def map_left(self, line):
+        yield line, self.input_path.rpartition("/")[2]
+
+    map_right = map_left
+
+    def join(self, key, left, right):
+        yield left, right
+"""
+
+
+def test_side_of_a_join_is_found_by_a_url_with_escapes(jobs, web):
+    serve(web, {"/my%20left/": page("a%20b.log")})
+    Path("pairs.py").write_text(JOIN.format(left := f"{web.url}/my%20left/"))
+    urls = (f"{web.url}/c.log", left)
+    found = jobs.collect(*urls, app="pairs.py:Pairs", job=None, output_format="pairs")
+    assert (found.error, found.value) == ("", [("a b.log", "c.log")])
+
+
 @pytest.mark.parametrize("path", ["d/", "d/mr-out-*"])
 def test_unfinished_upload_is_refused(jobs, web, path):
     serve(web, {"/d/": page("mr-out-0", "_uploading.json")})

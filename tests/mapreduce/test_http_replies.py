@@ -211,7 +211,7 @@ class Lines(Job):
         yield key, sum(values)
 
 runners.LEASE_SECONDS = float(sys.argv[1])
-result = run(Lines, sys.argv[2:], workers=1, record_timeout=runners.LEASE_SECONDS)
+result = run(Lines, sys.argv[2], workers=1, record_timeout=runners.LEASE_SECONDS)
 print(list(result), result.summary.deaths)
 """
 
@@ -220,10 +220,12 @@ def test_worker_that_waits_for_a_server_is_not_hung(web):
     lease = scaled_timeout(1)
     refusals = {"/7": Answer(status=429, headers={"Retry-After": 1.5 * lease})}
     line = Answer(b"line\n", 200, TAG)
-    on_get(web, lambda request: refusals.pop(request.target, line), line)
-    urls = [f"{web.url}/{number}" for number in range(130)]  # enough for batches
-    ran = run([sys.executable, "-c", WAITING_PROGRAM, str(lease), *urls], env=environment("."))
-    assert (ran.out, ran.err, refusals) == ("[('lines', 130)] 0\n", "", {})
+    links = "".join(f"<a href={number}>" for number in range(130))  # enough for batches
+    replies = {"/": Answer(links.encode(), 200, {"Content-Type": "text/html"}), **refusals}
+    on_get(web, lambda request: replies.pop(request.target, line), line)
+    command = [sys.executable, "-c", WAITING_PROGRAM, str(lease), f"{web.url}/*"]
+    ran = run(command, env=environment("."))
+    assert (ran.out, ran.err, replies) == ("[('lines', 130)] 0\n", "", {})
 
 
 # --- redirects -----------------------------------------------------------------------------------
@@ -293,8 +295,8 @@ def test_file_that_is_generated_for_each_request_is_downloaded_once(jobs, web, h
 
 
 @pytest.mark.parametrize("data", [TEXT, OTHER, TEXT + b"more\n"], ids=["same", "other", "longer"])
-def test_broken_download_continues_on_another_version_only_with_the_same_content(jobs, web, data):
-    first = iter([Answer(TEXT, 200, TAG, 600_000)])
+def test_download_continues_on_another_version_only_with_the_same_content(jobs, web, data):
+    first = iter([part_of(TEXT, 0, 600_000, TAG)])  # a cut may lose all that was not read yet
     on_get(web, lambda request: next(first, None) or with_ranges(request, data, {"ETag": "2"}))
     found = jobs.collect(f"{web.url}/a")
     if data == TEXT:
@@ -320,35 +322,24 @@ def test_attempts_that_read_different_parts_never_get_two_contents(jobs, web, ta
         assert CHANGED in found.error
 
 
-RESTARTED_PROGRAM = """
-import os, pathlib, sys
-from engine.errors import JobFailed
-from engine.mapreduce import Job, run
-
-class Lines(Job):
-    split_bytes = 64 << 10
-
-    def map(self, document, line):
-        if line.endswith("6999") and not os.path.exists("killed"):
-            pathlib.Path("killed").touch()
-            os.kill(os.getpid(), 9)
-        yield line[0], 1
-
-    def reduce(self, key, values):
-        yield key, sum(values)
-
-try:
-    print(list(run(Lines, sys.argv[1], workers=1)))
-except JobFailed as error:
-    print(error)
-"""
-
-
-def test_worker_that_replaces_a_killed_one_notices_another_content(web):
+@pytest.mark.parametrize("data", [TEXT, OTHER], ids=["same", "other"])
+def test_tasks_without_a_common_scratch_folder_notice_another_content(jobs, web, data):
     contents = iter([TEXT * 3])
-    on_get(web, lambda _: Answer(next(contents, OTHER * 3), 200, TAG), Answer(TEXT * 3, 200, TAG))
-    ran = run([sys.executable, "-c", RESTARTED_PROGRAM, f"{web.url}/a"], env=environment("."))
-    assert CHANGED in ran.out, ran
+    on_get(web, lambda _: Answer(next(contents, data * 3), 200, TAG), Answer(TEXT * 3, 200, TAG))
+    error = jobs.call("map_chunks", f"{web.url}/a", 0, 1).error
+    assert error == "" if data == TEXT else CHANGED in error
+
+
+def test_parquet_is_read_with_a_new_version_for_each_range(jobs, web):
+    arrow, parquet = (import_or_skip(name, "parquet") for name in ("pyarrow", "pyarrow.parquet"))
+    parquet.write_table(arrow.table({"a": LINES}), "a", row_group_size=1000, compression="none")
+    data, numbers = Path("a").read_bytes(), count()
+
+    def answer(request):
+        return with_ranges(request, data, {"ETag": max(0, next(numbers) - 3)})
+
+    web.answer = answer
+    assert_whole(jobs.collect(f"{web.url}/a.parquet"), [{"a": line} for line in LINES])
 
 
 # --- queries -------------------------------------------------------------------------------------

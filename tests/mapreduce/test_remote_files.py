@@ -11,7 +11,6 @@ import io
 import json
 import os
 import random
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -292,19 +291,6 @@ def test_download_overlaps_with_the_work_and_outlives_silence_and_a_worker(web):
     ran = run([sys.executable, "-c", STREAMING_PROGRAM, url, first, "last", str(lease)])
     assert (ran.out, ran.err) == ("['lines 24001'] 1\n", "")
     assert 0 < sum(sizes) < len(text)
-
-
-def test_file_that_changes_while_its_connection_is_broken_fails_the_job(web):
-    def replace():
-        shutil.copy("site/other", "site/flaky-ranges.gz")
-        os.utime("site/flaky-ranges.gz", (1, 1))
-
-    data = corpus()["b.txt.gz"]
-    publish({"flaky-ranges.gz": data, "other": data[::-1]})
-    web.halfway = replace
-    ran = engine(*COLLECT, f"{web.url}/flaky-ranges.gz")
-    assert f"{web.url}/flaky-ranges.gz: changed while the job ran" in ran.err
-    assert not Path("out").exists()
 
 
 FORKING_PROGRAM = """

@@ -41,7 +41,8 @@ class BlockChecksums:
             fcntl.flock(file, fcntl.LOCK_EX)
             size, offset = len(sums) * _ENTRY_BYTES, first * _ENTRY_BYTES
             known = array("Q", os.pread(file.fileno(), size, offset).ljust(size, b"\0"))
-            if any(old not in (0, new) for old, new in zip(known, sums, strict=True)):
+            pairs = zip(known, sums, strict=True)
+            if any(known) and any(old not in (0, new) for old, new in pairs):
                 return False
             if known != sums:
                 write_at(file.fileno(), sums.tobytes(), offset)

@@ -109,7 +109,7 @@ class Reply:
             if name == "deflate":
                 yield from _inflate(source)
             else:
-                yield from decompress(public_name(self._url), source, name, bool)
+                yield from decompress(public_name(self._url), source, name, lambda: None)
         except (DamagedInput, zlib.error) as error:
             raise request_failed(self._url, f"the reply is cut or damaged: {error}") from None
 

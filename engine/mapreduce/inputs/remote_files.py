@@ -86,7 +86,9 @@ class RemoteFile(io.RawIOBase):
         if (wanted := min(len(buffer), self._size - self._position)) <= 0:
             return 0
         if not 0 <= self._position - self._blocks_start < len(self._blocks):
-            start, end = self._position // BLOCK_BYTES * BLOCK_BYTES, self._position + wanted
+            start = self._position // BLOCK_BYTES * BLOCK_BYTES
+            ahead = 0 if self._sought else min(start, _SKIP_MAX)  # each call of fsspec costs time
+            end = self._position + max(wanted, ahead)
             end = min(end + -end % BLOCK_BYTES, self._size)
             blocks = retry(self._url, partial(self._read_blocks, start, end))
             self._file.check_blocks(start, blocks)

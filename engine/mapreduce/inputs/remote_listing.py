@@ -294,7 +294,8 @@ def _is_generated(url: str, info: Info) -> bool:
     seen = [identity_of(info)]
     changed, now = parse_time(info["Last-Modified"]), parse_time(info["Date"])
     may_be_clock = not info["ETag"] and changed and now and abs(now - changed) <= 1
-    while seen[0] is not None and len(seen) < 3:  # two servers behind one name give two versions
+    needed = 2 if may_be_clock else 3  # two servers behind one name give two versions
+    while seen[0] is not None and len(seen) < needed:
         if may_be_clock:
             pause(1)  # the resolution of that time
         if (identity := identity_of(http_info(url))) in seen:
