@@ -134,6 +134,13 @@ def test_maps_can_be_sorted_and_hashed_in_reduce_like_tuples_of_pairs(arrow):
     assert list(read_output("out")) == [([a, b, b], (b, 2))]
 
 
+def test_map_of_structs_with_a_field_of_nulls_is_read(arrow):
+    kind = arrow.map_(arrow.string(), arrow.struct([("a", arrow.null())]))
+    maps = [[(key, {"a": None}) for key in "abc"], None, [("d", None)]] * 3
+    rows = run_rows(save_table("a.parquet", {"m": arrow.array(maps, kind)}))
+    assert [row["m"] for row in rows] == maps
+
+
 def test_keys_of_maps_may_be_numbers_repeated_or_nested(arrow):
     def column(key_type, pairs):
         return arrow.array([pairs], arrow.map_(key_type, arrow.string()))

@@ -118,7 +118,7 @@ def writer_options(rng: Random) -> dict:
         "compression": rng.choice(["none", "snappy", "gzip", "zstd", "lz4", "brotli"]),
         "use_dictionary": rng.random() < 0.5,
         "data_page_version": rng.choice(["1.0", "2.0"]),
-        "data_page_size": rng.choice([64, None]),
+        "data_page_size": rng.choice([2000, None]),  # with less, pyarrow writes invalid pages
         "write_batch_size": rng.choice([5, None]),
         "store_schema": rng.random() < 0.5,
         "use_compliant_nested_type": rng.random() < 0.5,

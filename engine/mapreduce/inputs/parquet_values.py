@@ -6,8 +6,8 @@ installed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from itertools import islice, repeat
+from collections.abc import Sequence
+from itertools import islice, pairwise, repeat
 from typing import Any
 
 from engine.kernels.shuffle_values import ParquetMap, ParquetStruct
@@ -24,7 +24,7 @@ def values_of(array: Any) -> list[Any]:
     from pyarrow import types
 
     kind = array.type
-    if _is_plain(kind):
+    if _is_plain(kind) or not len(array):
         values: list[Any] = array.to_pylist()
         return values
     if isinstance(kind, pyarrow.BaseExtensionType):
@@ -33,17 +33,11 @@ def values_of(array: Any) -> list[Any]:
         return values_of(array.dictionary_decode())
     if types.is_struct(kind):
         names = [field.name for field in kind]
-        values = _zip_fields(ParquetStruct, names, array.flatten(), len(array))
-        for index in _null_indexes(array):
-            values[index] = None
-        return values
+        return _with_nulls(_zip_fields(ParquetStruct, names, array.flatten(), len(array)), array)
     if types.is_map(kind):
-        pairs = array.view(pyarrow.list_(kind.field(0)))
-        keys, items = pairs.flatten().flatten()
-        make = list if _is_nested(keys.type) else ParquetMap  # such keys cannot be hashed
-        return _group(make, pairs, zip(values_of(keys), values_of(items), strict=True))
+        return _maps_of(array)
     if kind.num_fields:
-        return _group(list, array, values_of(array.flatten()))
+        return _lists_of(array)
     return values_of(_in_microseconds(array))
 
 
@@ -82,17 +76,27 @@ def _numbered(names: list[str]) -> list[str]:
     return list(result)
 
 
-def _null_indexes(array: Any) -> list[int]:
-    nulls = array.is_null().to_pylist() if array.null_count else ()
-    return [index for index, is_null in enumerate(nulls) if is_null]
+def _with_nulls(values: list[Any], array: Any) -> list[Any]:
+    if not array.null_count:
+        return values
+    nulls = array.is_null().to_pylist()
+    return [None if is_null else value for value, is_null in zip(values, nulls, strict=True)]
 
 
-def _group(make: Callable[[Any], Any], lists: Any, items: Iterable[Any]) -> list[Any]:
-    """Distribute the items of an array of lists over them."""
+def _maps_of(array: Any) -> list[Any]:
+    first, *_, last = offsets = array.offsets.to_pylist()
+    keys, items = array.values.slice(first, last - first).flatten()
+    pairs = list(zip(values_of(keys), values_of(items), strict=True))
+    make = list if _is_nested(keys.type) else ParquetMap  # such keys cannot be hashed
+    maps = [make(pairs[start - first : end - first]) for start, end in pairwise(offsets)]
+    return _with_nulls(maps, array)
+
+
+def _lists_of(array: Any) -> list[Any]:
     from pyarrow import compute
 
-    rest, lengths = iter(items), compute.list_value_length(lists).to_pylist()
-    return [None if length is None else make(islice(rest, length)) for length in lengths]
+    items, lengths = iter(values_of(array.flatten())), compute.list_value_length(array).to_pylist()
+    return [None if length is None else list(islice(items, length)) for length in lengths]
 
 
 def _in_microseconds(array: Any) -> Any:
