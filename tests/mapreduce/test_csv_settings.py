@@ -137,9 +137,9 @@ def test_attribute_that_the_job_reads_is_its_own(name, value):
 
 def test_constructor_may_set_a_setting():
     class Set(Rows):
-        def __init__(self, **settings):
-            super().__init__(**settings)
-            self.csv_skip_lines = 1
+        def __init__(self, csv_skip_lines=1):
+            super().__init__()
+            self.csv_skip_lines = csv_skip_lines
 
     assert read(f"a,b\n{TABLE}", job=Set) == (CITIES, "")
 
@@ -231,7 +231,7 @@ def test_resume_with_another_flag_is_refused():
         ('# a "quote, and, more\r\n#\r\n\r\n', True),
         ("# long\n" * 5000, True),
         ("// note\n", True),
-        ("# Exported: Monday{0} 3 May\n", False),
+        ("# Exported\n# Monday{0} 3 May\n", True),
         ("Sales 2026\n", False),
         ("Sales|2026\n", False),
         ('"Sales" of 2026\n# note\n\n', False),
@@ -263,6 +263,7 @@ def test_other_evident_headers(text, row):
     ("text", "first"),
     [
         ("#,name\n#1,a\n2,b\nsum,c\n", {"#": "#1", "name": "a"}),
+        ("#,tags\na;b,x\nc;1,y\n", {"#": "a;b", "tags": "x"}),
         ("# x,y\n1,2\n", {"# x": "1", "y": "2"}),
         ("#id,name\nx,Ada\n1,Bob\n", {"#id": "x", "name": "Ada"}),
         ("name,unit\nsize,m\n1,2\n", {"name": "size", "unit": "m"}),
@@ -307,6 +308,13 @@ def test_doubtful_title_is_the_header_with_a_warning(text):
 def test_message_names_the_setting(text, message):
     with pytest.raises(JobFailed, match=message):
         read(text)
+
+
+@pytest.mark.parametrize(
+    "text", ["# of items,city\nn/a,Oslo\n3,Lima\n", 'tags\n""\na|b\nc|d\n', "tags\n\na|b\na|b\n"]
+)
+def test_table_that_only_resembles_one_with_a_title_keeps_its_rows(text):
+    assert read(text)[0] == read(text, skip_lines=0)[0]
 
 
 def test_comment_that_is_read_as_a_row_gets_a_warning():

@@ -97,14 +97,13 @@ def find_table(sample: str, candidates: list[Dialect], rows: list[list[str]]) ->
     width = filled_width(rows[0])
     second_fits = all(filled_width(row) <= width <= len(row) for row in rows[:2])
     has_header = width > 1 and second_fits and _is_table(rows)
-    if has_header and not is_comment(sample):
+    if has_header and not (sample.startswith("# ") and _are_names(rows[1])):
         return None
     lines = sample.split("\n")
     used = [number for number, line in enumerate(lines) if line.strip(' \r"' + DELIMITERS)]
     others = [number for number in used if not is_comment(lines[number])][:_TITLE_LINES_MAX]
     if others and others[0] and (table := _below_comments(lines, used, others[0], candidates)):
-        is_prose = sample.startswith("# ") and len(rows) > 1 and _are_names(rows[1])
-        return table if table.is_certain or is_prose or not has_header else None
+        return table._replace(is_certain=False) if has_header else table
     for number in [] if has_header else others:
         if number and (table := _below_titles(lines, others, number, candidates)):
             return table
@@ -125,7 +124,7 @@ def _below_comments(
         return None  # a title may follow
     last = _cells(lines[above[-1]], dialect)
     is_wide = len(last) == len(rows[0])
-    if _has_typed_header(rows) and (not is_wide or not re.match(r"#\w|#[,;|\t]", lines[above[-1]])):
+    if _has_typed_header(rows) and (not is_wide or lines[above[-1]].startswith(("# ", "// "))):
         return LowerTable(number, dialect, True)
     if is_wide and len(_cells(lines[0], dialect)) < len(last):  # such as #CHROM in the format VCF
         return LowerTable(above[-1], dialect, _has_typed_header([last, *rows]))
@@ -146,12 +145,13 @@ def _below_titles(
     above = [_cells(lines[one], dialect) for one in others if one < number]
     if not rows or not _is_table(rows) or _count(rows[0]) <= max([1, *map(_count, above)]):
         return None
-    is_apart = not lines[number - 1].strip(' \r"' + DELIMITERS)
+    is_apart = not lines[number - 1].strip(" \r" + DELIMITERS)
     is_title = all(_count(cells) <= 1 for cells in above)
     if not (is_apart or is_title or _are_names(rows[0])) and len(above[0]) == len(rows[0]):
         return None  # a row with values in columns that have no name
     if is_title:
-        is_certain = _has_typed_header(rows) or (is_apart and _are_names(rows[0]))
+        is_regular = all(len(row) == len(rows[0]) and row != rows[0] for row in rows[1:])
+        is_certain = _has_typed_header(rows) or (is_apart and is_regular and _are_names(rows[0]))
     else:  # such as "Account;1234", unless these lines are a table too
         is_certain = is_apart and _has_typed_header(rows) and not _has_typed_header(above)
     return LowerTable(number, dialect, is_certain)

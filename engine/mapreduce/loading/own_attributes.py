@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from types import CodeType, FunctionType
 
 _ENGINE_PACKAGE = "engine.mapreduce."
+_ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
 
 
 def uses_attribute(cls: type, name: str) -> bool:
@@ -32,6 +33,6 @@ def _code_of(member: object) -> Iterator[CodeType]:
 
 def _loads(code: CodeType, name: str) -> bool:
     steps = dis.get_instructions(code) if name in code.co_names else ()
-    if any(step.opname.startswith("LOAD_") and step.argval == name for step in steps):
+    if any(step.opname in _ATTRIBUTE_LOADS and step.argval == name for step in steps):
         return True
     return any(_loads(inner, name) for inner in code.co_consts if isinstance(inner, CodeType))
