@@ -39,7 +39,7 @@ def csv_settings(job: Job, flags: Mapping[str, str], app: str) -> CsvSettings:
 
     Raises UsageError for an invalid value.
     """
-    values = {}
+    values: dict[str, Any] = {}
     for name, valid in _VALID.items():
         flag = f"csv-{name.replace('_', '-')}"
         if flag in flags:
