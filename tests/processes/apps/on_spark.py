@@ -135,3 +135,13 @@ class Gated(Job):
         self.wait("reduce -", lambda log: ["open", "-", "-"] in log)
         self.increment("words")
         yield word, crc32("\n".join(lines).encode())
+
+
+class OptionalField(Job):
+    output_columns = ("sum", "word")
+
+    def map(self, document, record):
+        yield record, None
+
+    def reduce(self, key, values):
+        yield key, {"word": key} | ({"sum": "=1+2"} if key == "three" else {})
