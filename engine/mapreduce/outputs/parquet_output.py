@@ -18,7 +18,6 @@ from shutil import copyfileobj
 from struct import Struct
 from typing import Any, BinaryIO
 
-from engine.mapreduce.inputs.parquet_values import rows_of
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs.output_rows import (
     BATCH_BYTES,
@@ -45,6 +44,7 @@ from engine.mapreduce.outputs.parquet_types import (
     to_declared_cell,
     writes_structs,
 )
+from engine.mapreduce.outputs.parquet_values import rows_of
 
 Columns = tuple[tuple[str, Kind], ...]
 """Name and kind of each column."""
