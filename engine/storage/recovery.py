@@ -144,11 +144,13 @@ class Recovery:
             index, term = columns.indexes[begin], columns.terms[begin]
             kind = columns.kinds[2 * begin]
             if kind == ENTRY:
-                group_configs = []
-                while begin <= config < end:
-                    group_configs.append((columns.indexes[config], _body(columns, config, data)))
-                    config = next(configs)
                 begin += max(0, group.base.last + 1 - index)  # the snapshot covers these
+                group_configs = []
+                while 0 <= config < end:
+                    if config >= begin:
+                        body = _body(columns, config, data)
+                        group_configs.append((columns.indexes[config], body))
+                    config = next(configs)
                 if begin < end:
                     entries = _entry_columns(number, columns, begin, end)
                     group.replace(columns.indexes[begin], entries, group_configs)
