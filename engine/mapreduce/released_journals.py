@@ -1,7 +1,8 @@
 """Journals of releases 0.1 (e89d710) and 0.2 (bbe4c5b), which list a range for each split.
 
 0.1 read all inputs as they were, and 0.2 read some through decoded copies. The ranges of a copy are
-useless without it, so such a job starts over; any other keeps its finished work.
+useless without it, so such a job starts over. So does one with Parquet, whose runs may have
+wrong dates, and maps and structs in other types. Any other keeps its finished work.
 """
 
 from __future__ import annotations
@@ -34,15 +35,16 @@ def has_same_inputs(planned: JobPlanned, inputs: InputList, documents: DocumentR
     """Return whether the journal has these inputs; it lacks those whose text is empty."""
     before = {(decode_path(path), identity) for path, _, _, identity in planned.splits}
     added = [entry for entry in inputs if entry[:2] not in before]
-    may_be_empty = all(not entry.size or not _is_plain(entry, documents) for entry in added)
+    may_be_empty = all(not entry.size or not _plain_format(entry, documents) for entry in added)
     return may_be_empty and len(inputs) - len(added) == len(before)
 
 
 def ranges_of(
     planned: JobPlanned, inputs: InputList, documents: DocumentReader, name_of: Callable[[str], str]
 ) -> tuple[Split, ...] | None:
-    """Return the splits of the journal, or None if some may be those of decoded copies."""
-    if not is_from_e89d710(planned) and not all(_is_plain(entry, documents) for entry in inputs):
+    """Return the splits of the journal, or None if the job has to start over."""
+    formats = (_plain_format(entry, documents) for entry in inputs)
+    if not is_from_e89d710(planned) and any(name in ("", "parquet") for name in formats):
         return None
     sources = {entry.path: entry.source for entry in inputs}
     if any(split[0] not in sources for split in planned.splits):
@@ -50,8 +52,8 @@ def ranges_of(
     return tuple(Split(*split, sources[split[0]], name_of(split[0])) for split in planned.splits)
 
 
-def _is_plain(entry: InputFile, documents: DocumentReader) -> bool:
+def _plain_format(entry: InputFile, documents: DocumentReader) -> str:
     if is_url(entry.source):
-        return False
+        return ""
     with open(entry.source or entry.path, "rb") as file:
-        return bool(documents.plain_format(entry, file))
+        return documents.plain_format(entry, file)

@@ -18,7 +18,11 @@ import pytest
 from engine.errors import RefusedError
 from engine.mapreduce import messages
 from engine.mapreduce.client import Request, run
+from engine.mapreduce.inputs.blocks import Reading
+from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import STDIN, file_identity
+from engine.mapreduce.inputs.listing import find_inputs
+from engine.mapreduce.released_journals import ranges_of
 from engine.storage.journal import Journal
 
 STORED = Path(__file__).parents[1] / "stored" / "jobs-bbe4c5b.tar.xz"
@@ -84,6 +88,15 @@ def test_job_resumes_to_the_same_output_and_keeps_its_work_on_plain_inputs(app, 
     assert output(f"killed/{name}", root) == output(f"expected/{name}", root)
     has_kept_work = summary.attempts["committed"] < summary.notes["splits"] + PARTITIONS
     assert has_kept_work == (inputs != "packed")
+
+
+@pytest.mark.parametrize(("name", "keeps_work"), [("a.jsonl", True), ("a.parquet", False)])
+def test_job_with_parquet_starts_over_since_its_values_were_read_differently(name, keeps_work):
+    Path(name).write_text("{}")
+    split = (os.path.abspath(name), 0, 2, file_identity(name))
+    planned = messages.JobPlanned(1, "job.py", (), 1, "", (split,), (("encoding", ""),))
+    ranges = ranges_of(planned, find_inputs([name]), DocumentReader(Reading("auto")), str)
+    assert (ranges is not None) == keeps_work
 
 
 @pytest.mark.parametrize("change", ["plain/a/x.txt", "plain/new.txt", "packed/a/x.gz"])
