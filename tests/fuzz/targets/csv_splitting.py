@@ -33,6 +33,8 @@ def seeds() -> Iterator[bytes]:
     yield b'\0\3Title\n\n# note\na\tb\n1\t"x" y\n2\tz\n'
     yield b"\x15\7a;b\n'1\\';\n#';2\n#'\n3\\\n#;4\n"
     yield b'\x66\2skipped\n1, "x\\\\"\n2,\\,\n'
+    rows = b"".join(b'%d;"x\n%d;y";2026-01-0%d\r\n' % (n, n, n) for n in range(1, 10))
+    yield b"\0\x20Account;1234\r\n\r\n// note\r\na;b;day\r\n" + rows * 2
 
 
 def settings_of(bits: int) -> CsvSettings:
