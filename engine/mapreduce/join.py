@@ -8,13 +8,18 @@ from functools import lru_cache
 from typing import Any, ClassVar
 
 from engine.errors import UsageError
-from engine.mapreduce.job import Job, MapFunction, Pair
+from engine.mapreduce.job import Job, Pair, job_counters
 from engine.mapreduce.join_sides import Sides, sides_by_name
 
 JOIN_TYPES = ("inner", "left", "right", "outer")
 MATCHED, MATCHED_NONE = "matched keys", "matched keys with None"
 UNMATCHED = {"left": "unmatched left keys", "right": "unmatched right keys"}
 """Names of counters."""
+_DETAILS = {
+    (side, kind): f"{name} of type {kind.__name__}"
+    for side, name in UNMATCHED.items()
+    for kind in (str, int)
+}
 
 
 class JoinJob(Job):
@@ -30,7 +35,7 @@ class JoinJob(Job):
     they do, with a warning."""
 
     _engine_sides: Sides | None = None
-    _engine_side: tuple[Any, Any, Any] = (None, None, None)
+    _engine_side: tuple[Any, ...] = (None,)
     """Path of the current document, and the result of `_side_of` for it."""
 
     def __init__(self, **settings: Any) -> None:
@@ -66,14 +71,17 @@ class JoinJob(Job):
         path = self.input_path or document
         if path != self._engine_side[0]:
             self._engine_side = (path, *_side_of(self, path))
-        _, is_left, function = self._engine_side
-        self.increment("left records" if is_left else "right records")
-        for key, value in function(document, record):
+        _, is_left, method, takes_pair = self._engine_side
+        counters, name = job_counters(self), "left records" if is_left else "right records"
+        counters[name] = counters.get(name, 0) + 1  # faster than `increment`
+        if takes_pair and self.records == "pairs":
+            record = document, record  # `map` has got the key and the value
+        for key, value in method(*record) if takes_pair else method(record):
             yield key, (is_left, value)
 
     def reduce(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
         """Join each right value with each left value, in the order of the inputs."""
-        has_none = key is None or (type(key) is tuple and None in key)
+        has_none = key is None or (type(key) is tuple and _contains_none(key))
         can_match = not has_none or self.match_none is not False
         lefts = [value for is_left, value in values if is_left] if can_match else []
         partners = lefts or ([None] if self.how in ("right", "outer") else [])
@@ -97,15 +105,11 @@ class JoinJob(Job):
                     yield from self.join(key, left, None)
 
 
-def _side_of(job: JoinJob, path: str) -> tuple[bool, MapFunction]:
-    """Return whether a document is a left one, and the function for its records."""
+def _side_of(job: JoinJob, path: str) -> tuple[bool, Callable[..., Iterable[Pair]], bool]:
+    """Return whether a document is a left one, its method, and whether that takes a pair."""
     is_left = any((job._engine_sides or sides_by_name(str(job.left_input))).matches(path))
-    method: Callable[..., Iterable[Pair]] = job.map_left if is_left else job.map_right
-    if not _needs_two_arguments(getattr(method, "__func__", None)):
-        return is_left, lambda _, record: method(record)
-    if job.records == "pairs":  # `map` has got the key and the value
-        return is_left, method
-    return is_left, lambda _, pair: method(*pair)
+    method = job.map_left if is_left else job.map_right
+    return is_left, method, _needs_two_arguments(getattr(method, "__func__", None))
 
 
 @lru_cache(maxsize=8)
@@ -117,9 +121,17 @@ def _needs_two_arguments(function: Callable[..., Any] | None) -> bool:
     return sum(one.default is one.empty and one.kind < one.VAR_POSITIONAL for one in others) == 2
 
 
+def _contains_none(key: tuple[Any, ...]) -> bool:
+    return None in key or any(_contains_none(item) for item in key if type(item) is tuple)
+
+
 def _count_unmatched(job: JoinJob, side: str, key: Any, has_none: bool) -> None:
-    job.increment(UNMATCHED[side])
-    job.increment(f"{UNMATCHED[side]} {'with None' if has_none else f'of type {_type_name(key)}'}")
+    """Count a key; this takes half the time of `increment`."""
+    counters, name = job_counters(job), UNMATCHED[side]
+    counters[name] = counters.get(name, 0) + 1
+    if (detail := _DETAILS.get((side, type(key)))) is None:
+        detail = f"{name} with None" if has_none else f"{name} of type {_type_name(key)}"
+    counters[detail] = counters.get(detail, 0) + 1
 
 
 def _type_name(key: Any) -> str:

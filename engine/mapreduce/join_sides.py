@@ -89,25 +89,24 @@ def _absolute(name: str) -> str:
 def find_sides(
     job: str,
     left_input: str | int,
-    given: Sequence[str],
+    given: Sequence[Sequence[str]],
     inputs: InputList,
     members_of: Callable[[InputFile], list[str]],
 ) -> Sides:
-    """Return the rule for these inputs, which `given` has named; refuse a side without any.
+    """Return the rule for these inputs, and refuse a side without any.
 
-    `members_of` returns the paths of the members of an archive. It is only called if the names of
+    `given` has the names of each INPUT, which are several for a list in a program. `members_of`
+    returns the paths of the members of an archive. It is only called if the names of
     the inputs do not show two sides.
     """
     if isinstance(left_input, str):
-        written, sides = left_input, sides_by_name(left_input)
+        sides = _with_aliases(sides_by_name(left_input), left_input, inputs)
     elif left_input <= len(given):
-        written = given[left_input - 1]
-        sides = Sides(path=_absolute(written))
+        sides = _sides_of_names(given[left_input - 1], inputs)
     else:
         raise UsageError(f"{job}: left_input is {left_input}, but there are fewer INPUTs.")
-    sides = _with_aliases(sides, written, inputs)
 
-    roots = {_absolute(name) for name in given}
+    roots = {_absolute(name) for names in given for name in names}
     members: dict[str, list[str]] = {}
 
     def documents() -> Iterator[str]:
@@ -120,8 +119,18 @@ def find_sides(
                 members[entry.path] = members_of(entry)
         found = sides._replace(ignored=_accidental_matches(sides, documents(), roots))
         if len({any(found.matches(path)) for path in documents()}) == 2:
-            return found
+            return found._replace(aliases=sorted(found.aliases))
     raise _one_sided(job, left_input, sides, list(islice(documents(), 4)))
+
+
+def _sides_of_names(names: Sequence[str], inputs: InputList) -> Sides:
+    """Return the rule for the files of these INPUTs."""
+    if len(names) == 1:
+        return _with_aliases(Sides(path=_absolute(names[0])), names[0], inputs)
+    paths = set(map(_absolute, names))
+    for pattern in [Sides(path=path) for path in paths if re.search(r"[*?[]", path)]:
+        paths.update(path for one in inputs for path in pattern.matches(path_to_text(one.path)))
+    return Sides(aliases=paths)
 
 
 def _with_aliases(sides: Sides, written: str, inputs: InputList) -> Sides:

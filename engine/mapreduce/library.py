@@ -106,9 +106,10 @@ def run(
         )
     end_import_of(job)
     forget_dataclasses()
+    lists = tuple(_input_names([one]) for one in inputs)
     request = Request(
         job if isinstance(job, str) else job_name_of(job),
-        _input_names(inputs),
+        tuple(name for names in lists for name in names),
         "",
         job=None if isinstance(job, str) else job,
         options=_as_text(options),
@@ -128,6 +129,7 @@ def run(
         spark_settings=_as_text(conf),
         spreadsheet=spreadsheet,
         manifest=manifest,
+        input_lists=lists if len(lists) > 1 else (),
     )
     with _registered_module(job):
         if out is None:

@@ -246,7 +246,8 @@ def _plan_sides(job: Any, request: Request, inputs: InputList, documents: Docume
         paths = (block.document.path for block in read_whole(documents, entry, "", 1 << 20))
         return list(dict.fromkeys(takewhile(entry.path.__ne__, paths)))
 
-    sides = find_sides(type(job).__name__, job.left_input, request.inputs, inputs, members_of)
+    given = request.input_lists or [(name,) for name in request.inputs]
+    sides = find_sides(type(job).__name__, job.left_input, given, inputs, members_of)
     set_sides(job, text := json_text(list(sides)))
     return text
 

@@ -68,6 +68,8 @@ class Request(Record):
     """Write CSV for Excel and LibreOffice."""
     manifest: str = ""
     """Where the manifest goes, as for `--manifest`; "": to its default name in the output."""
+    input_lists: tuple[tuple[str, ...], ...] = ()
+    """`inputs` by the arguments of `run`, if that has got several; a join counts these."""
 
 
 class Summary(Record):

@@ -130,6 +130,12 @@ def test_only_the_folder_that_is_meant_is_left(left_input, left, right):
     assert left_files(left_input, *write_files(*left, *right)) == left
 
 
+def test_list_counts_as_one_input():
+    left, right = write_files("a/1.txt", "b/2.txt", "c/3.txt"), write_files("a/4.txt", "5.txt")
+    result = run(variant(Pairs, left_input=1), [*left[:2], "c/*.txt"], iter(right), on="inline")
+    assert sorted(pair for _, pair in result) == sorted((a, b) for a in left for b in right)
+
+
 def test_project_folder_with_the_name_of_the_left_one_is_not_left(tmp_path, monkeypatch):
     write_files("shared/users/a.txt", "users/data/orders.txt")
     monkeypatch.chdir("users")
@@ -234,6 +240,7 @@ def test_none_matches_by_default_with_a_warning():
         ([[1, "a"]], [["1", "a"]], "the type (int, str) and the right ones (str, str)"),
         (["001"], ["1"], "no left key equals a right one"),
         ([], [1], "the left side has no key"),
+        ([[1, [None]]], [[1, [None]]], "has no key"),
         ([1], [None], "the right side has no key"),
     ],
 )
