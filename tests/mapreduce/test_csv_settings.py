@@ -119,7 +119,7 @@ def test_settings_that_match_nothing_are_reported(capsys):
     done = command(capsys, "wordcount a.csv --top 1 --csv-quote none")
     assert (done.code, "reads no CSV, so --csv-quote has no effect" in done.err) == (2, True)
     line = '{"city": "Oslo", "amount": 1}'
-    assert "flags had no effect" in read(line, "a.jsonl", ByCity, quote="none")[1]
+    assert "no row of CSV was read" in read(line, "a.jsonl", ByCity, quote="none")[1]
     both = run_inline(ByCity, "a.jsonl", "a.csv", options={"csv-quote": "none"})
     assert both.summary.warnings == ()
 
@@ -234,10 +234,11 @@ def test_resume_with_another_flag_is_refused():
         ("# Exported\n# Monday{0} 3 May\n", True),
         ("Sales 2026\n", False),
         ("Sales|2026\n", False),
+        ('Disks 3.5"\n\n', False),
         ('"Sales" of 2026\n# note\n\n', False),
         ("Sales{0}\n{0}\n", False),
     ],
-    ids=range(9),
+    ids=range(10),
 )
 def test_lines_above_an_evident_header_are_left_out(above, is_silent, delimiter):
     above = above.format(delimiter)
@@ -293,6 +294,8 @@ def test_doubtful_title_is_the_header_with_a_warning(text):
     ("text", "message"),
     [
         ("Staff\nname,city\nAda,Oslo\n", "'Staff', which is a title.* --csv-skip-lines 1 "),
+        ("amount\n1,5\n2,5\n", "or read one column with --csv-delimiter tab"),
+        ("# note\n#order,to\n#1,Ada\n#2,Bob\n3,Cy\n4,Di\n", "--csv-skip-lines 1 "),
         ("Made,today\na,b,c\n1,2,3\n", "3 fields.* is a title .* --csv-skip-lines 1 "),
         (f"{TABLE}# the end\n", "comments, use --csv-comment '#' "),
         ('id,name\n1,"the \\"big\\" one"\n', r"use --csv-escape '\\' "),
@@ -303,7 +306,7 @@ def test_doubtful_title_is_the_header_with_a_warning(text):
         ("id,name\n1,'Lovelace, Ada'\n", 'use --csv-quote "\'"'),
         ("id\tname\n" + '1\t"a"\n' * 3 + '2\t"5" disk"\n', "use --csv-quote none"),
     ],
-    ids=range(10),
+    ids=range(12),
 )
 def test_message_names_the_setting(text, message):
     with pytest.raises(JobFailed, match=message):
@@ -311,7 +314,39 @@ def test_message_names_the_setting(text, message):
 
 
 @pytest.mark.parametrize(
-    "text", ["# of items,city\nn/a,Oslo\n3,Lima\n", 'tags\n""\na|b\nc|d\n', "tags\n\na|b\na|b\n"]
+    ("text", "message"),
+    [
+        ("Account;1234\nOwner;Ada\n\nday;sum\n01.02.2026;1,5\n", "--csv-skip-lines 3 "),
+        ("Account,1234,\n,,\nday,to,sum\n2026-01-02,Ada,1\n", "--csv-skip-lines 2 "),
+        ("Sales, May 2026\n\nname,sum\na,1\n", "--csv-skip-lines 2 "),
+        ("1,20.5\n2,20.6\n", "only numbers; if it is a row, name the columns with --csv-columns"),
+        ("Name, first;Sum, EUR\nA, B;1,5\n", "semicolons fit too"),
+    ],
+)
+def test_doubtful_header_that_fits_the_rows_gets_a_warning(text, message):
+    assert message in read(text)[1]
+
+
+@pytest.mark.parametrize("text", ["2025,2026\n1,2\n", f"{TABLE}\n{TABLE}", f"{TABLE}\nx,y\nz,3\n"])
+def test_years_and_empty_lines_are_no_reason_for_doubt(text):
+    assert read(text)[1] == ""
+
+
+def test_header_below_comments_may_have_no_rows():
+    assert read("##format=4\n#CHROM\tPOS\n") == ([], "")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "# of items,city\nn/a,Oslo\n3,Lima\n",
+        'tags\n""\na|b\nc|d\n',
+        "tags\n\na|b\na|b\n",
+        "#tags\nred|blue\ngreen|red\n",
+        "tags\nred|blue\nsize|42\nsize|44\n",
+        "comment\ngood\n\nok; thanks\nbad; slow\n",
+        "name,\nAda,\nCy,note\nDi,5\n",
+    ],
 )
 def test_table_that_only_resembles_one_with_a_title_keeps_its_rows(text):
     assert read(text)[0] == read(text, skip_lines=0)[0]

@@ -27,6 +27,8 @@ def record_advice(block: Block, record: Any, error: BaseException) -> str:
         return 'the record is a line of text; read JSON lines with records = "jsonl"'
     if format_suffix(document.path) == ".json":
         return f"the record is a line of text; {_DOCUMENTS}"
+    if document.path.lower().endswith(".zip"):
+        return 'a zip file with one member is read by its own name; set records, such as "csv"'
     advice = format_advice(document.path, LINES)
     return advice and f"the file is read as lines of text{advice}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from itertools import islice
 
-from engine.mapreduce.inputs.csv_syntax import Dialect, parse_rows
+from engine.mapreduce.inputs.csv_syntax import BETWEEN_RECORDS, Dialect, parse_rows, state_after
 from engine.record import Record
 
 DELIMITERS = "\t;,|"
@@ -97,17 +97,42 @@ def find_table(sample: str, candidates: list[Dialect], rows: list[list[str]]) ->
     width = filled_width(rows[0])
     second_fits = all(filled_width(row) <= width <= len(row) for row in rows[:2])
     has_header = width > 1 and second_fits and _is_table(rows)
-    if has_header and not (sample.startswith("# ") and _are_names(rows[1])):
-        return None
     lines = sample.split("\n")
-    used = [number for number, line in enumerate(lines) if line.strip(' \r"' + DELIMITERS)]
+    if has_header and not (sample.startswith("# ") and _are_names(rows[1])):
+        return _below_empty_line(lines, candidates)
+    used = [number for number, line in enumerate(lines) if not _is_empty(line)]
     others = [number for number in used if not is_comment(lines[number])][:_TITLE_LINES_MAX]
+    if not others and sample.startswith("##") and not lines[used[-1]].startswith("##"):
+        return LowerTable(used[-1], choose_dialect(lines[used[-1]], candidates, ""), True)
     if others and others[0] and (table := _below_comments(lines, used, others[0], candidates)):
         return table._replace(is_certain=False) if has_header else table
     for number in [] if has_header else others:
         if number and (table := _below_titles(lines, others, number, candidates)):
             return table
     return None
+
+
+def _is_empty(line: str) -> bool:
+    return not line.strip(' \r"' + DELIMITERS)
+
+
+def _below_empty_line(lines: list[str], candidates: list[Dialect]) -> LowerTable | None:
+    """Return a table with an evident header after the first empty line, if none is above it."""
+    first = range(1, min(len(lines), _TITLE_LINES_MAX + 1))
+    number = next((n for n in first if _is_empty(lines[n - 1]) and not _is_empty(lines[n])), 0)
+    if not number or lines[number].lstrip("\ufeff") == lines[0]:
+        return None
+    above, text = "\n".join(lines[:number]), "\n".join(lines[number:])
+    dialect = choose_dialect(text, candidates, "")
+    tables = (_filled(sample_rows(one, dialect)) for one in (above, text))
+    is_typed = [bool(rows) and _has_typed_header(rows) for rows in tables]
+    if is_typed != [False, True] or _ends_in_quotes(above, dialect):
+        return None
+    return LowerTable(number, dialect, False)
+
+
+def _ends_in_quotes(text: str, dialect: Dialect) -> bool:
+    return bool(state_after(f"{text}\n".encode(), dialect, BETWEEN_RECORDS))
 
 
 def _below_comments(
@@ -127,7 +152,10 @@ def _below_comments(
     if _has_typed_header(rows) and (not is_wide or lines[above[-1]].startswith(("# ", "// "))):
         return LowerTable(number, dialect, True)
     if is_wide and len(_cells(lines[0], dialect)) < len(last):  # such as #CHROM in the format VCF
-        return LowerTable(above[-1], dialect, _has_typed_header([last, *rows]))
+        wide = {n: cells for n in above if len(cells := _cells(lines[n], dialect)) == len(last)}
+        first = next((n for n in wide if not lines[n].startswith(("# ", "##"))), above[-1])
+        rows = [cells for n, cells in wide.items() if n >= first] + rows  # rows may begin with #
+        return LowerTable(first, dialect, _has_typed_header(rows))
     return LowerTable(number, dialect, not is_wide and _are_names(rows[0]))
 
 
@@ -135,10 +163,11 @@ def _below_titles(
     lines: list[str], others: list[int], number: int, candidates: list[Dialect]
 ) -> LowerTable | None:
     """Return the table whose header is line `number`, if the lines above it are narrower."""
+    titles = "\n".join(lines[one] for one in others if one < number)
+    if any(_ends_in_quotes(titles, one) for one in candidates):
+        return None
     if not (candidates := [one for one in candidates if one.delimiter in lines[number]]):
         return None
-    if sum(lines[one].count('"') for one in others if one < number) % 2:
-        return None  # the line may be inside of a quoted field
     text = "\n".join(lines[number:])
     dialect = choose_dialect(text, candidates, "")
     rows = _filled(sample_rows(text, dialect))
@@ -192,6 +221,15 @@ def _has_typed_header(rows: list[list[str]]) -> bool:
     body = [row for row in rows[1:] if len(row) == len(rows[0])]
     columns = ([field for field in column if field.strip()] for column in zip(*body, strict=True))
     return _are_names(rows[0]) and any(one and all(map(_is_number, one)) for one in columns)
+
+
+def looks_like_data(header: list[str]) -> bool:
+    """Return whether a header has only numbers, other than a series such as 2025, 2026."""
+    names = [name.strip() for name in header]
+    if not names or not all(map(_is_number, names)):
+        return False
+    is_integer = names[0].isdecimal() and len(names[0]) < 5 and len(names) > 1
+    return not is_integer or names != [str(int(names[0]) + n) for n in range(len(names))]
 
 
 def _is_number(field: str) -> bool:

@@ -16,6 +16,7 @@ from engine.mapreduce.inputs.csv_detection import (
     find_table,
     is_comment,
     lacks_quoting,
+    looks_like_data,
     sample_rows,
     shows_quoting,
 )
@@ -111,8 +112,8 @@ class _LayoutReader:
             if later and all(name.startswith(" ") for name in later) and not self.verbatim:
                 dialect = dialect._replace(spaces=True)
             header, data = self._read_header(dialect)
-        if len(header) == 1 and "csv-delimiter" in settings.flags:
-            self._check_delimiter(header[0])
+            if not self.verbatim:
+                self.remark = self._doubt(header, dialect, sample) or self.remark
         names = _column_names(header if self.verbatim else [name.strip() for name in header])
         required, end = filled_width(header) or len(header), self.start + len(data)
         doubts = (may_lack_quoting, self.has_comments, b"" if is_utf8(data) else data, self.remark)
@@ -164,7 +165,7 @@ class _LayoutReader:
             return dialect, sample
         first = repr(sample.partition("\n")[0].rstrip())[:100]
         advice = setting_advice("skip_lines", self.lines_above + table.line if table else "N")
-        if table and table.is_certain:
+        if table and table.is_certain and not _may_be_one_column(rows):
             *above, header = sample.split("\n")[: table.line + 1]
             mark = table.dialect.delimiter
             self.has_comments = any(line.startswith("#") for line in above)
@@ -172,7 +173,8 @@ class _LayoutReader:
             if not are_comments or above[0].count(mark) == header.count(mark):
                 self.remark = (
                     f"{first} was taken for a title, and line {self.lines_above + table.line + 1} "
-                    f"for the header; to confirm that, use {advice}"
+                    f"for the header; to confirm that, use {advice}, "
+                    "and otherwise --csv-skip-lines 0"
                 )
             self.file.seek(self.start)
             self.start += sum(len(read_line(self.path, self.file)) for _ in above)
@@ -182,7 +184,8 @@ class _LayoutReader:
             if is_padded or (table and len(rows[0]) == 1 and _are_most_wider(rows)):
                 raise JobFailed(
                     f"{self.path} begins with {first}, which is a title or a comment and not the "
-                    f"header of the rows below; leave out the lines above the header with {advice}."
+                    f"header of the rows below; leave out the lines above the header with "
+                    f"{advice}, or read one column with --csv-delimiter tab."
                 )
         if table:
             self.remark = (
@@ -204,12 +207,35 @@ class _LayoutReader:
                 "correct it, or leave out a title with --csv-skip-lines N."
             ) from error
 
-    def _check_delimiter(self, name: str) -> None:
-        if self.settings.delimiter not in name and any(mark in name for mark in DELIMITERS):
-            self.remark = (
-                f"the header {name!r:.100} has no {self.settings.delimiter!r}, so it was read as "
-                "one column; check --csv-delimiter"
+    def _doubt(self, header: list[str], dialect: Dialect, sample: str) -> str:
+        """Return a remark if the header suggests another delimiter, or that it is a row."""
+        text = dialect.delimiter.join(header)
+        if len(header) == 1 and "csv-delimiter" in self.settings.flags:
+            if dialect.delimiter not in text and any(mark in text for mark in DELIMITERS):
+                return (
+                    f"the header {text!r:.100} has no {dialect.delimiter!r}, so it was read as "
+                    "one column; check --csv-delimiter"
+                )
+        elif dialect.delimiter == "," and ";" in text and len(self.candidates) > 1:
+            rows = filter(None, sample_rows(sample, dialect._replace(delimiter=";")))
+            if len(widths := set(map(len, rows))) == 1 and widths != {1}:
+                return (
+                    "the rows were split at commas, but semicolons fit too; "
+                    f"choose, for example with {setting_advice('delimiter', ';')}"
+                )
+        if looks_like_data(header):
+            return (
+                f"{text!r:.100} was taken for the header, although it has only numbers; "
+                "if it is a row, name the columns with --csv-columns (in a job: csv_columns)"
             )
+        return ""
+
+
+def _may_be_one_column(rows: list[list[str]]) -> bool:
+    """Return whether the rows fit the first, and that is one word with a value directly below."""
+    is_name = filled_width(rows[0]) == 1 and re.fullmatch(r"#?[\w.-]+", rows[0][0].strip())
+    fit = len(rows[0]) <= 2 and all(len(row) in (0, len(rows[0])) for row in rows)
+    return bool(is_name) and fit and len(rows) > 1 and any(rows[1])
 
 
 def _are_most_wider(rows: list[list[str]]) -> bool:

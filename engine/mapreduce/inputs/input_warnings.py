@@ -49,8 +49,8 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
         warnings.append(f"{note.path}{more}: {note.detail}.")
     if any(not note.amount for note in by_kind[CSV_FLAGS].values()):
         warnings.append(
-            "the --csv-… flags had no effect, since no rows of CSV were read, except from outputs "
-            'of jobs; records = "auto" takes only .csv and .tsv files for CSV.'
+            "no row of CSV was read with the --csv-… flags; check that they do not leave out all "
+            'lines, and for records = "auto" that the files end in .csv or .tsv.'
         )
     warnings += [f"{note.detail}." for note in by_kind[OWN_ATTRIBUTE].values()]
     return warnings
