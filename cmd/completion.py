@@ -30,7 +30,17 @@ SCRIPTS = {
         read -r kind
         while IFS=$'\t' read -r word _; do COMPREPLY+=("$word"); done
     } < <(command engine completion --line="${COMP_LINE:0:COMP_POINT}" 2> /dev/null)
-    if [[ $kind == files ]]; then compopt -o default; fi
+    [[ $kind == files ]] || return 0
+    compopt -o default
+    local line=${COMP_LINE:0:COMP_POINT} file
+    word=${line##* }
+    if [[ $word == [^-]*[=:]* ]]; then  # bash begins a new word after these, as in day=1
+        while IFS= read -r file; do
+            printf -v file %q "$file$([[ -d $file ]] && echo /)"
+            COMPREPLY+=("${file#"${word%"$2"}"}")
+        done < <(compgen -f -- "$word")
+        [[ ${COMPREPLY[0]} != */ ]] || compopt -o nospace
+    fi
 }
 complete -F _engine engine
 """,

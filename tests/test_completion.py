@@ -76,6 +76,7 @@ TYPED = {
     "kv pu\tkey --clu\t": "kv|put|key|--cluster|",
     "mr run wordc\tmy\t--on=inl\t": "mr|run|wordcount|my book.txt|--on=inline|",
     "kv get --cluster tcp://h:1 key --output=no\t": "kv|get|--cluster|tcp://h:1|key|--output=notes|",
+    "mr run index city=O\tp\t": "mr|run|index|city=Oslo/part.txt|",
     "kv lease --timeout no\t keep\t": "kv|lease|--timeout|no|keep-alive|",
 }
 """Keys that are typed after `engine `, and the arguments that result."""
@@ -93,7 +94,8 @@ def test_tab_completes_in_the_shell(tmp_path: Path, name: str) -> None:
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/engine").write_text(PROGRAM)
     (tmp_path / "bin/engine").chmod(0o755)
-    for file in ("my book.txt", "notes", "called"):
+    (tmp_path / "city=Oslo").mkdir()
+    for file in ("my book.txt", "notes", "called", "city=Oslo/part.txt"):
         (tmp_path / file).touch()
     command, load = SHELLS[name]
     path = f"{tmp_path}/bin:{os.environ['PATH']}"
