@@ -27,6 +27,9 @@ from engine_cmd.flags import standard_input
 CHARACTERS_MAX = 128 << 20
 """Limit of the text that is in memory at once. The largest value fits, however it is escaped."""
 _IN_MEMORY_BYTES = 1 << 20
+_SPARE_BYTES = 33 << 20
+"""Memory that a long line must leave, since a thread of ZeroMQ aborts the process without any.
+`malloc` would keep a smaller block for this thread."""
 _BLOCK_CHARACTERS = 1 << 16
 _UNDECODED = re.compile("[\udc80-\udcff]")
 
@@ -136,6 +139,8 @@ class TextFile(Closeable):
                 parts, size = [block], len(block) - block.rfind("\n") - 1
                 while not parts[-1].endswith("\n") and (part := text.readline(_BLOCK_CHARACTERS)):
                     parts.append(part)
+                    if size > _IN_MEMORY_BYTES:
+                        bytes(_SPARE_BYTES)  # raises MemoryError early
                     if (size := size + len(part)) > CHARACTERS_MAX:
                         number += block.count("\n")
                         raise self._too_long(f"{self.name}, line {number}")

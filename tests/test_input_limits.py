@@ -108,6 +108,12 @@ def test_input_beyond_a_limit_is_refused(store: str, script: str, code: int, mes
     assert (ran.code, ran.out, ran.err.count("\n")) == (code, "", 1)
 
 
+@pytest.mark.parametrize("kilobytes", [60_000, 100_000])
+def test_endless_line_leaves_memory_for_the_connection(store: str, kilobytes: int) -> None:
+    ran = capped("engine kv import /dev/zero", store, kilobytes)
+    assert (ran.code, "which is the limit (ulimit -d)" in ran.err) == (1, True), ran.err
+
+
 def test_endless_history_has_no_verdict() -> None:
     ran = capped(f"yes {OPERATION} | engine verify - --model register", kilobytes=50_000)
     assert (ran.code, ran.out) == (5, "")
