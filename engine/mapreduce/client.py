@@ -125,6 +125,11 @@ def _small_inputs(request: Request) -> InputList | None:
 def _validate(request: Request) -> None:
     if "" in request.inputs:
         raise UsageError("An INPUT is empty: perhaps a variable of the shell is not set.")
+    scheme, slash, rest = request.out.partition(":/")
+    if slash and scheme.isidentifier() and not rest.startswith("/"):
+        url = public_name(f"{scheme}://{rest}")
+        out = url.replace("://", ":/", 1)
+        raise UsageError(f"--out {out}: write {url} for a URL, or ./{out} for a local folder.")
     if request.reducers < 1 or request.reducers > 10_000:
         raise UsageError(f"--reducers {request.reducers}: give a number from 1 to 10000.")
     if request.workers is not None and not 0 <= request.workers <= 512:

@@ -198,3 +198,10 @@ def test_s3(s3):
     assert gzip.decompress(found["out/mr-out-0.gz"]).endswith(b"whale 1 in.txt\n")
     assert json.loads(found["out/manifest.json"])["output"]["compression"] == "gzip"
     assert not os.listdir("scratch")
+
+
+def test_url_with_one_slash_is_no_local_folder():
+    with pytest.raises(UsageError, match=r"write s3://b/out for a URL, or \./s3:/b/out for"):
+        run("s3:/b/out")
+    assert not os.path.exists("s3:")
+    assert run("./s3:/b/out").output == os.path.abspath("s3:/b/out")

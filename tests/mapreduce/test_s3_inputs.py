@@ -194,3 +194,23 @@ def test_object_that_is_replaced_after_the_listing_fails_the_job(jobs, bucket, m
         bucket.update({"in/a": b"b\n"}) if asked == (method, "in/a") else None
     )
     assert "s3://b/in/a: changed while the job ran" in jobs.collect("s3://b/in/").error
+
+
+@pytest.mark.parametrize(
+    "url", ["s3://b/in", "s3a://b/in/sub", "s3://b/i*/*/mr-*", "s3://b/in/sub/mr-out-0.pairs"]
+)
+def test_job_never_reads_the_output_that_it_replaces(jobs, bucket, url):
+    bucket["in/a.txt"] = b"a\n"
+    assert jobs.collect("s3://b/in", out="s3://b/in/sub", scratch="scratch").error == ""
+    before = dict(bucket)
+    for out in ("s3://b/in/sub", "s3a://b/in/sub/"):
+        error = jobs.collect(url, out=out, scratch="scratch").error
+        assert f"/in/sub/mr-out-0.pairs is inside --out {out.rstrip('/')}:" in error
+    assert bucket == before
+    assert jobs.collect("s3://b/in/*.txt", out="s3://b/in/sub", scratch="scratch").error == ""
+
+
+def test_object_is_read_once_under_both_schemes(jobs, bucket):
+    bucket["in/a"] = b"a\n"
+    assert documents(jobs, "s3://b/in", "s3a://b/in") == ["a"]
+    assert "is given twice" in jobs.collect("s3://b/in/a", "s3a://b/in/a").error

@@ -89,7 +89,7 @@ class _Finder:
 
     def _find_other(self, name: str) -> Iterator[InputFile]:
         """Yield the inputs of `-` or a URL."""
-        from engine.mapreduce.inputs.url_names import query_digest
+        from engine.mapreduce.inputs.url_names import canonical_url, query_digest
 
         if name == "-":
             entries = [stream_input(STDIN)]
@@ -102,7 +102,7 @@ class _Finder:
                 self._remote = RemoteFinder(self._inputs.warn, self._warn_of_spreadsheet)
             entries = self._remote.find(name)
         for entry in entries:
-            key = entry.path if name == "-" or is_store_url(name) else entry.source
+            key = entry.path if name == "-" or is_store_url(name) else canonical_url(entry.source)
             if key not in self._sources:
                 count = self._urls[entry.path] = self._urls.get(entry.path, 0) + 1
                 if count > 1:  # URLs that differ only in their queries
@@ -329,7 +329,12 @@ def check_outside_output(inputs: InputList, out: str) -> None:
             inputs.warn(f"{folder} was left out: it is the output of a job that has not finished.")
     for path, identity, _, _ in inputs if inodes else ():
         if identity[2] in inodes and is_local(path) and os.path.realpath(path).startswith(inside):
-            raise UsageError(
-                f"{path} is inside --out {out}: the job would read its own output; "
-                "name an --out outside the inputs."
-            )
+            raise inside_output(path, out)
+
+
+def inside_output(path: str, out: str) -> UsageError:
+    """Return the error for an input that lies in the output folder."""
+    return UsageError(
+        f"{path} is inside --out {out}: the job would read its own output; "
+        "name an --out outside the inputs."
+    )

@@ -26,6 +26,11 @@ def is_http(url: str) -> bool:
     return url[:8].lower().startswith(("http://", "https://"))
 
 
+def canonical_url(url: str) -> str:
+    """Return a URL with the usual one of the schemes that name the same store."""
+    return re.sub("^gcs://", "gs://", re.sub("^s3a://", "s3://", url))
+
+
 def path_of_url(url: str) -> str:
     """Return the `input_path` of a URL: its public name, with the real names of its files."""
     return decode_path(public_name(url))

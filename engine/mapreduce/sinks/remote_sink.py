@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError, UsageError
-from engine.mapreduce.inputs.input_files import UPLOADING, public_name
+from engine.mapreduce.inputs.input_files import UPLOADING, is_url, public_name
+from engine.mapreduce.inputs.listing import find_inputs, inside_output
 from engine.mapreduce.inputs.remote_requests import is_s3, open_system, s3_reply
+from engine.mapreduce.inputs.url_names import canonical_url
 from engine.mapreduce.outputs.output_committer import (
     BESIDE,
     MANIFESTS,
@@ -59,7 +62,21 @@ class RemoteSink:
             raise UsageError(
                 f"--manifest {BESIDE}: {self.name} has no parent; name a folder in it."
             )
+        self._check_outside(request.inputs)
         return request
+
+    def _check_outside(self, inputs: tuple[str, ...]) -> None:
+        """Raise UsageError if a file of the INPUTs lies in the folder."""
+        inside = canonical_url(self.name) + "/"
+        starts = {name: re.split(r"[*?[]", canonical_url(public_name(name)))[0] for name in inputs}
+        near = [
+            name
+            for name, start in starts.items()
+            if is_url(name) and (start.startswith(inside) or inside.startswith(start))
+        ]
+        for entry in find_inputs(near) if near and self.inspect().has_data else ():
+            if canonical_url(entry.path).startswith(inside):
+                raise inside_output(entry.path, self.name)
 
     def inspect(self) -> SinkState:
         """Return the state. Raises RefusedError for a folder with files of another origin only."""
