@@ -12,6 +12,8 @@ from random import Random
 
 import pytest
 from mapreduce.input_jobs import leave_killed_job
+from mapreduce.web_servers import Answer, scripted_server
+from support import import_or_skip
 
 from engine.errors import UsageError
 from engine.mapreduce import Job, JoinJob, Pipeline, client, run
@@ -140,6 +142,25 @@ def test_project_folder_with_the_name_of_the_left_one_is_not_left(tmp_path, monk
     write_files("shared/users/a.txt", "users/data/orders.txt")
     monkeypatch.chdir("users")
     assert left_files("users", tmp_path / "shared", "data") == ["shared/users/a.txt"]
+
+
+@pytest.mark.parametrize("left_input", ["all users", "{url}/all%20users/", 1])
+def test_left_folder_may_be_a_url(left_input, monkeypatch):
+    import_or_skip("fsspec", "remote")
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    pages = {
+        "/all%20users/": b'<html><a href="x/a.txt">a</a></html>',
+        "/all%20users/x/a.txt": b"k remote\n",
+    }
+
+    def answer(request):
+        kind = "text/html" if request.target.endswith("/") else "text/plain"
+        return Answer(pages[request.target], headers={"Content-Type": kind, "ETag": '"1"'})
+
+    with scripted_server() as server:
+        server.answer = answer
+        left = left_input if left_input == 1 else left_input.format(url=server.url)
+        assert left_files(left, f"{server.url}/all%20users/", *write_files("b.txt")) == ["remote"]
 
 
 @pytest.mark.parametrize("on", ["inline", "local"])

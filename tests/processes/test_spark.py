@@ -251,6 +251,17 @@ def test_join_of_csv_and_json_lines(cluster, project):
     assert compare(cluster, job("Orders"), "users.csv", "orders.jsonl").words == 18_000
 
 
+def test_join_of_partitioned_parquet_with_csv_in_a_dialect(cluster, project):
+    pyarrow, parquet = (import_or_skip(name, "parquet") for name in ("pyarrow", "pyarrow.parquet"))
+    users = pyarrow.table({"id": ["1", "2"], "home": [{"city": "Oslo"}] * 2, "day": [1, 2]})
+    parquet.write_to_dataset(users, "users_2026/users", ["day"])
+    Path("users_2026/orders.csv").write_text("2:'tea:green'\n")
+    options = (("csv-delimiter", ":"), ("csv-quote", "'"), ("csv-columns", "user,item"))
+    compare(cluster, job("PartitionedOrders"), "users_2026", options=options, reducers=2)
+    row = {"id": "2", "home": {"city": "Oslo"}, "day": "2", "item": "tea:green"}
+    assert parquet.read_table("spark").to_pylist() == [row]
+
+
 @in_soak
 def test_job_in_a_package_with_relative_imports(cluster, project):
     shutil.copy("code/jobs/jobs.py", "code/jobs/words/base.py")

@@ -85,6 +85,18 @@ class Orders(JoinJob):
         yield order["user"], order["item"]
 
 
+class PartitionedOrders(Orders):
+    left_input = "users*"
+    partition_columns = True
+    output_format = "parquet"
+
+    def map_left(self, row):
+        yield row["id"], row
+
+    def join(self, key, user, item):
+        yield None, {**user, "item": item}
+
+
 class Shell(Stream):
     shipped_files = ("first.sh",)
     options = {"map": "./first.sh", "reduce": "uniq -c"}
