@@ -10,6 +10,8 @@ import pytest
 from mapreduce.remote_jobs import job_process
 from mapreduce.web_servers import Answer, real_server, scripted_server
 
+NO_LENGTH = {"Content-Length": None}
+UUID = "0f8fad5b-d9cb-469f-a165-70867728950e"
 NAMES = [
     *("app.log", "httpd.log", "http-gw/x.log", "2026-01-05T10:30.log", "r&d.log", "o'neil.log"),
     *("my book.txt", "été.txt", 'say "a".txt', "a+b.txt", "100%.txt", "a%20b.txt", "a?b.txt"),
@@ -119,6 +121,7 @@ def test_query_of_a_pattern_is_sent_with_each_request(jobs, web):
         (page("b.log", "?page=2"), "it has further pages"),
         (page("b.log", more="<link rel=next href=2>"), "it has further pages"),
         (page("/", ETag="1"), "it has no links to files"),
+        (page("b.log", more="<", **NO_LENGTH), "it has neither a length nor </html>"),
     ],
 )
 def test_page_that_may_hide_files_is_a_warning(jobs, web, reply, text):
@@ -179,7 +182,7 @@ def test_side_of_a_join_is_found_by_a_url_with_escapes(jobs, web):
     assert (found.error, found.value) == ("", [("a b.log", "c.log")])
 
 
-@pytest.mark.parametrize("path", ["d/", "d/mr-out-*"])
+@pytest.mark.parametrize("path", ["d/", "d/mr-out-*", "d/mr-out-0"])
 def test_unfinished_upload_is_refused(jobs, web, path):
     serve(web, {"/d/": page("mr-out-0", "_uploading.json")})
     assert "is an unfinished upload" in jobs.collect(f"{web.url}/{path}").error
@@ -190,3 +193,71 @@ def test_sorted_output_is_read_in_the_order_of_its_manifest(jobs, web, place):
     manifest = Answer(json.dumps({"format": "engine.mapreduce/1", "sorted": True}).encode())
     serve(web, {"/d/": page("mr-out-10", "mr-out-2", f"/{place}"), f"/{place}": manifest})
     assert names(jobs, web) == ["mr-out-2", "mr-out-10"]
+
+
+def test_page_without_a_length_is_whole_if_it_has_its_last_tag(jobs, web):
+    serve(web, {"/d/": page("a.log", more="</HTML>", **NO_LENGTH)})
+    assert names(jobs, web) == ["a.log"]
+
+
+@pytest.mark.parametrize(
+    ("path", "kind", "advice"),
+    [
+        ("d/", "application/json", "name its files"),
+        ("d", "text/xml", "name its files"),
+        ("", "application/json", "name its files"),
+        ("d/?C=M;O=A", "text/html", "put * after its slash"),
+        ("d/", "text/csv", ""),
+    ],
+)
+def test_index_that_is_read_as_a_file_is_a_warning(jobs, web, path, kind, advice):
+    index = Answer(b"[]", 200, {"Content-Type": kind, "ETag": "1"})
+    serve(web, {"/": page("d"), "/d": Answer(b"", 301, {"Location": "/d/"}), "/d/": index})
+    found = jobs.collect(f"{web.url}/{path}")
+    assert [line for _, line in found.value] == ["[]"]
+    expected = [f"to read that folder, {advice}."] if advice else []
+    assert [warning.partition("; ")[2] for warning in found.warnings] == expected
+
+
+@pytest.mark.parametrize("login", ["/login", "/login/"])
+@pytest.mark.parametrize("path", ["d/a.csv", "d/a.csv?key=1", "d/"])
+def test_web_page_in_place_of_data_is_refused(jobs, web, path, login):
+    form = page(more="\n<!DOCTYPE html><form>")
+    moved = Answer(b"", 302, {"Location": f"{login}?token=secret"})
+    serve(web, {"/d/": page("a.csv"), "/d/a.csv": moved, login: form})
+    expected = f"{web.url}/d/a.csv (redirected to {web.url}{login}): the server sends a web page"
+    assert jobs.collect(f"{web.url}/{path}").error.startswith(expected)
+
+
+def test_type_html_alone_refuses_nothing(jobs, web):
+    html = page(more="<html><a href=a.log>", ETag="1")
+    replies = {"/d/": page("a.csv", "b.html", "c.csv"), "/d/a.csv": page(more="a,b", ETag="1")}
+    replies |= {"/d/b.html": html, "/d/c.csv": Answer(b"", 301, {"Location": "c.csv/"})}
+    serve(web, {**replies, "/d/c.csv/": html})
+    assert names(jobs, web) == ["a.csv", "b.html", "c.csv/a.log"]
+
+
+def test_error_names_the_target_of_a_redirect(jobs, web):
+    serve(web, {"/a": Answer(b"", 302, {"Location": "/gone?token=secret"})})
+    expected = f"{web.url}/a (redirected to {web.url}/gone): not found; check the URL."
+    assert jobs.collect(f"{web.url}/a").error == expected
+
+
+def test_named_files_of_a_table_are_treated_as_on_disk(jobs, web):
+    serve(web, {"/d/_delta_log/": page(f"{0:020}.json")})
+    urls = [f"{web.url}/d/part-0000{number}-{UUID}-c000.snappy.parquet" for number in (0, 1)]
+    assert "read as a plain file, but" in jobs.call("paths", urls[0]).warnings[0]
+    assert jobs.call("paths", *urls).error.startswith(f"{web.url}/d is a Delta table")
+
+
+@pytest.mark.parametrize("path", ["a.parquet", f"{UUID}.parquet?sig=1", "mr-out-0?sig=1"])
+def test_folder_of_an_ordinary_or_signed_file_is_not_requested(jobs, web, path):
+    serve(web, {})
+    assert len(names(jobs, web, f"d/{path}")) == 1
+    assert {request.target for request in web.requests} == {f"/d/{path}"}
+
+
+def test_hudi_table_is_refused_although_its_metadata_is_not_listed(jobs, web):
+    data = page(f"{UUID}-0_0-21-22_20260105103000123.parquet")
+    serve(web, {"/d/": data, "/d/.hoodie/": page("hoodie.properties")})
+    assert jobs.collect(f"{web.url}/d/").error.startswith(f"{web.url}/d is a Hudi table")

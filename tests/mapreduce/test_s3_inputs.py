@@ -176,6 +176,8 @@ def test_tables_and_their_partitions_are_refused(jobs, bucket, marker, what):
     for url in ("", "t", "t/day=1/", "t/*/*.parquet"):
         assert jobs.call("paths", f"s3://b/{url}").error.startswith(f"s3://b/t is {what}"), url
     assert what in jobs.call("paths", "s3://b/t/day=1/a.parquet").warnings[0]
+    bucket["t/day=2/a.parquet"] = b"PAR1"
+    assert what in jobs.call("paths", "s3://b/t/day=1/a.parquet", "s3://b/t/day=2/a.parquet").error
 
 
 def test_listing_and_download_wait_for_a_busy_server(jobs, bucket):
@@ -214,3 +216,13 @@ def test_object_is_read_once_under_both_schemes(jobs, bucket):
     bucket["in/a"] = b"a\n"
     assert documents(jobs, "s3://b/in", "s3a://b/in") == ["a"]
     assert "is given twice" in jobs.collect("s3://b/in/a", "s3a://b/in/a").error
+
+
+def test_files_that_may_be_in_a_folder_by_mistake_are_warnings(jobs, bucket):
+    assert upload(jobs, "s3://b/in/sub") == ""
+    assert jobs.call("paths", "s3://b/in").warnings == []
+    bucket |= {"in/a.txt": b"a\n", "in/a.txt.gz": b"a\n"}
+    output, copy = jobs.call("paths", "s3://b/in").warnings
+    assert output.startswith("s3://b/in/sub is the output of another job")
+    assert copy.startswith("s3://b/in/a.txt.gz may be a compressed copy of a.txt,")
+    assert jobs.call("paths", "s3://b/in/*").warnings == [copy]

@@ -94,6 +94,8 @@ class FolderRules:
         """Folders whose names show no table."""
         self._probed: dict[str, Table | None] = {}
         self._finished: set[str] = set()
+        self._named: dict[str, str] = {}
+        """The file that was named of each table."""
 
     def check_folder(self, folder: str, names: list[str]) -> list[str]:
         """Return those of a folder's names that are not hidden.
@@ -118,18 +120,19 @@ class FolderRules:
             )
         return visible_names(names)
 
-    def check_file(self, path: str, *, is_named: bool = False) -> Table | None:
+    def check_file(self, path: str, *, is_named: bool = False) -> None:
         """Check a file whose folder is not read as a whole, such as the match of a pattern.
 
-        Raises UsageError as `check_folder` does. The table of a file that `is_named` is returned.
+        Raises UsageError as `check_folder` does. One file of a table that `is_named` is only
+        warned of; several are mostly a pattern that the shell has expanded.
         """
         folder, _, name = path.rpartition("/")
         if name.startswith(OUTPUT_PREFIX) and folder not in self._finished:
             self._check_finished(folder, self._list_folder(folder))
-        table = self._find_above(folder, name) if name.endswith(".parquet") else None
-        if table and not is_named:
-            raise UsageError(table.describe())
-        return table
+        if name.endswith(".parquet") and (table := self._find_above(folder, name)):
+            if not is_named or self._named.setdefault(table.folder, path) != path:
+                raise UsageError(table.describe())
+            self._warn(f"{public_name(path)} was read as a plain file, but {table.describe()}")
 
     def _check_finished(self, folder: str, names: Collection[str]) -> None:
         if UPLOADING in names:
@@ -161,6 +164,12 @@ class FolderRules:
             if any(re.fullmatch(_TABLES[marker].log_name, name) for name in log):
                 return Table(folder, marker, log)
         return None
+
+
+def is_written_by_job(name: str) -> bool:
+    """Return whether a file is named like those of an output, or like the data files of tables."""
+    pattern = rf"{OUTPUT_PREFIX}|.*{_UUID}.*\.parquet$|.*{_HUDI_DATA}"
+    return re.match(pattern, name) is not None
 
 
 def check_member(archive: str, member: str) -> None:

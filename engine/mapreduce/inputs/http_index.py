@@ -36,7 +36,7 @@ class _Links(HTMLParser):
         super().__init__()
         self.targets: list[str] = []
         self.base = ""
-        self.has_next = False
+        self.has_next = self.has_end = False
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         found = dict(attrs)
@@ -46,6 +46,9 @@ class _Links(HTMLParser):
         elif tag == "base":
             self.base = self.base or target
         self.has_next |= "next" in (found.get("rel") or "").lower().split()
+
+    def handle_endtag(self, tag: str) -> None:
+        self.has_end |= tag == "html"
 
 
 def read_index(url: str) -> IndexPage:
@@ -78,7 +81,9 @@ def read_index(url: str) -> IndexPage:
             else:
                 plain.setdefault(decode_names(path).rstrip("/"), path)
     doubt = ""
-    if left_out := [path for path in with_query if decode_names(path) not in plain]:
+    if not reply.has_end and not links.has_end:
+        doubt = "it has neither a length nor </html>, so it may be cut"
+    elif left_out := [path for path in with_query if decode_names(path) not in plain]:
         doubt = f"links with a query were left out, such as {decode_names(left_out[0])}"
     elif links.has_next:
         doubt = "it has further pages, which were not read"

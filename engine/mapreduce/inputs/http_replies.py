@@ -28,6 +28,7 @@ from engine.mapreduce.inputs.remote_requests import (
     status_error,
 )
 from engine.mapreduce.inputs.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.url_names import path_of_url
 
 REDIRECTS_MAX = 10
 _REDIRECTS, _WHOLE, _PARTIAL = (301, 302, 303, 307, 308), (200, 203), 206
@@ -55,11 +56,21 @@ class Reply:
         system, _ = open_system(url)
         self._loop = system.loop
         self._run = partial(import_module("fsspec.asyn").sync, self._loop)
-        self._response = response = self._run(_send, system, method, url, headers)
-        found = response.headers
-        if response.status not in (*_WHOLE, _PARTIAL):
-            self.close()
-            raise status_error(url, response.status, found)
+        redirects: list[str] = []
+        try:
+            with explain_errors(url):
+                self._response = response = self._run(
+                    _send, system, method, url, headers, redirects
+                )
+            found = response.headers
+            if response.status not in (*_WHOLE, _PARTIAL):
+                self.close()
+                raise status_error(url, response.status, found)
+        except EngineError as error:
+            if redirects:
+                name = public_name(url)
+                error.args = (str(error).replace(name, name_with_target(url, redirects[-1]), 1),)
+            raise
         codings = re.split("[, ]", ",".join(found.getall("Content-Encoding", ())).lower())
         self.encodings = [_ENCODINGS[name] for name in codings if name in _ENCODINGS]
         is_chunked = "chunked" in found.get("Transfer-Encoding", "").lower()
@@ -75,6 +86,7 @@ class Reply:
             **{name: found.get(name) for name in ("ETag", "Last-Modified", "Date")},
             "size": None if self.encodings else size,
             "is_page": response.content_type in ("text/html", "application/xhtml+xml"),
+            "media_type": response.content_type,
             "charset": response.charset,
             "url": str(response.url),
         }
@@ -116,6 +128,12 @@ class Reply:
     def close(self) -> None:
         """End the reply; its connection is kept if the body has arrived."""
         self._loop.call_soon_threadsafe(self._response.release)  # a finalizer must not wait
+
+
+def name_with_target(url: str, target: str) -> str:
+    """Return the name of a URL for a message, with that to which it was redirected, if any."""
+    is_same = path_of_url(url).rstrip("/") == path_of_url(target).rstrip("/")
+    return public_name(url) + ("" if is_same else f" (redirected to {public_name(target)})")
 
 
 def cut_short(url: str, size: int) -> RequestFailed:
@@ -163,8 +181,10 @@ def _inflate(source: Source) -> Iterator[bytes]:
 # --- in the thread of fsspec ---------------------------------------------------------------------
 
 
-async def _send(system: Any, method: str, url: str, headers: dict[str, str]) -> Any:
-    """Return the response after all redirects. Other servers do not get the credentials."""
+async def _send(
+    system: Any, method: str, url: str, headers: dict[str, str], redirects: list[str]
+) -> Any:
+    """Return the response after all `redirects`. Other servers do not get the credentials."""
     session = await system.set_session()
     options = system.kwargs | {"headers": headers, "allow_redirects": False}
     target = _as_written(url, keeps_brackets="%" in url.partition("?")[2])
@@ -174,6 +194,7 @@ async def _send(system: Any, method: str, url: str, headers: dict[str, str]) -> 
             return response
         response.release()
         before, location = target, urljoin(str(target), response.headers["Location"])
+        redirects.append(location)
         target = _as_written(location, keeps_brackets=True)
         if target.origin() != before.origin():
             options.pop("auth", None)

@@ -11,7 +11,7 @@ import os
 from engine.errors import JobFailed
 from engine.mapreduce.store_url import is_store_url
 from engine.record import Record
-from engine.static_typing import Any, Iterable, Mapping
+from engine.static_typing import Any, Callable, Iterable, Mapping
 
 HEAD_BYTES = 4096
 """Number of bytes that are read to detect a format."""
@@ -139,6 +139,15 @@ def is_hidden_match(relative: str, pattern: str) -> bool:
     asked = [part for part in pattern.split("/") if is_hidden(part)]
     hidden = filter(is_hidden, relative.split("/"))
     return not all(any(fnmatchcase(name, part) for part in asked) for name in hidden)
+
+
+def warn_of_outputs(outputs: Mapping[str, None], warn: Callable[[str], None]) -> None:
+    """Warn of the subfolders of an INPUT that are outputs of jobs, if "" stands for other files."""
+    for output in filter(None, outputs if "" in outputs else ()):
+        warn(
+            f"{output} is the output of another job, and was read like the other files of its "
+            "INPUT; if that is unintended, name the others without it."
+        )
 
 
 def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]]) -> list[str]:

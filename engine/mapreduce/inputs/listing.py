@@ -22,6 +22,7 @@ from engine.mapreduce.inputs.input_files import (
     order_outputs,
     stream_input,
     visible_names,
+    warn_of_outputs,
 )
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.outputs.output_committer import MANIFEST, OUTPUT_PREFIX, STEPS, read_manifest
@@ -77,8 +78,6 @@ class _Finder:
         self._urls: dict[str, int] = {}
         self._folder_rules: FolderRules | None = None
         self._remote: RemoteFinder | None = None
-        self._table_files: dict[str, str] = {}
-        """The file that was named of each table."""
 
     def find(self, names: Iterable[str]) -> Iterator[InputFile]:
         for name in map(_path_of_file_url, names):
@@ -101,6 +100,7 @@ class _Finder:
             if self._remote is None:
                 self._remote = RemoteFinder(self._inputs.warn, self._warn_of_spreadsheet)
             entries = self._remote.find(name)
+            self._warn_of_copies("", sorted(entry.path for entry in entries))
         for entry in entries:
             key = entry.path if name == "-" or is_store_url(name) else canonical_url(entry.source)
             if key not in self._sources:
@@ -140,11 +140,7 @@ class _Finder:
         if not outputs:
             what = "no file matches this pattern" if is_pattern else "no files in it to read"
             raise NotFoundError(f"{name}: {what}.")
-        for output in filter(None, outputs if "" in outputs else ()):
-            self._inputs.warn(
-                f"{output} is the output of another job, and was read like the other files of its "
-                "INPUT; if that is unintended, name the others without it."
-            )
+        warn_of_outputs(outputs, self._inputs.warn)
 
     def _list(self, name: str, *, is_named: bool = False) -> Iterable[_Found]:
         """Return a file, or the files below a directory."""
@@ -153,12 +149,8 @@ class _Finder:
         status = _stat(path)
         if S_ISDIR(status[0]):
             return self._walk(path, status, set(), "")
-        rules = self._rules_for(os.path.basename(path))
-        if rules and (table := rules.check_file(path, is_named=is_named)):
-            # One file is read as what it is. Several are mostly a pattern that the shell expanded.
-            if self._table_files.setdefault(table.folder, path) != path:
-                raise UsageError(table.describe())
-            self._inputs.warn(f"{path} was read as a plain file, but {table.describe()}")
+        if rules := self._rules_for(os.path.basename(path)):
+            rules.check_file(path, is_named=is_named)
         return [(path, status, "")]
 
     def _rules_for(self, names: str) -> FolderRules | None:

@@ -10,11 +10,12 @@ from contextlib import closing, suppress
 from functools import partial
 from io import BytesIO
 from typing import Any
+from urllib.parse import urlsplit
 
 from engine.errors import EngineError, NotFoundError, UsageError
-from engine.mapreduce.inputs.folder_rules import FolderRules
+from engine.mapreduce.inputs.folder_rules import FolderRules, is_written_by_job
 from engine.mapreduce.inputs.http_index import read_index
-from engine.mapreduce.inputs.http_replies import Reply, http_info
+from engine.mapreduce.inputs.http_replies import Reply, http_info, name_with_target
 from engine.mapreduce.inputs.input_files import (
     HEAD_BYTES,
     InputFile,
@@ -22,7 +23,9 @@ from engine.mapreduce.inputs.input_files import (
     order_outputs,
     public_name,
     stream_input,
+    warn_of_outputs,
 )
+from engine.mapreduce.inputs.record_formats import LINES, format_by_name, format_suffix
 from engine.mapreduce.inputs.remote_requests import (
     Info,
     explain_errors,
@@ -79,9 +82,12 @@ class RemoteFinder:
             self._query, at = mark + query, path.rfind("/", 0, wildcard) + 1
             pattern = re.sub(r"(%\w\w)+", lambda one: glob.escape(decode_names(one[0])), path[at:])
             tree = _Tree(path[:at], pattern)
-        elif _is_index(info := http_info(url)) and not mark:
+        elif _is_index(info := _examine(url)) and not mark:
             tree = _Tree(path.rstrip("/") + "/")
         else:
+            self._warn_of_index(url, info)
+            if not mark and is_written_by_job(path.rpartition("/")[2]):
+                self._rules.check_file(path, is_named=True)
             return _make_input(url, {} if _is_generated(url, info) else info)
         self._walk_pages(tree, "", ())
         return tree
@@ -113,13 +119,25 @@ class RemoteFinder:
         if not is_wanted and not (tree.may_contain(path) and not has_suffix):
             return {}
         try:
-            info = http_info(url)
+            info = _examine(url)
         except NotFoundError:
             if is_wanted:
                 raise
             return {}
         is_bare = info["is_page"] and not has_suffix
-        return None if _is_index(info) or (is_bare and self._list_names(tree.root + path)) else info
+        if _is_index(info) or (is_bare and self._list_names(tree.root + path)):
+            return None
+        self._warn_of_index(url, info)
+        return info
+
+    def _warn_of_index(self, url: str, info: Info) -> None:
+        """Warn of a file that may be the index of a folder. It may also be the reply of an API."""
+        if _has_slash(info) and info["media_type"].endswith(("html", "json", "xml", "javascript")):
+            advice = "put * after its slash" if info["is_page"] else "name its files"
+            self._warn(
+                f"{public_name(url)} was taken for a file ({info['media_type']}), but may be the "
+                f"index of a folder; to read that folder, {advice}."
+            )
 
     def _find_stored(self, url: str) -> InputFile | _Tree:
         system, path = open_system(url)
@@ -149,27 +167,34 @@ class RemoteFinder:
                 return tree
         if tree.files:
             self._warn(f"{public_name(url)} was read as a file; add a slash to read the folder.")
-        if table := self._rules.check_file(url, is_named=True):
-            self._warn(f"{public_name(url)} was read as a plain file, but {table.describe()}")
+        self._rules.check_file(url, is_named=True)
         return _make_input(url, info)
 
     def _choose_files(self, url: str, tree: _Tree) -> list[InputFile]:
         """Return the files of a tree that match, once `folder_rules` has accepted their folders."""
-        paths, checked = [], set()
+        depths, checked = {}, set()
         if not tree.pattern:
             checked.add("")
             self._rules.check_folder(tree.root, list(tree.names[""]))
         for path in sorted(tree.files):
             if (depth := tree.match(path)) is None:
                 continue
-            paths.append(path)
-            if depth == len(parts := path.split("/")):
+            depths[path] = depth
+            if depth == path.count("/") + 1:
                 self._rules.check_file(tree.root + path)
-            for folder in ("/".join([*parts[:end], ""]) for end in range(depth, len(parts))):
+            for folder in _folders_of(path)[depth:]:
                 if folder not in checked:
                     checked.add(folder)
                     self._rules.check_folder(tree.root + folder, list(tree.names[folder]))
-        paths = order_outputs(paths, dict(self._read_manifests(tree, paths)))
+        manifests = dict(self._read_manifests(tree, list(depths)))
+        paths = order_outputs(depths, manifests)
+        names = {
+            _folders_of(path)[-1]: path_of_url(tree.root + path).rpartition("/")[0]
+            for path in manifests
+        }
+        below = (_folders_of(path)[depths[path] + 1 :] for path in (paths if names else ()))
+        outputs = (next(filter(None, map(names.get, folders)), "") for folders in below)
+        warn_of_outputs(dict.fromkeys(outputs), self._warn)
         if not paths:
             what = "no file matches this pattern" if tree.pattern else "no files in it to read"
             raise NotFoundError(f"{public_name(url)}: {what}.")
@@ -250,6 +275,12 @@ class _Tree:
         return fits and not is_hidden_match(name, self.pattern)
 
 
+def _folders_of(path: str) -> list[str]:
+    """Return the paths of the folders above a file in a tree, beginning with "" for the root."""
+    parts = path.split("/")
+    return ["/".join([*parts[:end], ""]) for end in range(len(parts))]
+
+
 # --- object stores and other file systems --------------------------------------------------------
 
 
@@ -286,7 +317,39 @@ def _list_stored(url: str, *, is_whole: bool) -> list[tuple[str, Info]]:
 
 
 def _is_index(info: Info) -> bool:
-    return bool(info["is_page"] and info["url"].partition("?")[0].endswith("/"))
+    return info["is_page"] and _has_slash(info)
+
+
+def _has_slash(info: Info) -> bool:
+    return public_name(info["url"]).endswith("/")
+
+
+def _examine(url: str) -> Info:
+    """Return `http_info`. Raises NotFoundError for a web page in place of a file of data."""
+    info = http_info(url)
+    is_folder = _has_slash(info) and _names_data(info["url"].partition("?")[0].rstrip("/"))
+    # Scripts often send data as text/html, so the type alone is no proof.
+    is_suspect = info["is_page"] and _names_data(url) and not is_folder
+    if is_suspect and retry(url, partial(_begins_with_tag, url)):
+        raise NotFoundError(
+            f"{name_with_target(url, info['url'])}: the server sends a web page instead of this "
+            "file; check the credentials, or give the URL of the raw file."
+        )
+    return info
+
+
+def _names_data(url: str) -> bool:
+    """Return whether the suffix of a URL is that of a table or a plain text."""
+    path = urlsplit(url).path
+    return format_by_name(path) != LINES or format_suffix(path) in (".txt", ".log", ".json")
+
+
+def _begins_with_tag(url: str) -> bool:
+    with closing(Reply(url)) as reply:
+        head = Source(b"", reply.pieces()).fill(HEAD_BYTES)
+    return (
+        re.match(rb"(?i)(\xef\xbb\xbf)?\s*<(!|\?xml|html|head|body|meta|script)", head) is not None
+    )
 
 
 def _is_generated(url: str, info: Info) -> bool:
