@@ -191,7 +191,7 @@ def test_oversized_command_is_refused(three: ThreeMembers) -> None:
         timeout=scaled_timeout(30), check=False,
     )  # fmt: skip
     assert ended.returncode == 2
-    assert b"A command has at most 1,048,576 bytes, not 1,048,577." in ended.stderr
+    assert b"stdin has more than 1,048,576 bytes, which is the limit." in ended.stderr
 
 
 def test_cluster_is_read_from_environment(

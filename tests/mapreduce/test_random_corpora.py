@@ -152,7 +152,9 @@ class Corpus:
         rows = [row for *_, content in self.documents for row in content.rows]
         missing = sum(row["text"] is None for row in rows) if "field" in options else 0
         assert result.counters == ({MISSING: missing} if missing else {})
-        assert len(result.summary.warnings) == bool(missing)
+        # By chance, each line of a quoted text may have as many delimiters as a row.
+        warnings = [one for one in result.summary.warnings if "has merged lines" not in one]
+        assert len(warnings) == bool(missing)
         assert result.summary.deaths == result.summary.attempts["failed"] == 0
         return result
 

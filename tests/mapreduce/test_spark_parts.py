@@ -84,7 +84,7 @@ def test_flags_that_cannot_apply_are_refused(no_master, installed, fields, sente
 
 def test_missing_extra_is_named(no_master, monkeypatch):
     monkeypatch.setitem(sys.modules, "pyspark", None)
-    with pytest.raises(UsageError, match=r"needs pyspark; .*engine\[spark\]"):
+    with pytest.raises(UsageError, match=r"needs pyspark; .* install .*pyspark>="):
         client.run(no_master)
 
 

@@ -372,7 +372,7 @@ def test_executors_download_urls(cluster, project):
         pool.submit(server.serve_forever)
         url = f"http://127.0.0.1:{server.server_port}/b.txt.gz"
         try:
-            with pytest.raises(UsageError, match=r"without engine\[remote\]; .* Spark's executors"):
+            with pytest.raises(UsageError, match=r"for Spark's executors with: .*fsspec"):
                 on_spark(cluster, "wordcount", url)
             with_extra = {"spark.pyspark.python": sys.executable}
             settings = tuple((cluster.settings() | with_extra).items())
