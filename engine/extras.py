@@ -19,9 +19,10 @@ def install_command(*requirements: str) -> str:
     """Return the shell command that installs packages for this interpreter."""
     import shlex
     import shutil
-    from importlib.util import find_spec
+    from importlib.machinery import PathFinder
 
-    if find_spec("pip") is None and shutil.which("uv"):  # its environments have no pip
+    # The finder of setuptools takes any search for pip as its start, and then breaks setuptools.
+    if PathFinder.find_spec("pip") is None and shutil.which("uv"):  # its environments have no pip
         return shlex.join(["uv", "pip", "install", "--python", sys.executable, *requirements])
     return shlex.join([sys.executable, "-m", "pip", "install", *requirements])
 
