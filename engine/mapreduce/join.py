@@ -31,8 +31,8 @@ class JoinJob(Job):
     how: ClassVar[str] = "inner"
     """"inner", or "left", "right" or "outer" to keep the values of that side that have no match."""
     match_none: ClassVar[bool | None] = None
-    """Whether keys that are None, or tuples with None, match: False is the rule of SQL. By default
-    they do, with a warning."""
+    """Rule for keys that are or contain None. By default they match, with a warning; True leaves
+    out the warning, and with False they match nothing, as in SQL."""
 
     _engine_sides: Sides | None = None
     _engine_side: tuple[Any, ...] = (None,)

@@ -1,4 +1,4 @@
-"""Which documents of a join are left ones: those that `left_input` names, and all below them.
+"""Finds the left documents of a join: those that `left_input` names, and all below them.
 
 A name can also be that of a folder that only happens to lie above the inputs, and a path can lead
 through links. So the planner looks at all inputs once, and gives the workers a `Sides`.

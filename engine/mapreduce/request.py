@@ -67,7 +67,7 @@ class Request(Record):
     spreadsheet: bool = False
     """Write CSV for Excel and LibreOffice."""
     manifest: str = ""
-    """Where the manifest goes, as for `--manifest`; "": to its default name in the output."""
+    """Place of the manifest: "hidden", "beside", or "" for its default name in the output."""
     input_lists: tuple[tuple[str, ...], ...] = ()
     """`inputs` by the arguments of `run`, if that has got several; a join counts these."""
 

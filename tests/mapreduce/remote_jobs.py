@@ -35,7 +35,7 @@ TESTS = str(Path(__file__).parents[1])
 
 
 class Outcome(NamedTuple):
-    """What a function of this module has returned or raised in the other process."""
+    """Result or exception of a function of this module that ran in the other process."""
 
     value: Any
     error: str

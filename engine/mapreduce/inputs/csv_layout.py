@@ -60,7 +60,7 @@ class Layout(Record):
     """Comments were detected above the header, so there may be more below it."""
     malformed_header: bytes = b""
     remark: str = ""
-    """What the user should know about the choice of the header."""
+    """Warning about a doubtful header or delimiter, or ""."""
 
 
 def layout_from(fields: tuple[Any, ...]) -> Layout:

@@ -28,7 +28,7 @@ YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 _INPUT_ATTRIBUTES = ("records", "record_bytes", "csv_delimiter", *TABLE_SETTINGS)
 """Attributes of a pipeline that its first step inherits."""
 _OUTPUT_ATTRIBUTES = ("output_format", "output_columns", "parquet_structs", "total_order")
-"""Those that its last step inherits."""
+"""Attributes of a pipeline that its last step inherits."""
 _CSV_OPTIONS = {name.replace("_", "-") for name in _INPUT_ATTRIBUTES if name.startswith("csv_")}
 """Options that any job takes in place of these attributes, as the flags of the same names do."""
 

@@ -328,7 +328,7 @@ def describe(kind: Kind) -> str:
 
 
 class Profile:
-    """Summary of the cells of a column, from which its kind follows whatever their order."""
+    """Summary of the cells of a column. It gives the column's kind in any order of them."""
 
     def __init__(self) -> None:
         self._seen: set[str] = set()
@@ -336,7 +336,7 @@ class Profile:
         self._lossy: set[str] = set()
         """Kinds of numbers that would change one of the cells."""
         self._parts: dict[str, dict[str, Profile]] = {}
-        """For each shape, the profiles of its parts."""
+        """Profiles of the parts of nested values, by the shape of these values."""
         self._orders: set[tuple[str, ...]] = set()
         """Up to two different lists of the fields of structs."""
 
