@@ -8,7 +8,6 @@ same faults must not harm an unmodified store.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -25,6 +24,7 @@ from engine.testing.chaos.fault_plan import (
     read_plan,
     schedule,
 )
+from engine.testing.chaos.invariants import Violation, WrongData
 from engine.testing.chaos.mutants import MUTANTS
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.replica_group import ReplicaGroup
@@ -41,32 +41,17 @@ FAULT_SECONDS_MAX = ci_or_full(0.6, 3.0)
 FAULT_KINDS_MIN = ci_or_full(15, 23)
 
 UNSAFE = {
-    "no-fsync": (
-        ("power-loss:all", 0.2),
-        "got a stale response|missed the event|not linearizable|is lost",
-    ),
-    "stale-reads": (
-        ("pause:leader", 3.0),  # however long election timeouts have grown, others elect a leader
-        "got a stale response|not linearizable",
-    ),
-    "no-dedupe": (("resets:clients", 0.4), "and again at|not linearizable|times"),
-    "skip-crc": (
-        ("flip-log:minority", 0.1),  # a flipped bit may change any key, value or answer
-        "do not agree|exited by itself|Traceback|got a stale response|missed the event|"
-        "not linearizable|is lost",
-    ),
-    "partial-moves": (
-        ("move:quiet", 1.0),  # any write may be lost, also that of a repeated request or of a probe
-        "got a stale response|missed the event|out of order|was acknowledged|not linearizable|"
-        "again at|refused, but executed|was set to",
-    ),
-    "no-identity": (
-        ("missing-group:other", 0.5),  # an empty shard is served
-        "got a stale response|missed the event|out of order|was acknowledged|not linearizable",
-    ),
+    "no-fsync": (("power-loss:all", 0.2), WrongData),
+    # However long election timeouts have grown, the others elect a leader.
+    "stale-reads": (("pause:leader", 3.0), WrongData),
+    "no-dedupe": (("resets:clients", 0.4), WrongData),
+    # A flipped bit may change any key, value or configuration, or end a replica.
+    "skip-crc": (("flip-log:minority", 0.1), Violation),
+    "partial-moves": (("move:quiet", 1.0), WrongData),
+    "no-identity": (("missing-group:other", 0.5), WrongData),  # an empty shard is served
 }
-"""The mutants, each with the fault that reveals it and a pattern of the violations in the report.
-"""
+"""The mutants, each with the fault that reveals it and the class of the expected violation. Which
+check notices it first depends on timing."""
 PATIENCE = 6
 """Factor of all timeouts where the store, and not its speed, is tested."""
 FAULTS_MAX = 50
@@ -181,21 +166,22 @@ def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
 def test_store_without_identities_fails_with_swapped_folders(target: str, tmp_path: Path) -> None:
     """The old owner of a shard serves it again, beside the new one."""
     faults = [(f"swapped-groups:{target}", 1.0)] * FAULTS_MAX
-    report = attack(tmp_path / "run", faults, 1, "no-identity", replicas=3).report()
-    assert report["verdict"] == "failed", "nothing was noticed"
-    pattern = UNSAFE["no-identity"][1] + "|have not moved as configured"  # if no client met both
-    assert re.search(pattern, " ".join(report["violations"])), report["violations"]
+    chaos = attack(tmp_path / "run", faults, 1, "no-identity", replicas=3)
+    assert chaos.verdict == "failed", "nothing was noticed"
+    found = chaos.shared.violations
+    stuck = any("have not moved as configured" in str(one) for one in found)  # no client met both
+    assert stuck or any(isinstance(one, WrongData) for one in found), found
 
 
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 5)))
 @pytest.mark.parametrize("switch", UNSAFE)
 def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
     """Each mutant is detected."""
-    fault, pattern = UNSAFE[switch]
+    fault, expected = UNSAFE[switch]
     chaos = attack(tmp_path / "run", [fault] * FAULTS_MAX, seed, switch)
     report = chaos.report()
     assert report["verdict"] == "failed", "nothing was noticed"
-    assert re.search(pattern, " ".join(report["violations"])), report["violations"]
+    assert any(isinstance(one, expected) for one in chaos.shared.violations), report["violations"]
     assert (tmp_path / "run" / "plan.json").exists()
     linear = [one for one in report["violations"] if "not linearizable" in one]
     assert (overall_verdict(check_history_file(tmp_path / "run")) == LINEARIZABLE) == (not linear)

@@ -23,7 +23,7 @@ from engine.testing.chaos.generator import (
     read_whole_set,
     with_raw_response,
 )
-from engine.testing.chaos.invariants import Undecided, Violation, check_append_only
+from engine.testing.chaos.invariants import Undecided, WrongData, check_append_only
 from engine.testing.chaos.workload import SharedState, StoreThread
 from engine.verify.history import Operation, history_lines
 from engine.verify.linearizable import CONFIGURATIONS_MAX, LINEARIZABLE, UNDECIDED, Limits, check
@@ -106,7 +106,7 @@ class Checker(StoreThread):
                     checker.forget_tokens(tokens)
 
     def _check(self, key_set: KeySet, final_values: Mapping[str, str] | None) -> None:
-        """Check one set. Raises Violation or Undecided."""
+        """Check one set. Raises WrongData or Undecided."""
         try:
             check_key_set(key_set, final_values)
         except Undecided:
@@ -152,7 +152,7 @@ def check_key_set(key_set: KeySet, final_values: Mapping[str, str] | None) -> No
     """Check that a set's history is linearizable, and that each append to a text is there once.
 
     `final_values` has the values at the end, or is None if they could not be read. Raises
-    Violation, or Undecided if the search reached its limit.
+    WrongData, or Undecided if the search reached its limit.
     """
     if key_set.set_type == "text" and final_values is not None:
         text, unknown = final_values.get("a", ""), key_set.unknown
@@ -162,4 +162,4 @@ def check_key_set(key_set: KeySet, final_values: Mapping[str, str] | None) -> No
         if result.verdict == UNDECIDED:
             raise Undecided(f"{operations} are undecided: no result after {result.tries:,} tries.")
         if result.verdict != LINEARIZABLE:
-            raise Violation(f"{operations} are not linearizable: no single copy explains them.")
+            raise WrongData(f"{operations} are not linearizable: no single copy explains them.")

@@ -4,7 +4,7 @@ Every write has a unique token such as `<c3.17>`, which is the value that it wri
 it. So a watcher of all changes sees the outcome of each write, and a text that is only appended to
 lists its writes.
 
-This module has no sockets, threads or clock. All checks raise `Violation` with an explanation;
+This module has no sockets, threads or clock. All checks raise `WrongData` with an explanation;
 `Undecided` means that a check has no result.
 """
 
@@ -22,6 +22,13 @@ UNMATCHED_MAX = 100_000
 
 class Violation(EngineError):
     """The store has broken a guarantee."""
+
+
+class WrongData(Violation):
+    """A response, an event or a replica's state contradicts the writes.
+
+    Unlike a timeout, this cannot be caused by a slow machine.
+    """
 
 
 class Undecided(EngineError):
@@ -42,7 +49,7 @@ def check_append_only(
     unknown: Collection[str],
     refused: Collection[str],
 ) -> None:
-    """Check a text that was only appended to. Raises Violation.
+    """Check a text that was only appended to. Raises WrongData.
 
     Each acknowledged token must be there exactly once, each token of unknown outcome at most once,
     and no other token.
@@ -50,15 +57,15 @@ def check_append_only(
     counts = Counter(f"<{part}" for part in text.split("<")[1:])
     twice = [token for token, count in counts.items() if count > 1]
     if twice:
-        raise Violation(f"{name}: {twice[0]} is there {counts[twice[0]]} times.")
+        raise WrongData(f"{name}: {twice[0]} is there {counts[twice[0]]} times.")
     lost = [token for token in acknowledged if token not in counts]
     if lost:
-        raise Violation(f"{name}: {lost[0]} was acknowledged and is lost.")
+        raise WrongData(f"{name}: {lost[0]} was acknowledged and is lost.")
     unexpected = counts.keys() - set(acknowledged) - set(unknown)
     if unexpected:
         token = min(unexpected)
         why = "was refused" if token in refused else "was never written"
-        raise Violation(f"{name}: {token} {why}, and is there.")
+        raise WrongData(f"{name}: {token} {why}, and is there.")
 
 
 class WatchChecker:
@@ -82,10 +89,10 @@ class WatchChecker:
         self._refused_tokens: set[str] = set()
 
     def on_event(self, revision: int, key: str, value: str | None) -> None:
-        """Handle an event; the value is None for a deleted key. Raises Violation."""
+        """Handle an event; the value is None for a deleted key. Raises WrongData."""
         self.events += 1
         if revision < self.revision or (revision == self.revision and key in self._keys):
-            raise Violation(
+            raise WrongData(
                 f"{self.name} received an event of {key} at revision {revision} after revision "
                 f"{self.revision}: duplicated, or out of order."
             )
@@ -106,7 +113,7 @@ class WatchChecker:
     def on_acknowledged(self, revision: int, key: str, token: str) -> None:
         """Handle an acknowledged write at this revision; the token is "" for a deletion.
 
-        Raises Violation if the watcher has seen something else.
+        Raises WrongData if the watcher has seen something else.
         """
         if (revision, key) in self._unmatched:
             self._check_value(revision, key, self._unmatched.pop((revision, key)), token)
@@ -117,7 +124,7 @@ class WatchChecker:
             heapq.heappush(self._order, (revision, key))
 
     def on_refused(self, token: str) -> None:
-        """Handle a write that was certainly not executed. Raises Violation if the watcher has seen
+        """Handle a write that was certainly not executed. Raises WrongData if the watcher has seen
         it."""
         if token in self._write_revisions:
             raise self._refused_but_done(token)
@@ -130,7 +137,7 @@ class WatchChecker:
         self.revision, self._keys = max(self.revision, revision), set()
 
     def finish(self) -> None:
-        """Check that no acknowledged change is missing at the end. Raises Violation."""
+        """Check that no acknowledged change is missing at the end. Raises WrongData."""
         self._check_skipped(1 << 63)
 
     def forget_tokens(self, tokens: Collection[str]) -> None:
@@ -144,10 +151,10 @@ class WatchChecker:
             raise self._refused_but_done(token)
         first = self._write_revisions.setdefault(token, revision)
         if first != revision:
-            raise Violation(f"{token} was executed at revision {first}, and again at {revision}.")
+            raise WrongData(f"{token} was executed at revision {first}, and again at {revision}.")
 
-    def _refused_but_done(self, token: str) -> Violation:
-        return Violation(f"{token} was refused, but executed.")
+    def _refused_but_done(self, token: str) -> WrongData:
+        return WrongData(f"{token} was refused, but executed.")
 
     def _check_skipped(self, revision: int) -> None:
         while self._order and self._order[0][0] < revision:
@@ -155,14 +162,14 @@ class WatchChecker:
             if missed in self._expected:
                 raise self._missed_event(*missed)
 
-    def _missed_event(self, revision: int, key: str) -> Violation:
-        return Violation(
+    def _missed_event(self, revision: int, key: str) -> WrongData:
+        return WrongData(
             f"{self.name} missed the event of {key} at revision {revision}, which was acknowledged."
         )
 
     def _check_value(self, revision: int, key: str, value: str | None, token: str) -> None:
         if not (value or "").endswith(token) or (not token and value):
-            raise Violation(
+            raise WrongData(
                 f"{self.name} received {key} with {value!a:.80} at revision {revision}, at which "
                 f"{token or 'its deletion'} was acknowledged."
             )

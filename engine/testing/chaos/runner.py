@@ -31,7 +31,13 @@ from engine.testing.chaos.checker import Checker
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.generator import OPERATION_KINDS as OPERATIONS
 from engine.testing.chaos.generator import READS, stored_text
-from engine.testing.chaos.invariants import MinimumTraffic, Undecided, Violation, WatchChecker
+from engine.testing.chaos.invariants import (
+    MinimumTraffic,
+    Undecided,
+    Violation,
+    WatchChecker,
+    WrongData,
+)
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.power_loss.controller import check_folder
 from engine.testing.chaos.replica_group import PROGRAM, ReplicaGroup
@@ -297,7 +303,7 @@ class ChaosRun:
                 f"{self._recovery_timeout():.0f} s: {error} ({self._describe_replicas()})"
             ) from error
         if entry is None or stored_text(entry.value) != value:
-            raise Violation(f"The key `{key}` was set to {value}, and is {entry}.")
+            raise WrongData(f"The key `{key}` was set to {value}, and is {entry}.")
 
     def _check_crashes(self) -> None:
         crashes = self.group.cluster.crashes()
@@ -395,7 +401,7 @@ class ChaosRun:
     def _compare_replicas(self) -> dict[str, Status]:
         """Return the status of each member.
 
-        Raises Violation if two members have a different state after the same entries, because no
+        Raises WrongData if two members have a different state after the same entries, because no
         amount of time repairs that.
         """
         statuses = self.group.statuses(self.nemesis.members)
@@ -404,7 +410,7 @@ class ChaosRun:
             state = (name, status.commands, status.digest)
             other = states.setdefault(status.applied, state)
             if state[1:] != other[1:]:
-                raise Violation(f"Replicas do not agree: {self._describe_replicas()}.")
+                raise WrongData(f"Replicas do not agree: {self._describe_replicas()}.")
         return statuses
 
     def _hash_keys(self, name: str) -> tuple[int, int]:

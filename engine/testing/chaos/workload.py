@@ -28,7 +28,7 @@ from engine.testing.chaos.generator import (
     stored_text,
     with_raw_response,
 )
-from engine.testing.chaos.invariants import Undecided, Violation, WatchChecker
+from engine.testing.chaos.invariants import Undecided, Violation, WatchChecker, WrongData
 from engine.verify.history import Operation
 
 if TYPE_CHECKING:
@@ -317,7 +317,7 @@ class WorkloadClient(StoreThread):
         entry = entry._replace(returned=monotonic_ns(), result=result)
         shared.record_response(key_set, entry, operation, revision)
         if revision < floor:
-            raise Violation(
+            raise WrongData(
                 f"{self.name} got a stale response to {kind} of {key_set.name}: of revision "
                 f"{revision}, after revision {floor} was acknowledged."
             )

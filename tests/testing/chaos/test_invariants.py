@@ -9,8 +9,8 @@ import pytest
 
 from engine.testing.chaos.invariants import (
     MinimumTraffic,
-    Violation,
     WatchChecker,
+    WrongData,
     check_append_only,
     token_of,
 )
@@ -39,7 +39,7 @@ def test_complete_text_passes() -> None:
 )
 def test_lost_or_repeated_append_is_detected(text: str, message: str) -> None:
     known = ["<a.1>", "<b.1>"] if "<b" in text or not text else ["<a.1>"]
-    with pytest.raises(Violation, match=message):
+    with pytest.raises(WrongData, match=message):
         check_append_only("t", text, known, ["<u.1>"], ["<r.1>"])
 
 
@@ -143,13 +143,13 @@ def _not_deleted(events: list[Event]) -> list[Event]:
 def test_broken_watch_is_detected(
     change: Callable[[list[Event]], list[Event]], message: str, seed: int
 ) -> None:
-    with pytest.raises(Violation, match=message):
+    with pytest.raises(WrongData, match=message):
         play(change(EVENTS), ACKNOWLEDGED, seed)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_refused_write_that_appears_is_detected(seed: int) -> None:
-    with pytest.raises(Violation, match=r"<u\.1> was refused, but executed"):
+    with pytest.raises(WrongData, match=r"<u\.1> was refused, but executed"):
         play(EVENTS, ACKNOWLEDGED, seed, refused="<u.1>")
 
 
