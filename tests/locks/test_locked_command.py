@@ -342,17 +342,39 @@ def test_terminal_input_reaches_command(shell: Terminal, store: Store, key: str,
     assert holders(store, "keys") == 0
 
 
+def suspend_and_resume(shell: Terminal) -> None:
+    """Stop the job with Ctrl-Z, and type `fg`.
+
+    The shell prints the job's name before it continues the job, and a Ctrl-Z in between is lost.
+    """
+    shell.type("\x1a")
+    shell.await_text("ready> ")
+    shell.type("jobs\n")
+    shell.await_text("Stopped(.|\n)*ready> ")
+    shell.type("fg\n")
+    shell.await_text("^.*kv lock .*$")
+
+
 def test_shell_gets_terminal_when_command_stops(shell: Terminal) -> None:
     """The command continues in the foreground after `fg`."""
-    shell.type(f"{LOCK} stop {' '.join(LONG)} -- {READS}\n")
+    script = "echo began; while read x; do echo got $x; done"
+    shell.type(f"{LOCK} stop {' '.join(LONG)} -- sh -c '{script}'\n")
     shell.await_text("^began$")
-    for _ in range(3):
-        shell.type("\x1a")
-        shell.await_text("ready> ")
-        shell.type("jobs\n")
-        shell.await_text("Stopped(.|\n)*ready> ")
-        shell.type("fg\n")
-        shell.await_text("^.*kv lock stop.*$")
+    for number in range(3):
+        suspend_and_resume(shell)
+        shell.type(f"{number}\n")
+        shell.await_text(f"^got {number}$")
+
+
+def test_shell_gets_terminal_during_renewal(three: Cluster, shell: Terminal) -> None:
+    """Ctrl-Z also works after `fg`, while the command still waits for the lease to be renewed."""
+    script = "echo began $PPID; read x; echo got $x; exec sleep 1000"
+    shell.type(f"{LOCK} again {' '.join(LONG)} -- sh -c '{script}'\n")
+    holder = psutil.Process(int(shell.await_text(r"^began (\d+)\n")[1]))
+    with stopped(three):
+        for _ in range(3):
+            suspend_and_resume(shell)
+            eventually(lambda: holder.status() == psutil.STATUS_SLEEPING, description="`fg`")
     shell.type("hello\n")
     shell.await_text("^got hello$")
 
