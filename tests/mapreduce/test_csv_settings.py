@@ -381,6 +381,13 @@ def test_rows_that_a_quote_has_merged_get_a_warning(job, delimiter, monkeypatch)
     assert re.search(f"quote at byte {len(before) + 2} has merged .*--csv-quote none", warning)
 
 
+def test_quote_after_a_space_inside_a_field_does_not_hide_merged_rows():
+    text = 'id, title\n1, a "b\n2, "Unfinished\n3, The 12"\n'
+    rows, warning = read(text)
+    assert len(rows) == 2
+    assert f"quote at byte {text.index('Unfinished') - 1} has merged" in warning
+
+
 def test_setting_for_quotes_ends_the_doubt():
     for quote, number in (("none", 4), ('"', 2)):
         rows, warning = read(FILMS, "a.tsv", quote=quote)

@@ -49,15 +49,17 @@ def _suggest_setting(text: str, dialect: Dialect, has_wrong_quotes: bool) -> str
 def find_merged_rows(data: bytes, dialect: Dialect, width: int) -> int:
     """Return where the first quoted field begins whose lines are all rows of `width`, or -1."""
     delimiter = dialect.delimiter.encode()
-    before = re.escape(delimiter) + b" " * dialect.spaces
-    for field in re.finditer(rb'"(?<![^%b\n]")[^"]*(?:""[^"]*)*"' % before, data):
+    opening = rb'"(?<![^%b\n]")'  # a pattern that begins with the quote is found faster
+    if dialect.spaces and delimiter != b" ":
+        opening = rb'(?<![^%b\n]) *"'
+    for field in re.finditer(opening % re.escape(delimiter) + rb'[^"]*(?:""[^"]*)*"', data):
         first, last = field.span()
         if (end := data.find(b"\n", first, last)) < 0:
             continue
         start = data.rfind(b"\n", 0, first) + 1
         while data.count(delimiter, start, end) == width - 1 or data[start:end] in (b"", b"\r"):
             if end >= last:
-                return first
+                return data.index(b'"', first)
             start = end + 1
             end = (data.find(b"\n", start) + 1 or len(data) + 1) - 1
     return -1
