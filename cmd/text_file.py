@@ -108,12 +108,12 @@ class TextFile(Closeable):
 
     def read(self) -> str:
         """Return the whole text."""
-        blocks, size = [], 0
+        data, size = bytearray(), 0  # not a list, as in `_complete_long_line`
         for block in self._blocks():
-            blocks.append(block)
+            data += block.encode()
             if (size := size + len(block)) > CHARACTERS_MAX:
                 raise self._too_long(self.name)
-        return "".join(blocks)
+        return data.decode()
 
     def _blocks(self) -> Iterator[str]:
         """Yield the text from the beginning, in blocks of whole lines."""
@@ -136,16 +136,10 @@ class TextFile(Closeable):
         text, number = io.TextIOWrapper(data, encoding, "surrogateescape"), 1
         try:
             while block := text.read(_BLOCK_CHARACTERS):
-                parts, size = [block], len(block) - block.rfind("\n") - 1
-                while not parts[-1].endswith("\n") and (part := text.readline(_BLOCK_CHARACTERS)):
-                    parts.append(part)
-                    if size > _IN_MEMORY_BYTES:
-                        bytes(_SPARE_BYTES)  # raises MemoryError early
-                    if (size := size + len(part)) > CHARACTERS_MAX:
-                        number += block.count("\n")
-                        raise self._too_long(f"{self.name}, line {number}")
-                block = "".join(parts)
-                del parts
+                if not block.endswith("\n"):
+                    block += text.readline(_BLOCK_CHARACTERS)
+                if not block.endswith("\n"):
+                    block = self._complete_long_line(block, text, number)
                 if not block.isascii():
                     if found := _UNDECODED.search(block):
                         number += block.count("\n", 0, found.start())
@@ -162,6 +156,20 @@ class TextFile(Closeable):
                 f"{self.name} begins as {encoding.upper()}, but is cut off or continues in another "
                 "encoding; save the file as UTF-8."
             ) from None
+
+    def _complete_long_line(self, block: str, text: IO[str], number: int) -> str:
+        """Return a block, which begins with line `number`, with the rest of its last line."""
+        # Between the reads of a full pipe, a list of parts would fragment the heap and double it.
+        data = bytearray(block, "utf-8", "surrogatepass")
+        size = len(block) - block.rfind("\n") - 1
+        while not data.endswith(b"\n") and (part := text.readline(_BLOCK_CHARACTERS)):
+            data += part.encode("utf-8", "surrogatepass")
+            if size > _IN_MEMORY_BYTES:
+                bytes(_SPARE_BYTES)  # raises MemoryError early
+            if (size := size + len(part)) > CHARACTERS_MAX:
+                number += block.count("\n")
+                raise self._too_long(f"{self.name}, line {number}")
+        return data.decode("utf-8", "surrogatepass")
 
     def _too_long(self, what: str) -> RefusedError:
         return RefusedError(f"{over_limit(what, None, CHARACTERS_MAX, 'characters')}.")

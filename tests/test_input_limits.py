@@ -11,10 +11,11 @@ import pytest
 from kv.running_cluster import cluster
 from support import CommandResult, run
 
-from engine.errors import RefusedError
+from engine.errors import RefusedError, UsageError
 from engine.kv.part_list import read_part_list
 from engine.redis.tls import Certificate
 from engine.wire.token_auth import read_token
+from engine_cmd.text_file import TextFile
 
 pytestmark = [
     pytest.mark.processes,
@@ -112,6 +113,22 @@ def test_input_beyond_a_limit_is_refused(store: str, script: str, code: int, mes
 def test_endless_line_leaves_memory_for_the_connection(store: str, kilobytes: int) -> None:
     ran = capped("engine kv import /dev/zero", store, kilobytes)
     assert (ran.code, "which is the limit (ulimit -d)" in ran.err) == (1, True), ran.err
+
+
+def test_endless_line_from_a_full_pipe_does_not_fragment_the_heap(store: str) -> None:
+    ran = capped(f"{LINE} dd obs=65536 2> /dev/null | engine kv import -", store)
+    assert endless(128 << 20, "characters") in ran.err
+
+
+@pytest.mark.parametrize("end", ["", "\n", "\nlast\n"])
+def test_long_line_keeps_its_characters(end: str) -> None:
+    text = "first\n" + "aé€😀" * 300_000 + end
+    Path("long").write_bytes(text.encode())
+    with TextFile("long") as file:
+        assert (list(file.lines()), file.read()) == (text.splitlines(), text)
+    Path("long").write_bytes(text.encode()[:900_006] + b"\xff" + end.encode())
+    with TextFile("long") as file, pytest.raises(UsageError, match="line 2: not valid UTF-8"):
+        file.read()
 
 
 def test_endless_history_has_no_verdict() -> None:
