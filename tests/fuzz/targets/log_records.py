@@ -198,10 +198,11 @@ def reference_journal(data: bytes) -> list[object] | None:
         length, sequence, durable, crc = struct.unpack_from("<IIQI", data, start)
         tail = data[start + 20 : start + 20 + length]
         is_whole = 0 < length == len(tail) and durable <= start
-        if not is_whole or crc != crc32c(salt + data[start : start + 16] + tail):
+        is_misnumbered = start == end and sequence != len(messages) + 1  # so its length is doubted
+        if is_misnumbered or not is_whole or crc != crc32c(salt + data[start : start + 16] + tail):
             start += 1
             continue
-        if start == end and sequence == len(messages) + 1:
+        if start == end:
             try:
                 messages.append(codec.decode(tail[0], tail[1:]))
             except codec.DecodeError:
