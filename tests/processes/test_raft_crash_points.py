@@ -59,6 +59,7 @@ FOLLOWER_ONLY = (
     "loaded", "chunk stored", "snapshot received",
 )  # fmt: skip
 CANDIDATE_ONLY = ("sent VoteRequest", "received VoteReply")
+VOTING = {"received VoteRequest", "sent VoteReply"}
 CATCHING_UP = ("loading", "loaded", "chunk stored", "snapshot received", "received InstallSnapshot",
                "sent SnapshotReply")  # fmt: skip
 
@@ -284,6 +285,8 @@ class Campaign:
         group = self.group
         if not group.cluster.node(leader).running:
             return
+        if set(points) <= VOTING:  # the new leader does not vote, so it must be another member
+            victims = [name for name in group.names if name not in victims]
         names = " ".join(points)
         events = [self.force_snapshot] * ("Snapshot" in names or "receiving" in names)
         events += [self.transfer_leadership] * any(
