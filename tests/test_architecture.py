@@ -30,10 +30,11 @@ LAYERS = (
     ("engine.raft",),
     ("engine.replica",),
     ("engine.kv",),
-    ("engine.shards",),
+    ("engine.shards", "engine.replicated"),
     ("engine.mapreduce", "engine.locks", "engine.views", "engine.redis", "engine.corpora"),
     ("engine.backup", "engine.web"),
     ("engine.testing",),
+    ("engine.bench",),
     ("engine_cmd",),
     ("engine.__main__",),
 )
@@ -50,7 +51,16 @@ ALIASES = {
     "engine.locks.trial",
     "engine.raft.trial_explorer",
 }
-TESTING_COMMANDS = {"engine_cmd.sim", "engine_cmd.chaos", "engine_cmd.playground"}
+INSTRUMENTS = (
+    "engine.bench",
+    "engine.testing",
+    "engine_cmd.bench",
+    "engine_cmd.chaos",
+    "engine_cmd.mr_chaos",
+    "engine_cmd.playground",
+    "engine_cmd.sim",
+)
+"""Prefixes of the modules that may import `engine.testing`."""
 
 CORES = (
     "engine.backup.store_server",
@@ -145,7 +155,7 @@ def test_packages_of_mapreduce_import_only_those_before_them() -> None:
 
 def imports_of_testing(files: dict[str, Source]) -> Iterator[str]:
     for module, targets in graph(files, typing_too=True).items():
-        if module.startswith("engine.testing") or module in ALIASES | TESTING_COMMANDS:
+        if module.startswith(INSTRUMENTS) or module in ALIASES:
             continue
         yield from (
             f"{module} imports {one}" for one in targets if one.startswith("engine.testing")

@@ -1,0 +1,1 @@
+"""Raft as a library: a plain Python class as a replicated service."""

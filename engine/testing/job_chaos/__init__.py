@@ -1,0 +1,1 @@
+"""Kill tests of a job: `engine mr chaos`."""
