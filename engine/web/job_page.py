@@ -1,6 +1,6 @@
 """HTML of a job's status: the live page and the report, which is the same page without a script.
 
-Texts that come from a job or its input pass through `_text`. In addition, the content security
+Texts that come from a job or its input pass through `escape_text`. In addition, the content security
 policy allows only the page's own style and script, by their digests.
 """
 
@@ -52,10 +52,6 @@ follow();
 """
 
 
-_REPORT_POLICY = (
-    f"default-src 'none'; style-src {source_hash(STYLE)}; img-src data:; base-uri 'none'; "
-    "form-action 'none'"
-)
 POLICY = page_policy(SCRIPT, STYLE)
 _INVISIBLE = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, changes of the writing direction, and bytes that were not valid UTF-8."""
@@ -66,16 +62,29 @@ def has_ended(status: Status) -> bool:
     return status["phase"] in ("done", "failed", "interrupted")
 
 
-def render_page(status: Status, *, live: bool) -> bytes:
-    """Return the whole page; a `live` one follows the job until it ends."""
-    policy = f'<meta http-equiv="Content-Security-Policy" content="{_REPORT_POLICY}">\n'
-    head = (
-        f'{HEAD}<meta charset="utf-8">\n{"" if live else policy}'
+def _report_policy(style: str) -> str:
+    """Return the content security policy of a saved page, which allows only its own style."""
+    return (
+        f"default-src 'none'; style-src {source_hash(style)}; img-src data:; base-uri 'none'; "
+        "form-action 'none'"
+    )
+
+
+def page_head(start: str, title: str, style: str, *, saved: bool) -> str:
+    """Return a page up to its body. A saved page contains its policy; a server sends its own."""
+    policy = f'<meta http-equiv="Content-Security-Policy" content="{_report_policy(style)}">\n'
+    return (
+        f'{start}<meta charset="utf-8">\n{policy if saved else ""}'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
         '<link rel="icon" href="data:,">\n'
-        f"<title>{_title(status)}</title>\n<style>{STYLE}</style>\n</head>\n<body>\n"
-        f"<h1>{_text(status['job'])} <span>· engine mr</span></h1>\n"
+        f"<title>{title}</title>\n<style>{style}</style>\n</head>\n<body>\n"
     )
+
+
+def render_page(status: Status, *, live: bool) -> bytes:
+    """Return the whole page; a `live` one follows the job until it ends."""
+    head = page_head(HEAD, _title(status), STYLE, saved=not live)
+    head += f"<h1>{escape_text(status['job'])} <span>· engine mr</span></h1>\n"
     tail = "</main>\n</body>\n</html>\n"
     if live:
         head += (
@@ -95,7 +104,7 @@ def render_content(status: Status, *, live: bool) -> bytes:
         "rate": _rate(status),
         "counters": _counters(status),
         "skipped": _skipped(status),
-        "warnings": _list("Warnings", [_text(text) for text in status["warnings"]]),
+        "warnings": _list("Warnings", [escape_text(text) for text in status["warnings"]]),
     }
     parts = [_verdict(status), _facts(status)]
     parts += [f'<section id="{name}">{html}</section>' for name, html in sections.items()]
@@ -105,7 +114,7 @@ def render_content(status: Status, *, live: bool) -> bytes:
     return "\n".join(parts).encode()
 
 
-def _text(text: str) -> str:
+def escape_text(text: str) -> str:
     """Return a text as HTML, with invisible characters as escape sequences."""
     return escape(_INVISIBLE.sub(lambda match: ascii(match[0])[1:-1], text))
 
@@ -125,18 +134,18 @@ def _state(status: Status) -> str:
 
 
 def _title(status: Status) -> str:
-    return f"{_state(status)} · {_text(status['job'])}"
+    return f"{_state(status)} · {escape_text(status['job'])}"
 
 
 def _verdict(status: Status) -> str:
     phase, line, style, bar = status["phase"], _state(status), "", ""
     seconds = format_duration(status["seconds"])
-    detail = f"Output goes to <code>{_text(status['output'])}</code>"
+    detail = f"Output goes to <code>{escape_text(status['output'])}</code>"
     if phase == "done":
         line, style = f"Done in {seconds}", "good"
-        detail = f"Output in <code>{_text(status['output'])}</code>"
+        detail = f"Output in <code>{escape_text(status['output'])}</code>"
     elif phase == "failed":
-        line, style, detail = f"{line} after {seconds}", "bad", _text(status["error"] or "")
+        line, style, detail = f"{line} after {seconds}", "bad", escape_text(status["error"] or "")
     elif phase == "interrupted":
         line, style, detail = f"{line} after {seconds}", "care", "The job was stopped by a signal."
     elif phase in ("map", "reduce"):
@@ -193,8 +202,10 @@ def _errors(status: Status) -> str:
         where = [f"after {format_duration(error['seconds'])}"]
         where += [f"step {error['step']}"] * (status["step_count"] > 1)
         where += [f"worker {error['node']}"] * (error["node"] is not None)
-        detail = f"<pre>{_text(error['detail'].rstrip())}</pre>" if error["detail"] else ""
-        items.append(f'<span class="small">{", ".join(where)}</span>{_text(error["text"])}{detail}')
+        detail = f"<pre>{escape_text(error['detail'].rstrip())}</pre>" if error["detail"] else ""
+        items.append(
+            f'<span class="small">{", ".join(where)}</span>{escape_text(error["text"])}{detail}'
+        )
     return _list("Errors", items)
 
 
@@ -211,7 +222,7 @@ def _partitions(status: Status) -> str:
     charts = []
     for step in status["steps"]:
         if any(step["partition_bytes"]):
-            name = f'<p class="small">step {step["step"]}: {_text(step["name"])}</p>'
+            name = f'<p class="small">step {step["step"]}: {escape_text(step["name"])}</p>'
             heading = _heading("Bytes per partition", name if status["step_count"] > 1 else "")
             chart = job_charts.partitions(step["partition_bytes"])
             charts.append(f"<section>{heading}{chart}</section>")
@@ -227,7 +238,7 @@ def _rate(status: Status) -> str:
 
 def _counters(status: Status) -> str:
     rows = [
-        f"<div><dt>{_text(name)}</dt><dd>{value:,}</dd></div>"
+        f"<div><dt>{escape_text(name)}</dt><dd>{value:,}</dd></div>"
         for name, value in status["counters"].items()
     ]
     return f'{_heading("Counters")}<dl class="card pairs">{"".join(rows)}</dl>' if rows else ""
@@ -236,4 +247,4 @@ def _counters(status: Status) -> str:
 def _skipped(status: Status) -> str:
     samples = status["samples"]
     note = f'<p class="small">{plural(len(samples), "sample")} of {status["skipped"]:,}</p>'
-    return _list("Skipped records", [_text(sample) for sample in samples], note)
+    return _list("Skipped records", [escape_text(sample) for sample in samples], note)

@@ -41,20 +41,21 @@ def check_report_path(path: str, out: str) -> None:
     folder = os.path.dirname(real)
     if not os.path.isdir(folder) and os.path.commonpath([folder, output]) != folder:
         raise UsageError(f"--report {path}: there is no directory {folder}; make it first.")
-    if os.path.lexists(path) and not _is_replaceable(path):
+    if os.path.lexists(path) and not is_replaceable(path, HEAD, _JSON_HEAD):
         raise UsageError(f"{path} exists and is not a report; name another file with --report.")
 
 
-def _is_replaceable(path: str) -> bool:
-    """Return whether the file is empty or a report, and so no input that was named by mistake."""
+def is_replaceable(path: str, *heads: str) -> bool:
+    """Return whether the file is empty or begins like a report, and so is no input that was named
+    by mistake."""
     if not os.path.isfile(path):
         return False
     try:
         with open(path, "rb") as file:
-            start = file.read(len(HEAD))
+            start = file.read(max(map(len, heads)))
     except OSError:
         return False
-    return not start or start.startswith((HEAD.encode(), _JSON_HEAD.encode()))
+    return not start or start.startswith(tuple(head.encode() for head in heads))
 
 
 def write_report(path: str, status: dict[str, Any]) -> None:

@@ -23,7 +23,7 @@ class ProgressBar:
 
     def __init__(self, meter: ProgressMeter, now: float) -> None:
         self._meter = meter
-        self._in_place = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
+        self._in_place = _can_redraw()
         self._next_refresh = now + REFRESH_SECONDS
         self._phase = ""
         """Phase of the last line; "" before the first."""
@@ -77,6 +77,18 @@ def fit_line(parts: list[str], columns: int) -> str:
     while count > 1 and len("  ".join(parts[:count])) >= columns:
         count -= 1
     return "  ".join(parts[:count])[: columns - 1]
+
+
+def show_line(text: str) -> None:
+    """Show any progress line at once; "" erases it from a terminal."""
+    if _can_redraw():
+        _write(_ERASE + fit_line([text], _columns()))
+    elif text:
+        _write(f"engine: {text}\n")
+
+
+def _can_redraw() -> bool:
+    return sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
 
 
 def _columns() -> int:
