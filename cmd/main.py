@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 VERBS = {
     "playground": "kill replicas and workers from a web page, and see that nothing is lost",
-    "mr": "run MapReduce jobs: run, sequential, coordinator, worker, apps",
+    "mr": "run MapReduce jobs: run, chaos, sequential, coordinator, worker, apps",
     "data": "fetch the texts of the catalogue, or generate some",
     "lock": "locks on a primary and a backup: serve, acquire, release",
     "view": "view service, which assigns primary and backup: serve, get",
@@ -36,6 +36,7 @@ VERBS = {
     "shards": "a store of several groups: up, down, status, join, leave, move, rebalance, query, …",
     "disk": "replicas that may lose their disks: engine disk serve --dir DIR …",
     "keys": "keys for connections between hosts: new, allow, revoke, list",
+    "bench": "measure a job or a store, and compare results: mr, kv, compare",
     "sim": "run a service in the simulator: engine sim mapreduce --seed 7",
     "chaos": "inject faults into a replicated store and check it: engine chaos --dir DIR",
     "verify": "check a history or traces: engine verify HISTORY --model register",

@@ -1,0 +1,101 @@
+"""Output that all benchmarks share: progress, tables, JSON and the HTML page."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine_cmd.flags import Parser, print_json
+
+if TYPE_CHECKING:
+    from engine.bench.results import Report, Table
+
+
+def report_flags(parser: Parser, kind: str) -> None:
+    """Add `--json`, `--html` and `--no-html`."""
+    parser.flag("--json", "print one JSON object, which `engine bench compare` reads")
+    page = f"bench-{kind}.html"
+    help_text = f"the page with the plots; replaces only an earlier one (default: {page})"
+    parser.option("--html", "FILE", help_text, dest="page", default=page)
+    parser.flag("--no-html", "write no page")
+
+
+def check_page_path(flags: Namespace) -> None:
+    """Raise UsageError unless the page can be written. Call it before measuring."""
+    from engine.bench.page import HEAD
+    from engine.web.job_report import is_replaceable
+
+    path, advice = flags.page, "name another file with --html, or give --no-html"
+    if flags.no_html:
+        return
+    folder = os.path.dirname(os.path.abspath(path))
+    if not path or path.endswith("/") or os.path.isdir(path):
+        raise UsageError(f"--html {path}: give the name of a file, such as bench.html.")
+    if not os.path.isdir(folder):
+        raise UsageError(f"--html {path}: there is no directory {folder}; make it first.")
+    if os.path.lexists(path) and not is_replaceable(path, HEAD):
+        raise UsageError(f"{path} exists and is not the page of a benchmark; {advice}.")
+    if not os.access(folder, os.W_OK | os.X_OK):
+        raise UsageError(f"The page {path} cannot be written in {folder}; {advice}.")
+
+
+def show_progress(text: str) -> None:
+    """Show what is being measured: in place on a terminal, otherwise as a line. "" erases it."""
+    from engine.mapreduce.monitoring.progress_bar import show_line
+
+    show_line(text)
+
+
+def print_report(flags: Namespace, report: Report) -> None:
+    """Print the result, and write its page."""
+    from engine.bench.machine import machine_line
+    from engine.bench.results import tables_of, to_json
+
+    show_progress("")
+    page = None if flags.no_html else _write_page(flags.page, report)
+    print_warnings(report.warnings)
+    if flags.json:
+        print_json({**to_json(report), "page": page, "error": None})
+        return
+    print(f"{report.title}\n{machine_line(report.machine)}")
+    for table in tables_of(report):
+        print(f"\n{table_text(table)}")
+    print("", *report.findings, *([f"Plots: {page}"] if page else []), sep="\n")
+
+
+def _write_page(path: str, report: Report) -> str | None:
+    """Return the path of the written page. A failure is a warning, so that the figures are not
+    lost."""
+    from engine.bench.page import render_page
+    from engine.storage.files import write_atomically
+
+    try:
+        write_atomically(path, render_page(report), sync=False)
+    except OSError as error:
+        print_warnings([f"The page {path} cannot be written: {error.strerror}."])
+        return None
+    return os.path.abspath(path)
+
+
+def print_warnings(warnings: list[str]) -> None:
+    for warning in warnings:
+        print(f"engine: warning: {warning}", file=sys.stderr)
+
+
+def table_text(table: Table) -> str:
+    """Return a table in aligned columns: numbers on the right, texts on the left."""
+    from engine.bench.results import numeric_columns
+
+    widths = [max(map(len, column)) for column in zip(*table.rows, strict=True)]
+    numeric = numeric_columns(table)
+    lines = [table.title] if table.title else []
+    for row in table.rows:
+        cells = (
+            cell.rjust(width) if is_number else cell.ljust(width)
+            for cell, width, is_number in zip(row, widths, numeric, strict=True)
+        )
+        lines.append("  ".join(cells).rstrip())
+    return "\n".join(lines)

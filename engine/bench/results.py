@@ -1,0 +1,196 @@
+"""Result of a benchmark, from which its table, JSON, page and comparison are all made."""
+
+from __future__ import annotations
+
+import math
+import statistics
+from typing import Any, Literal
+
+from engine.errors import UsageError
+from engine.record import Record
+
+FORMAT = "engine bench 1"
+
+
+class Metric(Record):
+    """One quantity, with a sample for each round."""
+
+    key: str
+    """Name in JSON, such as `mb_per_second`."""
+    label: str
+    """Heading of its column, with the unit, such as `MB/s` or `p99 ms`."""
+    samples: list[float]
+    better: Literal["higher", "lower", ""] = ""
+    """Direction of an improvement. Without one, `bench compare` ignores the metric: it is derived
+    from another one, or too noisy to judge."""
+
+    @property
+    def median(self) -> float:
+        return statistics.median(self.samples)
+
+    @property
+    def spread(self) -> float | None:
+        """Half the range of the samples relative to their median; None if that is undefined."""
+        if len(self.samples) < 2 or not self.median:
+            return None
+        return (max(self.samples) - min(self.samples)) / 2 / abs(self.median)
+
+    def text(self) -> str:
+        """Return the median and the spread, such as `412 ±3%`."""
+        spread = f" ±{self.spread:.0%}" if self.spread else ""
+        return f"{format_number(self.median)}{spread}"
+
+
+class Case(Record):
+    """One row of the table. `bench compare` matches cases by their names, which are unique."""
+
+    name: str
+    metrics: list[Metric]
+    note: str = ""
+    """A few words at the end of the row, such as what limited this case."""
+    details: dict[str, Any] | None = None
+    """Further values, only for JSON."""
+
+    def metric(self, key: str) -> Metric | None:
+        return next((metric for metric in self.metrics if metric.key == key), None)
+
+
+class Series(Record):
+    """One curve of a plot; an `ideal` one is dashed and grey."""
+
+    name: str
+    points: list[tuple[float, float]]
+    ideal: bool = False
+
+
+class Plot(Record):
+    """A line chart; its linear axes begin at 0."""
+
+    title: str
+    x_label: str
+    y_label: str
+    series: list[Series]
+    marks: tuple[tuple[float, str], ...] = ()
+    """Events on the x axis, such as (2.5, "leader killed")."""
+    log_y: bool = False
+
+
+class Report(Record):
+    """Everything that one run of a benchmark has found."""
+
+    kind: str
+    """`mr` or `kv`."""
+    title: str
+    settings: dict[str, Any]
+    """Plain values that define the work, such as the job and the size of its input. `bench compare`
+    warns if they differ, so they contain no temporary path."""
+    machine: dict[str, Any]
+    """See `machine.describe_machine`."""
+    cases: list[Case]
+    findings: list[str]
+    """Conclusions as sentences, the most important first."""
+    warnings: list[str]
+    """Reasons to doubt the figures, as sentences."""
+    plots: list[Plot]
+    tables: tuple[Table, ...] = ()
+    """Further tables, such as a profile."""
+    details: dict[str, Any] | None = None
+    """Further values, only for JSON."""
+
+
+class Table(Record):
+    """Texts in rows; the first row has the headings."""
+
+    title: str
+    rows: list[list[str]]
+
+
+def format_number(value: float) -> str:
+    """Return a number with three digits, or with all digits before its point."""
+    if value == int(value) or abs(value) >= 99.95:
+        return f"{value:,.0f}"
+    return f"{value:.{min(6, 2 - math.floor(math.log10(abs(value))))}f}"
+
+
+def tables_of(report: Report) -> list[Table]:
+    """Return all tables: one for each run of cases with the same metrics, then the further ones."""
+    tables: list[Table] = []
+    for case in report.cases:
+        headings = ["", *(metric.label for metric in case.metrics), ""]
+        if not tables or tables[-1].rows[0] != headings:
+            tables.append(Table("", [headings]))
+        tables[-1].rows.append([case.name, *(metric.text() for metric in case.metrics), case.note])
+    return [*tables, *report.tables]
+
+
+def numeric_columns(table: Table) -> list[bool]:
+    """Return for each column whether it has numbers; the first one names the rows."""
+    columns = list(zip(*table.rows, strict=True))[1:]
+    starts = [{cell.lstrip("+-±")[:1] for cell in column[1:] if cell} for column in columns]
+    return [False, *(all(map(str.isdigit, column)) for column in starts)]
+
+
+def to_json(report: Report) -> dict[str, Any]:
+    """Return the object that `--json` prints."""
+    return {
+        "format": FORMAT,
+        "kind": report.kind,
+        "title": report.title,
+        "settings": report.settings,
+        "machine": report.machine,
+        "cases": [_case_json(case) for case in report.cases],
+        "findings": report.findings,
+        "warnings": report.warnings,
+        "plots": [
+            {**plot._asdict(), "series": [series._asdict() for series in plot.series]}
+            for plot in report.plots
+        ],
+        **(report.details or {}),
+    }
+
+
+def _case_json(case: Case) -> dict[str, Any]:
+    metrics = {
+        metric.key: {
+            "label": metric.label,
+            "median": metric.median,
+            "spread": metric.spread,
+            "samples": metric.samples,
+            "better": metric.better,
+        }
+        for metric in case.metrics
+    }
+    return {"name": case.name, "metrics": metrics, "note": case.note, **(case.details or {})}
+
+
+def from_json(value: Any, name: str) -> Report:
+    """Return a report without its plots, tables and details. Raises UsageError; `name` is that of
+    the file."""
+    advice = "save the output of `engine bench mr --json` or `engine bench kv --json`"
+    if isinstance(value, dict) and value.get("error"):
+        raise UsageError(f"{name} is from a benchmark that failed: run it again.")
+    try:
+        if value["format"] != FORMAT:
+            raise UsageError(
+                f"{name} has the format {value['format']!r}, not {FORMAT!r}: {advice}."
+            )
+        cases = [_parse_case(case) for case in value["cases"]]
+        settings, machine = {**value["settings"]}, {**value["machine"]}
+        warnings = [str(text) for text in value["warnings"]]
+        return Report(
+            str(value["kind"]), str(value["title"]), settings, machine, cases, [], warnings, []
+        )
+    except (AttributeError, KeyError, OverflowError, TypeError, ValueError):
+        raise UsageError(f"{name} is not the result of a benchmark: {advice}.") from None
+
+
+def _parse_case(case: dict[str, Any]) -> Case:
+    metrics = []
+    for key, metric in case["metrics"].items():
+        samples = [float(sample) for sample in metric["samples"]]
+        if not samples or not all(abs(sample) < 1e100 for sample in samples):
+            raise ValueError(key)
+        if metric["better"] not in ("higher", "lower", ""):
+            raise ValueError(key)
+        metrics.append(Metric(key, str(metric["label"]), samples, metric["better"]))
+    return Case(str(case["name"]), metrics)
