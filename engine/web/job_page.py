@@ -1,7 +1,7 @@
 """HTML of a job's status: the live page and the report, which is the same page without a script.
 
-Texts that come from a job or its input pass through `escape_text`. In addition, the content security
-policy allows only the page's own style and script, by their digests.
+Texts that come from a job or its input pass through `escape_text`. In addition, the content
+security policy allows only the page's own style and script, by their digests.
 """
 
 from __future__ import annotations
