@@ -58,6 +58,8 @@ REFUSALS = [
     (f"yes | engine raft submit - {NO_STORE}", 2, f"stdin {endless(1 << 20)}"),
     ("engine chaos --dir run --plan /dev/zero", 2, endless(32 << 20)),
     ("engine chaos --dir run --plan deep", 2, DEEP),
+    ("yes | engine bench compare - deep", 6, f"stdin {endless(128 << 20, 'characters')}"),
+    ("engine bench compare deep deep", 2, DEEP),
     ("cp deep d/cluster.json; engine kv get k --cluster d", 6, DEEP),
     ("mv huge d/cluster.json; engine kv get k --cluster d", 6, huge(1 << 20)),
     ("mv infinite d/cluster.json; engine kv get k --cluster d", 6, "is damaged"),

@@ -1,0 +1,154 @@
+"""`engine bench compare`, and the parts of a report that all benchmarks share."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+import random
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from engine.bench.compare import compare_reports, t_critical
+from engine.bench.machine import busy_warnings
+from engine.bench.page import HEAD
+from engine.bench.results import Case, Metric, Report, format_number, to_json
+from engine_cmd.main import main
+
+
+def report(speeds, *, kind="mr", case="2 workers", latencies=(1, 1), **settings):
+    metrics = [
+        Metric("speed", "MB/s", list(speeds), "higher"),
+        Metric("p99", "p99 ms", list(latencies), "lower"),
+        Metric("derived", "speed-up", list(speeds)),
+    ]
+    return Report(kind, "title", settings, {"cores": 2}, [Case(case, metrics)], [], [], [])
+
+
+@pytest.fixture
+def compare(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+
+    def run(before, after, *flags):
+        for name, one in (("a.json", before), ("b.json", after)):
+            data = one if isinstance(one, bytes) else json.dumps(to_json(one)).encode()
+            Path(name).write_bytes(data)
+        return main(["bench", "compare", "a.json", "b.json", *flags]), *capsys.readouterr()
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("after", "flags", "code", "verdicts"),
+    [
+        (report([100, 102, 98]), [], 0, ["same", "same"]),
+        (report([70, 71, 69]), [], 1, ["worse", "same"]),
+        (report([70, 71, 69]), ["--threshold", "40"], 0, ["same", "same"]),
+        (report([130, 131, 129]), [], 0, ["better", "same"]),
+        (report([20, 70, 120]), [], 0, ["same", "same"]),
+        (report([130, 131, 129], latencies=[2, 2]), [], 1, ["better", "worse"]),
+        (report([10], latencies=[9]), [], 5, ["unknown", "unknown"]),
+    ],
+)
+def test_only_a_change_beyond_noise_and_threshold_counts(compare, after, flags, code, verdicts):
+    found, out, _ = compare(report([100, 101, 99]), after, "--json", *flags)
+    assert (found, [one["verdict"] for one in json.loads(out)["changes"]]) == (code, verdicts)
+
+
+def test_table_shows_change_and_noise(compare):
+    _, out, err = compare(report([100, 101, 99], size=1), report([70, 71, 69], size=2))
+    assert out.splitlines()[1].split()[2:] == ["MB/s", "100", "70", "-30.0%", "±2.9%", "worse"]
+    assert out.endswith("1 worse, 0 better, 1 within the noise or the threshold.\n")
+    assert err == "engine: warning: size differs: 1 in A, 2 in B.\n"
+
+
+def test_false_alarms_stay_rare_with_many_cases():
+    draw = random.Random(1)
+
+    def noisy(mean):
+        cases = [
+            Case(str(n), [Metric("m", "m", [draw.gauss(mean, 5) for _ in range(5)], "higher")])
+            for n in range(20)
+        ]
+        return report([])._replace(cases=cases)
+
+    def alarms(mean):
+        return sum(
+            compare_reports(noisy(100), noisy(mean), 0).verdict == "worse" for _ in range(200)
+        )
+
+    assert alarms(100) <= 10
+    assert alarms(85) == 200
+
+
+def test_critical_values_are_those_of_the_tables():
+    found = [t_critical(*one) for one in ((0.05, 1), (0.05, 2), (0.01, 9), (0.001, 30))]
+    assert found == pytest.approx([12.706, 4.303, 3.250, 3.646], abs=0.001)
+
+
+GOOD = json.dumps(to_json(report([1, 2])))
+
+
+@pytest.mark.parametrize(
+    ("after", "message"),
+    [
+        (report([1, 2], kind="kv"), "two results of the same benchmark"),
+        (report([1, 2], case="3 workers"), "no case in common"),
+        (b"", "b.json is not JSON"),
+        (b"engine: round 1\n" + GOOD.encode(), "save only the standard output"),
+        (b"[]", "b.json is not the result of a benchmark"),
+        (b'{"error": "No leader.", "exit_code": 4}', "a benchmark that failed"),
+        (GOOD.replace("bench 1", "bench 2").encode(), "has the format 'engine bench 2'"),
+        (GOOD.replace("[1, 2]", "[NaN]").encode(), "not the result"),
+        (GOOD.replace("[1, 2]", "[]").encode(), "not the result"),
+    ],
+)
+def test_unusable_result_gets_one_sentence(compare, after, message):
+    code, out, err = compare(report([1, 2]), after)
+    assert (code, out, err.count("\n")) == (2, "", 1)
+    assert message in err
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [GOOD.encode("utf-16"), GOOD.encode("utf-8-sig"), gzip.compress(GOOD.encode(), mtime=0)],
+)
+def test_result_is_read_as_shells_save_it(compare, saved):
+    assert compare(report([1, 2]), saved) == compare(report([1, 2]), report([1, 2]))
+
+
+@pytest.mark.parametrize("kind", ["mr", "kv"])
+def test_page_replaces_no_other_file(kind, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    mine = Path(f"bench-{kind}.html")
+    mine.write_text(HEAD[:30] + "my own page")
+    for flags, message in (([], "is not the page"), (["--html", "no/a.html"], "no directory")):
+        assert main(["bench", kind, *flags]) == 2
+        assert message in capsys.readouterr().err
+    assert os.listdir() == [mine.name]
+    assert mine.read_text().endswith("my own page")
+
+
+def test_numbers_have_three_digits():
+    values = (0, 0.01234, 1.5, 12, 99.96, 1234.5, -2.345)
+    texts = ["0", "0.0123", "1.50", "12", "100", "1,234", "-2.35"]
+    assert list(map(format_number, values)) == texts
+
+
+@pytest.mark.processes
+@pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="needs CPU affinity")
+def test_busy_core_gives_a_warning():
+    cores = os.sched_getaffinity(0)
+    spin = "import time\nprint(flush=True)\nwhile time.process_time() < 60: pass"
+    os.sched_setaffinity(0, {min(cores)})
+    try:
+        with subprocess.Popen([sys.executable, "-c", spin], stdout=subprocess.PIPE) as other:
+            other.stdout.readline()
+            warnings = busy_warnings()
+            other.kill()
+    finally:
+        os.sched_setaffinity(0, cores)
+    assert "The machine is busy" in warnings[0]
