@@ -13,8 +13,6 @@ from contextlib import ExitStack
 from engine.kv.cluster_file import ClusterFile, HostAddress
 from engine.kv.hosts.folders import create_cluster, new_folder
 from engine.kv.sharding import NO_GROUP
-from engine.replica.config import GROUP
-from engine.shards.group_state import GroupState
 from engine.shards.placement import place_shards
 from engine.shards.restore import NewShardedStore
 
@@ -31,9 +29,5 @@ def create_store(
     with new_folder(folder), ExitStack() as stack:
         cluster = create_cluster(folder, addresses, group_count, replica_count)
         owners = place_shards((NO_GROUP,) * shard_count, cluster.groups)
-        store = NewShardedStore(stack, cluster, owners, cluster.groups, replica_count, 0)
-        empty = GroupState(GROUP, 1, shard_count)
-        for shard in range(shard_count):
-            store.write_shard(shard, empty.new_machine(shard).snapshot_chunks())
-        store.finish()
+        NewShardedStore(stack, cluster, owners, cluster.groups, replica_count, 0).finish_empty()
         return cluster

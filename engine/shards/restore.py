@@ -21,6 +21,7 @@ from engine.kv.hosts.folders import create_cluster, new_folder
 from engine.kv.hosts.initial_data import InitialSnapshot
 from engine.kv.sharding import ShardConfiguration
 from engine.kv.store_parts import CONTROLLER
+from engine.replica.config import GROUP
 from engine.sansio import Nanos
 from engine.shards.backup import read_configuration, read_shards
 from engine.shards.first_snapshots import (
@@ -32,6 +33,7 @@ from engine.shards.first_snapshots import (
     first_state,
     write_controller,
 )
+from engine.shards.group_state import GroupState
 from engine.shards.placement import place_shards
 from engine.shards.registry import Registry, new_identity
 from engine.shards.store_folders import part_folder, record_part
@@ -143,6 +145,13 @@ class NewShardedStore:
     def write_shard(self, shard: int, chunks: Iterator[bytes]) -> None:
         """Add a shard to the snapshot of its group."""
         self._groups[self._first.owners[shard]].write_shard(shard, chunks)
+
+    def finish_empty(self) -> None:
+        """Write all shards without keys, and finish."""
+        empty = GroupState(GROUP, 1, len(self._first.owners))
+        for shard in range(len(self._first.owners)):
+            self.write_shard(shard, empty.new_machine(shard).snapshot_chunks())
+        self.finish()
 
     def finish(self) -> None:
         """Complete all snapshots and logs, those of group 1 last."""

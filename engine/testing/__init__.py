@@ -9,4 +9,20 @@ Production code never imports this package. Only the commands `engine sim`, `eng
 * `model_checker`: visits all states of a small Raft group.
 * `chaos`: real processes with real disks and sockets, and the same kinds of faults.
 * `playground` and its parts `playground_*`: a store and a job with faults from a web page.
+* `TemporaryStore` (`temporary_store`, `store_group`, `new_store`): a real store with faults, for
+  the tests of a user's program.
 """
+
+TYPE_CHECKING = False  # every run of pytest imports this package, for `pytest_plugin`
+if TYPE_CHECKING:
+    from engine.testing.temporary_store import TemporaryStore
+
+__all__ = ["TemporaryStore"]
+
+
+def __getattr__(name: str) -> object:
+    if name != "TemporaryStore":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from engine.testing.temporary_store import TemporaryStore
+
+    return TemporaryStore

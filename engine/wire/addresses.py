@@ -57,13 +57,13 @@ def with_host(address: str, host: str) -> str:
     return f"tcp://{host}:{address.rpartition(':')[2]}"
 
 
-def private_address() -> str:
-    """Return an ipc address in a new directory of mode 0700, short enough to bind."""
+def private_address(name: str = "s") -> str:
+    """Return the ipc address of `name` in a new directory of mode 0700, short enough to bind."""
     for root in (os.environ.get("TMPDIR"), os.environ.get("XDG_RUNTIME_DIR"), "/tmp"):
         path = os.path.join(root or "", f"engine-{os.urandom(8).hex()}")
-        if root and is_valid_socket_path(path + "/s") and os.access(root, os.W_OK):
+        if root and is_valid_socket_path(f"{path}/{name}") and os.access(root, os.W_OK):
             os.mkdir(path, 0o700)
-            return f"ipc://{path}/s"
+            return f"ipc://{path}/{name}"
     raise UsageError("No directory for a private socket: set TMPDIR to a short writable path.")
 
 

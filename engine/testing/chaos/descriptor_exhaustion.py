@@ -13,12 +13,11 @@ from __future__ import annotations
 import os
 import resource
 import socket
-import subprocess
 from threading import Event
 from time import monotonic
-from typing import Any
 
 from engine.runtime.limits import raise_descriptor_limit
+from engine.testing.chaos.process_cluster import Process
 
 FREE_DESCRIPTORS_MIN = 64
 """Number of descriptors that the server has left for files and connections when this begins."""
@@ -33,7 +32,7 @@ POLL_SECONDS = 0.01
 class DescriptorExhaustion:
     """Connections to a Unix socket of a child process that never send anything."""
 
-    def __init__(self, process: subprocess.Popen[Any], path: str) -> None:
+    def __init__(self, process: Process, path: str) -> None:
         self.process, self.path = process, path
         self.limit = 0
         """The server's descriptor limit while the connections are open."""

@@ -27,15 +27,18 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from typing import IO
+from pathlib import Path
+from typing import IO, TypeAlias
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.testing.chaos.instrumented_process import MAX_SECONDS
+from engine.testing.chaos.keeper import Keeper, KeptProcess
 from engine.testing.chaos.power_loss.controller import Loss, PowerLoss
 from engine.testing.chaos.proxy.client import Proxy
 from engine.wire.addresses import private_address
 
+LONGEST_SOCKET = "controller0.c"
 START_SECONDS = 60.0
 """Limit for a program that hangs while it starts; one that exits is noticed at once.
 
@@ -43,11 +46,13 @@ A start takes half a second of processor time, and took over 20 s where five pro
 overloaded machine.
 """
 
+Process: TypeAlias = "subprocess.Popen[bytes] | KeptProcess"
+
 
 class Node:
     """A started program: its `process`, and the path of the `log` file with its stderr."""
 
-    def __init__(self, name: str, process: subprocess.Popen[bytes], log: str) -> None:
+    def __init__(self, name: str, process: Process, log: str) -> None:
         self.name, self.process, self.log = name, process, log
         self.exit_reported = False
         """True if the exit was expected or has been reported."""
@@ -71,7 +76,8 @@ class Cluster(Closeable):
     """A cluster of processes, for one thread: the processes end with the thread that started them.
 
     `folder` gets the log files. `factor` multiplies the start timeout. Every process ends by itself
-    after `max_seconds`, in case it is never stopped.
+    after `max_seconds`, in case it is never stopped. With a `keeper`, the processes are its
+    children instead, and have no failpoints and no `power`. Unless `proxied`, there is no proxy.
     """
 
     def __init__(
@@ -81,26 +87,39 @@ class Cluster(Closeable):
         seed: int = 0,
         factor: float = 1,
         max_seconds: int = MAX_SECONDS,
+        keeper: Keeper | None = None,
+        proxied: bool = True,
     ) -> None:
         self._folder, self._factor, self._max_seconds = os.fspath(folder), factor, max_seconds
         self._nodes: dict[str, Node] = {}
         self._crashes: list[str] = []
         self._starts = 0
-        self._names: list[str] = []
-        self.proxy = Proxy(seed)
+        self._addresses: dict[str, str] = {}
+        self._keeper = keeper
+        self._proxy = Proxy(seed, keeper) if proxied else None
         try:
-            self._sockets = os.path.dirname(private_address().removeprefix("ipc://"))
+            self._sockets = keeper.sockets if keeper else _create_socket_folder()
         except BaseException:
-            self.proxy.close()
+            if self._proxy is not None:
+                self._proxy.close()
             raise
+
+    @property
+    def proxy(self) -> Proxy:
+        """Return the fault proxy. Raises UsageError if there is none."""
+        if self._proxy is None:
+            raise UsageError("Faults of the network need the proxy: do not give proxy=False.")
+        return self._proxy
 
     # --- names -----------------------------------------------------------------------------------
 
     def address(self, name: str) -> str:
         """Return the address at which this process listens; clients know it by this address."""
-        if name not in self._names:
-            self._names.append(name)
-        return f"ipc://{self._sockets}/{name}"
+        return self._addresses.setdefault(name, f"ipc://{self._sockets}/{name}")
+
+    def assign_address(self, name: str, address: str) -> None:
+        """Let a process listen at an address that is not in the cluster's own folder."""
+        self._addresses[name] = address
 
     def name_of(self, address: str) -> str:
         """Return the name of an address, "" for "": the inverse of `address`."""
@@ -112,7 +131,9 @@ class Cluster(Closeable):
         This is the `via` argument of clients. Without `destinations` it has all processes that were
         named or started so far.
         """
-        names = [name for name in (destinations or self._names) if name != source]
+        if self._proxy is None:
+            return {}
+        names = [name for name in (destinations or self._addresses) if name != source]
         addresses = [(name, self.address(name)) for name in names]
         return {address: self.proxy.link(source, name, address) for name, address in addresses}
 
@@ -146,23 +167,38 @@ class Cluster(Closeable):
             flags += ["--via", f"{address}={proxy_address}"]
         self._starts += 1
         log = os.path.join(self._folder, f"{self._starts}-{name}.log")
-        points = [word for point in kill_at for word in ("--kill-at", point)]
-        command = [sys.executable, "-P", "-m", "engine.testing.chaos.instrumented_process"]
-        command += ["--parent", str(os.getpid()), "--max-seconds", str(self._max_seconds), *points]
-        command += ["-m", program, *arguments, *flags]
         with open(log, "wb") as err:
-            process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=err,
-                env={**os.environ, **power.environment()} if power is not None else None,
-            )
+            process = self._spawn(program, [*arguments, *flags], err.fileno(), kill_at, power)
         node = self._nodes[name] = Node(name, process, log)
         node.power = power
         if wait:
             self.await_start(name)
         return node
+
+    def _spawn(
+        self,
+        program: str,
+        arguments: list[str],
+        stderr: int,
+        kill_at: Sequence[str],
+        power: PowerLoss | None,
+    ) -> Process:
+        if self._keeper is not None:
+            assert not kill_at, "a child of a keeper has no failpoints"
+            assert power is None, "a child of a keeper cannot lose power"
+            return self._keeper.run_module(
+                program, arguments, stdout=subprocess.PIPE, stderr=stderr
+            )
+        points = [word for point in kill_at for word in ("--kill-at", point)]
+        command = [sys.executable, "-P", "-m", "engine.testing.chaos.instrumented_process"]
+        command += ["--parent", str(os.getpid()), "--max-seconds", str(self._max_seconds), *points]
+        return subprocess.Popen(
+            [*command, "-m", program, *arguments],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=stderr,
+            env={**os.environ, **power.environment()} if power is not None else None,
+        )
 
     def await_start(self, name: str) -> None:
         """Wait until the process serves. Raises ConnectionFailed, with its stderr, if it exits
@@ -171,7 +207,9 @@ class Cluster(Closeable):
         out: IO[bytes] | None = node.process.stdout
         assert out is not None
         with out:
-            ready, _, _ = select.select([out], [], [], START_SECONDS * self._factor)
+            poll = select.poll()  # `select` fails in a program that has many files open
+            poll.register(out, select.POLLIN)
+            ready = poll.poll(START_SECONDS * self._factor * 1000)
             line = out.readline() if ready else b""
         if _is_ready_message(line):
             return
@@ -195,6 +233,12 @@ class Cluster(Closeable):
         """Return the process that was last started under this name."""
         return self._nodes[name]
 
+    def log_lines(self, name: str) -> list[str]:
+        """Return the stderr of all processes that were started under this name."""
+        logs = (Path(self._folder, f"{start}-{name}.log") for start in range(1, self._starts + 1))
+        texts = [log.read_text("utf-8", "replace") for log in logs if log.exists()]
+        return "".join(texts).splitlines()
+
     def kill(self, name: str, *, power: bool = False) -> Loss | None:
         """Kill and reap a process, which may have exited already.
 
@@ -217,7 +261,7 @@ class Cluster(Closeable):
         already."""
         process = self._nodes[name].process
         process.send_signal(signal.SIGSTOP)
-        with contextlib.suppress(ChildProcessError):  # already reaped
+        with contextlib.suppress(ChildProcessError):  # already reaped, or the keeper has waited
             # A signal takes a moment to arrive.
             os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
@@ -247,7 +291,8 @@ class Cluster(Closeable):
         """Kill and reap all processes and remove their sockets; a second call does nothing."""
         for name in self._nodes:
             self.kill(name)
-        self.proxy.close()
+        if self._proxy is not None:
+            self._proxy.close()
         shutil.rmtree(self._sockets, ignore_errors=True)
 
     def _record_crash(self, node: Node) -> None:
@@ -260,6 +305,10 @@ class Cluster(Closeable):
         self.close()
         if not any(error) and self._crashes:
             raise EngineError("; ".join(self._crashes))
+
+
+def _create_socket_folder() -> str:
+    return os.path.dirname(private_address(LONGEST_SOCKET).removeprefix("ipc://"))
 
 
 def _is_ready_message(line: bytes) -> bool:

@@ -5,11 +5,11 @@
         group.start("n0")
         group.replace("n1", "n5")
 
-Members are called `n0`, `n1`, …, or have another `prefix`; their data directories are on the same
-disk as `folder`. Admin clients connect to them directly. Traffic between members uses the proxy,
-and so do clients that use `via`. The initial members know each other from the start; `spares`
-directories exist for members that are added later. A removed member starts over, with a new ID and
-an empty directory.
+Members are called `n0`, `n1`, …, or have another `prefix` or `names`; their data directories are
+on the same disk as `folder`. Admin clients connect to them directly. Traffic between members uses
+the proxy, and so do clients that use `via`. The initial members know each other from the start;
+`spares` directories exist for members that are added later. A removed member starts over, with a
+new ID and an empty directory.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from engine.testing.chaos.failpoints import FailpointControl
 from engine.testing.chaos.instrumented_process import MAX_SECONDS
 from engine.testing.chaos.power_loss.controller import Loss, PowerLoss
 from engine.testing.chaos.process_cluster import Cluster
+from engine.testing.chaos.proxy.client import Proxy
 
 ADMIN_SECONDS = 5.0
 PROGRAM = "engine_cmd.main"
@@ -76,6 +77,7 @@ class ReplicaGroup(Closeable):
         max_seconds: int = MAX_SECONDS,
         cluster: Cluster | None = None,
         prefix: str = "n",
+        names: Sequence[str] = (),
     ) -> None:
         self.folder, self.verb, self.flags, self.prefix = folder, verb, tuple(flags), prefix
         self.program, self.program_arguments = program, tuple(program_arguments)
@@ -87,15 +89,14 @@ class ReplicaGroup(Closeable):
         self.traces: dict[str, str] = {}
         self.lost_bytes = 0
         """Number of unsynced bytes that were lost in power losses."""
-        self._lost_disks: dict[str, int] = {}
+        self.lost_disks: dict[str, int] = {}
         """Members that have lost their disk and are not replaced yet, with their old IDs."""
         self._admin_clients: dict[str, AdminClient] = {}
         self._owns_cluster = cluster is None
         if cluster is None:
             cluster = Cluster(folder, seed=seed, factor=factor, max_seconds=max_seconds)
         self.cluster = cluster
-        self.proxy = self.cluster.proxy
-        self.names = [f"{prefix}{number}" for number in range(members + spares)]
+        self.names = list(names) or [f"{prefix}{number}" for number in range(members + spares)]
         self.founders = self.names[:members]
         try:
             self.ids = {name: create_member_dir(str(self.data_dir(name))) for name in self.names}
@@ -112,6 +113,10 @@ class ReplicaGroup(Closeable):
         except BaseException:
             self.close()
             raise
+
+    @property
+    def proxy(self) -> Proxy:
+        return self.cluster.proxy
 
     def __exit__(self, *error: object) -> None:
         self.close()
@@ -143,7 +148,7 @@ class ReplicaGroup(Closeable):
         options.setdefault("power", self.powers.get(name))
         options.setdefault("program", self.program)
         recovery: tuple[str, ...] = ()
-        if name in self._lost_disks:
+        if name in self.lost_disks:
             others = [self.cluster.address(other) for other in self.names if other != name]
             recovery = self.cluster.address(name), ",".join(others), options["program"]
             options["program"] = LOST_DISK_PROGRAM
@@ -336,16 +341,16 @@ class ReplicaGroup(Closeable):
         """
         self.kill(*names)
         for name in names:
-            self._lost_disks.setdefault(name, self.ids[name])
+            self.lost_disks.setdefault(name, self.ids[name])
             self.reset(name)
 
     def await_disk_recovery(self) -> None:
         """Wait until new members vote in place of all that have lost their disk. Raises
         EngineError."""
-        for name, old_id in self._lost_disks.items():
+        for name, old_id in self.lost_disks.items():
             self._await_membership(self.ids[name], votes=True)
             self._await_membership(old_id, votes=False)
-        self._lost_disks.clear()
+        self.lost_disks.clear()
 
     def change_members(self, change: Callable[[MemberMap], Any]) -> None:
         """Change the membership, and retry while another change is in progress or the leader

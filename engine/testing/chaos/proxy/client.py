@@ -30,10 +30,12 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
+from engine.testing.chaos.keeper import Keeper, KeptProcess
 from engine.testing.chaos.proxy.links import DIRECTIONS, Counts
 from engine.testing.simulator.message_faults import MessageFaults
 from engine.wire.addresses import check_dial
 
+SERVER = "engine.testing.chaos.proxy.server"
 RESPONSE_SECONDS = 30.0
 """A proxy that does not respond for this long is broken."""
 EXIT_SECONDS = 5.0
@@ -59,25 +61,27 @@ class LogEntry(Record):
 
 
 class Proxy(Closeable):
-    """A fault proxy in its own process, which ends with the thread that created it.
+    """A fault proxy in its own process, which ends with its `keeper`, or else with the thread that
+    created it.
 
     Equal seeds, names and messages get equal faults, separately for each link and direction. Other
     threads may send commands too. Raises EngineError if the proxy process has died.
     """
 
-    def __init__(self, seed: int = 0) -> None:
+    def __init__(self, seed: int = 0, keeper: Keeper | None = None) -> None:
         self._lock = threading.Lock()
         self._dropped_replies: list[tuple[str, str]] = []
         self.directory = ""
         """Folder of the proxy's sockets; `close` removes it."""
         self._channel, their_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        arguments = [str(their_end.fileno()), str(os.getpid()), str(seed)]
+        self._process: subprocess.Popen[bytes] | KeptProcess
         with their_end:
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "engine.testing.chaos.proxy.server", *arguments],
-                stdin=subprocess.DEVNULL,
-                pass_fds=[their_end.fileno()],
-            )
+            if keeper is None:
+                command = [sys.executable, "-P", "-m", SERVER, "0", str(os.getpid()), str(seed)]
+                self._process = subprocess.Popen(command, stdin=their_end.fileno())
+            else:
+                arguments = "0", str(keeper.pid), str(seed)
+                self._process = keeper.run_module(SERVER, arguments, stdin=their_end.fileno())
         try:
             self.directory = self._read_response()
         except BaseException:

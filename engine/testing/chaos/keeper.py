@@ -1,0 +1,189 @@
+"""Keeper: a process that starts programs for its owner, and cleans up when the owner has ended.
+
+    with Keeper(["engine.kv.server.process"]) as keeper:
+        process = keeper.run_module("engine_cmd.main", ["kv", "serve", …], stderr=log.fileno())
+        process.kill()
+
+The keeper is a new interpreter in a session of its own, so neither Ctrl-C nor a signal to the
+owner's process group reaches it, and the owner may have any threads. It imports modules once and
+then forks, which starts a replica in milliseconds. When the owner closes it or dies, it kills all
+its descendants and removes its two folders. If the keeper is killed, the kernel kills its children
+(Linux), and `close` removes the folders.
+
+The channel is a stream socket with one JSON array on each line; `keeper_process` is the other end::
+
+    owner    [number, request, argument, …], with three descriptors for a start
+    keeper   [number, result, error], first with the number 0 and its folders
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from threading import Event, Lock
+from time import monotonic
+from typing import IO, Any
+
+from engine.closeable import Closeable
+from engine.errors import ConnectionFailed, UsageError
+from engine.runtime.systemd import without_systemd
+
+EXIT_SECONDS = 60.0
+POLL_SECONDS = 0.002
+
+
+class Keeper(Closeable):
+    """Owner's side of a keeper that imports `modules`. Thread-safe.
+
+    `folder` is a new folder in `parent`, by default in that for temporary files. `sockets` is
+    another one with a short path, which is the TMPDIR of modules. Raises UsageError if they cannot
+    be created; all methods raise ConnectionFailed if the keeper has died.
+    """
+
+    def __init__(self, modules: Sequence[str], parent: str = "") -> None:
+        self._lock, self._number, self._received = Lock(), 0, b""
+        self.folder = self.sockets = ""
+        self._channel, theirs = socket.socketpair()
+        environment = without_systemd(os.environ)
+        environment.pop("ENGINE_KEYS", None)  # they belong to another store
+        command = [sys.executable, "-P", "-m", "engine.testing.chaos.keeper_process"]
+        with theirs:
+            self._process = subprocess.Popen(
+                [*command, str(os.getpid()), parent, *modules],
+                stdin=theirs.fileno(),
+                stdout=subprocess.DEVNULL,
+                env=environment,
+                start_new_session=True,
+            )
+        self.pid = self._process.pid
+        try:
+            self.folder, self.sockets = self._receive()
+        except BaseException:
+            self.close()
+            raise
+
+    def run_module(
+        self,
+        module: str,
+        arguments: Sequence[str],
+        *,
+        stdin: int | None = None,
+        stdout: int | None = None,
+        stderr: int | None = None,
+    ) -> KeptProcess:
+        """Run a module as `python -m` does. Its streams are descriptors, by default /dev/null;
+        `stdout` may be `subprocess.PIPE`."""
+        request = "run_module", module, arguments
+        if stdout != subprocess.PIPE:
+            return KeptProcess(self, self._start((stdin, stdout, stderr), *request))
+        ours, theirs = os.pipe()
+        try:
+            return KeptProcess(
+                self, self._start((stdin, theirs, stderr), *request), open(ours, "rb")
+            )
+        except BaseException:
+            os.close(ours)
+            raise
+        finally:
+            os.close(theirs)
+
+    def run_program(
+        self, command: Sequence[str], environment: Mapping[str, str], streams: Sequence[int]
+    ) -> KeptProcess:
+        """Run any program with these descriptors as stdin, stdout and stderr. It leads a process
+        group. Raises UsageError if it cannot be started."""
+        return KeptProcess(self, self._start(streams, "run_program", command, dict(environment)))
+
+    def _start(self, streams: Sequence[int | None], *request: Any) -> int:
+        with open(os.devnull, "r+b", buffering=0) as null:
+            descriptors = [null.fileno() if stream is None else stream for stream in streams]
+            return int(self.request(*request, descriptors=descriptors))
+
+    def request(self, *request: Any, descriptors: Sequence[int] = ()) -> Any:
+        """Send a request of `keeper_process`, and return its result."""
+        with self._lock:
+            self._number += 1
+            line = json.dumps([self._number, *request]).encode() + b"\n"
+            try:
+                sent = socket.send_fds(self._channel, [line], descriptors)
+                if sent < len(line):
+                    self._channel.sendall(line[sent:])
+            except OSError:
+                raise self._has_ended() from None
+            return self._receive()
+
+    def _receive(self) -> Any:
+        """Return the result of the last request, and skip those that Ctrl-C has interrupted."""
+        while True:
+            while b"\n" not in self._received:
+                try:
+                    data = self._channel.recv(1 << 16)
+                except OSError:
+                    data = b""
+                if not data:
+                    raise self._has_ended()
+                self._received += data
+            line, _, self._received = self._received.partition(b"\n")
+            number, result, error = json.loads(line)
+            if number == self._number:
+                if error:
+                    raise UsageError(error)
+                return result
+
+    def _has_ended(self) -> ConnectionFailed:
+        return ConnectionFailed(f"Process {self.pid}, which keeps the replicas, has ended.")
+
+    def close(self) -> None:
+        """End the keeper and all its descendants, and remove the folders; a second call does
+        nothing."""
+        with suppress(OSError):  # `close` is not enough: a forked process may have a copy
+            self._channel.shutdown(socket.SHUT_RDWR)
+        self._channel.close()
+        try:
+            self._process.wait(EXIT_SECONDS)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            self._process.wait()
+        for folder in filter(None, (self.folder, self.sockets)):
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+class KeptProcess:
+    """Child of a keeper, with the methods of `subprocess.Popen`."""
+
+    def __init__(self, keeper: Keeper, pid: int, stdout: IO[bytes] | None = None) -> None:
+        self._keeper, self.pid, self.stdout = keeper, pid, stdout
+        self.returncode: int | None = None
+
+    def poll(self) -> int | None:
+        """Return the exit code, or None while the process runs."""
+        if self.returncode is None:
+            try:
+                self.returncode = self._keeper.request("exit_code", self.pid)
+            except ConnectionFailed:
+                self.returncode = -signal.SIGKILL  # it has died with the keeper
+        return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Return the exit code once there is one. Raises `subprocess.TimeoutExpired`."""
+        started_at = monotonic()
+        while (code := self.poll()) is None:
+            if timeout is not None and monotonic() - started_at > timeout:
+                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout)
+            Event().wait(POLL_SECONDS)
+        return code
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal unless the process has exited. SIGSTOP has taken effect on return."""
+        if self.poll() is None:
+            self._keeper.request("send_signal", self.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)

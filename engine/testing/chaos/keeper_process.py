@@ -1,0 +1,226 @@
+"""The process of a keeper; `engine.testing.chaos.keeper` describes it and its messages.
+
+    python -m engine.testing.chaos.keeper_process OWNER_PID PARENT_FOLDER MODULE…
+
+The channel is its stdin. It has one thread and no other socket, so forking is safe.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import runpy
+import select
+import shutil
+import signal
+import socket
+import sys
+import tempfile
+import traceback
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from importlib import import_module
+from typing import Any, NoReturn
+
+from engine.errors import UsageError
+from engine.kernels.process import parent_death_signal, set_title
+from engine.storage.files import DirectoryLock
+from engine.wire.addresses import private_address
+
+OWNER_CHECK_SECONDS = 0.2
+"""Interval of the checks for the owner, whose forked children may keep the channel open."""
+LONGEST_SOCKET = f"engine-{'0' * 16}/1.admin"
+PR_SET_CHILD_SUBREAPER = 36
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+
+class Children:
+    """Children of the keeper. The public methods are the requests; they raise UsageError."""
+
+    def __init__(self, sockets: str) -> None:
+        self._sockets = sockets
+        self._exit_codes: dict[int, int | None] = {}
+        self._locks: list[DirectoryLock] = []
+
+    def run_module(self, module: str, arguments: list[str], *streams: int) -> int:
+        """Fork a process that runs a module, and return its ID."""
+        keeper = os.getpid()
+        if not (pid := _fork()):
+            try:
+                _become_child(keeper, streams)
+                os.environ["TMPDIR"] = tempfile.tempdir = self._sockets
+                sys.stdout = open(1, "w", buffering=1, closefd=False)
+                sys.stderr = open(2, "w", buffering=1, errors="backslashreplace", closefd=False)
+                sys.argv = [module, *arguments]
+                set_title(" ".join(["engine:", *arguments]))
+                runpy.run_module(module, run_name="__main__", alter_sys=True)
+                os._exit(0)
+            except SystemExit as end:
+                os._exit(end.code if isinstance(end.code, int) else int(end.code is not None))
+            finally:
+                traceback.print_exc()
+                os._exit(1)
+        self._exit_codes[pid] = None
+        return pid
+
+    def run_program(self, command: list[str], environment: dict[str, str], *streams: int) -> int:
+        """Start a program, and return its ID. Its orphans become children of the keeper."""
+        import ctypes
+
+        if sys.platform == "linux":
+            ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        keeper, (errors, report_error) = os.getpid(), os.pipe()
+        if not (pid := _fork()):
+            try:
+                _become_child(keeper, streams)
+                for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
+                    signal.signal(number, signal.SIG_DFL)
+                os.execvpe(command[0], command, environment)
+            except OSError as error:
+                os.write(report_error, str(error.strerror).encode())
+            finally:
+                os._exit(127)
+        os.close(report_error)
+        with open(errors, "rb") as pipe:
+            if reason := pipe.read().decode():
+                raise UsageError(f"{command[0]} cannot be started: {reason}.")
+        self._exit_codes[pid] = None
+        return pid
+
+    def lock_folder(self, path: str) -> None:
+        """Hold the lock of a folder from now on, as the supervisor of a store does."""
+        self._locks.append(DirectoryLock(path))
+
+    def exit_code(self, pid: int) -> int | None:
+        """Return the exit code of a child, or None while it runs."""
+        self.reap()
+        return self._exit_codes[pid]
+
+    def send_signal(self, pid: int, number: int) -> None:
+        """Send a signal to the process group of a child that has not exited."""
+        if self.exit_code(pid) is None:
+            os.killpg(pid, number)
+            if number == signal.SIGSTOP and hasattr(os, "waitid"):
+                os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
+    def reap(self) -> None:
+        """Reap the children that have exited."""
+        with suppress(ChildProcessError):
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                if ended[0] in self._exit_codes:
+                    self._exit_codes[ended[0]] = os.waitstatus_to_exitcode(ended[1])
+
+    def kill_all(self) -> None:
+        """Kill and reap all descendants, except for those of another user."""
+        import psutil
+
+        while True:
+            killed = []
+            for child in psutil.Process().children():
+                with suppress(psutil.Error):
+                    child.kill()
+                    killed.append(child.pid)
+            if not killed:
+                return
+            for pid in killed:  # their children become ours
+                os.waitpid(pid, 0)
+
+
+def _fork() -> int:
+    """Fork a child that leads a process group. The kernel continues a stopped process whose group
+    becomes orphaned, so that it ends too if the keeper is killed."""
+    try:
+        pid = os.fork()
+    except OSError as error:
+        raise UsageError(f"No process can be started: {error.strerror}.") from None
+    with suppress(OSError):  # both do it, since either may run first
+        os.setpgid(pid, pid)
+    return pid
+
+
+def _become_child(keeper: int, streams: Sequence[int]) -> None:
+    for number in (*STOP_SIGNALS, signal.SIGHUP):
+        signal.signal(number, signal.SIG_DFL)
+    parent_death_signal(signal.SIGKILL)
+    if os.getppid() != keeper:  # it has ended before the line above
+        os._exit(1)
+    for target, stream in enumerate(streams):  # the first one replaces the channel
+        os.dup2(stream, target)
+        os.close(stream)
+
+
+def _create_folders(parent: str, cleanup: ExitStack) -> tuple[str, str]:
+    """Create the folders for data and for sockets. Raises UsageError."""
+    try:
+        folder = os.path.abspath(tempfile.mkdtemp(prefix="engine-", dir=parent or None))
+        cleanup.callback(shutil.rmtree, folder, ignore_errors=True)
+        address = private_address(LONGEST_SOCKET)
+    except OSError as error:
+        place = parent or "TMPDIR"
+        raise UsageError(f"No folder can be created in {place}: {error.strerror}.") from None
+    sockets = address.removeprefix("ipc://").removesuffix(f"/{LONGEST_SOCKET}")
+    cleanup.callback(shutil.rmtree, sockets, ignore_errors=True)
+    return folder, sockets
+
+
+def _respond(channel: socket.socket, number: int, result: Any, error: str = "") -> None:
+    with suppress(OSError):  # the owner has ended, as the next read shows
+        channel.sendall(json.dumps([number, result, error]).encode() + b"\n")
+
+
+def _serve(channel: socket.socket, owner: int, children: Children, signals: list[int]) -> None:
+    """Answer requests until the owner closes the channel or ends, or a signal arrives."""
+    received, streams = b"", list[int]()
+    while os.getppid() == owner and not signals:
+        children.reap()
+        if not select.select([channel], [], [], OWNER_CHECK_SECONDS)[0]:
+            continue
+        try:
+            data, descriptors, _, _ = socket.recv_fds(channel, 1 << 16, 3)
+        except ConnectionResetError:
+            return
+        if not data:
+            return
+        streams += descriptors
+        *lines, received = (received + data).split(b"\n")
+        for number, name, *arguments in map(json.loads, lines):
+            own, streams = (streams[:3], streams[3:]) if name.startswith("run_") else ([], streams)
+            try:
+                _respond(channel, number, getattr(children, name)(*arguments, *own))
+            except UsageError as error:
+                _respond(channel, number, None, str(error))
+            for stream in own:
+                os.close(stream)
+
+
+def main() -> NoReturn:
+    """Serve the owner, and clean up."""
+    owner, parent, *modules = sys.argv[1:]
+    signals: list[int] = []
+    for stop in STOP_SIGNALS:
+        signal.signal(stop, lambda number, _: signals.append(number))
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `engine kv member` sends it to a supervisor
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, exit codes are lost
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    set_title(f"engine: keeper of the temporary store of process {owner}")
+    with socket.socket(fileno=0) as channel, ExitStack() as cleanup:
+        try:
+            folder, sockets = _create_folders(parent, cleanup)
+        except UsageError as error:
+            _respond(channel, 0, None, str(error))
+        else:
+            children = Children(sockets)
+            cleanup.callback(children.kill_all)
+            _respond(channel, 0, (folder, sockets))
+            gc.disable()
+            for module in modules:
+                import_module(module)
+            gc.freeze()  # else a collection in a child would copy every shared page
+            gc.enable()
+            _serve(channel, int(owner), children, signals)
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main()

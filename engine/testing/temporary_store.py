@@ -1,0 +1,403 @@
+"""`TemporaryStore`: a real store for the kill tests of a program; docs/kill-tests.md is its manual.
+
+The replicas are children of a keeper (`engine.testing.chaos.keeper`), which removes them and their
+files when the owner of the store ends in any way. Messages between replicas pass the fault proxy;
+clients connect directly.
+"""
+
+from __future__ import annotations
+
+import os
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
+from random import Random
+from threading import Event, RLock
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from engine.closeable import Closeable
+from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
+from engine.runtime.forks import process_identity
+from engine.testing.chaos.keeper import Keeper
+
+if TYPE_CHECKING:
+    from engine.kv.client.store import Store
+    from engine.testing.store_group import StoreGroup
+
+REPLICAS_MAX, GROUPS_MAX = 9, 16
+SEED_VARIABLE = "ENGINE_SEED"
+SEGMENT_BYTES = 4 << 20
+"""Size of a log segment. Each replica fills one in advance, and the default takes too long."""
+LEADER_SECONDS = 60.0
+POLL_SECONDS = 0.01
+LOG_LINES = 200
+REPLICA_MODULES = (
+    "engine_cmd.kv",
+    "engine_cmd.kv_serve",
+    "engine.kv.cluster_config",
+    "engine.kv.server.process",
+    "engine.kv.server.restart",
+    "engine.runtime.self_restart",
+    "engine.shards.request_handler",
+    "engine.wire.listening_socket",
+)
+"""Modules that the keeper imports once for all replicas."""
+REDIS_MODULES = ("engine.redis.gateway", "engine.redis.sharded_store")
+
+
+def choose_seed() -> int:
+    """Return the seed in the environment, or a random one. Raises UsageError."""
+    text = os.environ.get(SEED_VARIABLE)
+    if text and not text.isdecimal():
+        raise UsageError(f"{SEED_VARIABLE} is {text!a}: set it to a number.")
+    return int(text) if text else Random().randrange(1_000_000)
+
+
+class TemporaryStore(Closeable):
+    """A store of real processes, which serves when the constructor returns, and of which nothing
+    remains after `close` or the end of this process. A context manager; thread-safe.
+
+    It has one group of `replicas` replicas, or is sharded over `groups` groups of that size. With
+    `redis`, each replica of a group has a port for Redis clients. Without `proxy` the replicas run
+    exactly as those of `engine kv up`, and `partition` is unavailable. The files are in a new
+    folder in `dir`, by default in that for temporary files.
+
+    Replicas are numbered from 1, group by group, those of the shard controller last. A fault that
+    is given no replica chooses one by `seed` (default: $ENGINE_SEED, or random), and returns the
+    numbers that it has hit. It lasts until it is undone. All methods raise EngineError.
+    """
+
+    def __init__(
+        self,
+        replicas: int = 3,
+        *,
+        groups: int = 0,
+        redis: bool = False,
+        proxy: bool = True,
+        dir: str | os.PathLike[str] | None = None,  # noqa: A002 (as in `tempfile`)
+        seed: int | None = None,
+    ) -> None:
+        _check_count("replicas", replicas, 1, REPLICAS_MAX)
+        _check_count("groups", groups, 0, GROUPS_MAX)
+        self.seed = choose_seed() if seed is None else seed
+        self._rng, self._lock, self._owner = Random(self.seed), RLock(), process_identity()
+        self._groups: dict[int, StoreGroup] = {}
+        self._paused: set[int] = set()
+        self._sides: dict[int, int] = {}
+        """Side of each replica that a partition has cut off; all others are on side 0."""
+        self._events: list[str] = []
+        self._resources = ExitStack()
+        self._close = weakref.finalize(self, _close_in_owner, self._resources, self._owner)
+        try:
+            self._start(replicas, groups, redis, proxy, os.fspath(dir or ""))
+        except BaseException:
+            self._close()
+            raise
+
+    def _start(self, replicas: int, groups: int, redis: bool, proxy: bool, parent: str) -> None:
+        modules = [*REPLICA_MODULES, *REDIS_MODULES * redis]
+        self._keeper = keeper = self._resources.enter_context(Keeper(modules, parent))
+        # These imports run while the keeper does its own.
+        from engine.kv.store_parts import CONTROLLER
+        from engine.runtime.tcp_ports import reserve_port
+        from engine.shards.store_folders import part_folder
+        from engine.testing.chaos.process_cluster import Cluster
+        from engine.testing.store_group import StoreGroup
+
+        self.cluster = os.path.join(keeper.folder, "store")
+        """The store's folder, for `Store(…)`, `--cluster` and $ENGINE_CLUSTER."""
+        self._processes = Cluster(keeper.folder, seed=self.seed, keeper=keeper, proxied=proxy)
+        self._resources.callback(self._processes.close)
+        self._create_folder(replicas, groups)
+        flags = ["--parent", str(keeper.pid), *[f"--segment-bytes={SEGMENT_BYTES}"] * proxy]
+        for part in [*range(1, groups + 1), CONTROLLER] if groups else [1]:
+            folder, first = part_folder(self.cluster, part), len(self.replicas()) + 1
+            group = self._groups[part] = StoreGroup(folder, first, self._processes, flags)
+            self._resources.callback(group.close)
+            keeper.request("lock_folder", folder)  # so commands know that the store is up
+            for name in group.names if redis and part != CONTROLLER else ():
+                port = self._resources.enter_context(reserve_port("127.0.0.1", 0, "Redis clients"))
+                group.redis_ports[name] = port.getsockname()[1]
+        self._start_replicas(self.replicas())
+        self._await_recovery()
+
+    def _create_folder(self, replicas: int, groups: int) -> None:
+        with open(os.path.join(self._keeper.folder, "creation"), "w+", errors="replace") as errors:
+            arguments = self.cluster, str(replicas), str(groups)
+            process = self._keeper.run_module(
+                "engine.testing.new_store", arguments, stderr=errors.fileno()
+            )
+            if process.wait():
+                errors.seek(0)
+                reason = errors.read().strip().rpartition("\n")[2].rstrip(".")
+                raise EngineError(f"No store can be created in {self._keeper.folder}: {reason}.")
+
+    def close(self) -> None:
+        """Kill all replicas and remove their files; a second call does nothing, and so does one in
+        a forked child."""
+        if process_identity() == self._owner:
+            with self._lock:
+                self._close()
+
+    def __exit__(self, *error: object) -> None:
+        """Close the store. Raises EngineError if a replica has crashed, which the others may have
+        hidden."""
+        self.close()
+        is_checked = not any(error) and process_identity() == self._owner
+        if is_checked and (crashes := self._processes.crashes()):
+            raise EngineError(f"Replica {'; replica '.join(crashes)}")
+
+    @contextmanager
+    def _in_use(self) -> Iterator[None]:
+        if process_identity() != self._owner:
+            raise UsageError("Only the process that has created a temporary store can control it.")
+        with self._lock:
+            if not self._close.alive:
+                raise UsageError("This temporary store is closed: create a new one.")
+            yield
+
+    # --- addresses and state ---------------------------------------------------------------------
+
+    def client(self, **options: Any) -> Store:
+        """Return a new `Store` with these options, which is closed with the temporary store."""
+        from engine.kv.client.store import Store
+
+        with self._in_use():
+            return self._resources.enter_context(Store(self.cluster, **options))
+
+    @property
+    def redis_ports(self) -> dict[int, int]:
+        """Return the port at 127.0.0.1 of each replica; it stays the same after a restart."""
+        groups = self._groups.values()
+        ports = {int(name): port for one in groups for name, port in one.redis_ports.items()}
+        if not ports:
+            raise UsageError("This temporary store has no Redis ports: create it with redis=True.")
+        return ports
+
+    @property
+    def redis_url(self) -> str:
+        """Return the URL of replica 1 for Redis clients. Every replica accepts all commands."""
+        return f"redis://127.0.0.1:{self.redis_ports[1]}"
+
+    def environment(self) -> dict[str, str]:
+        """Return the environment of this process with the store's addresses, for a program."""
+        variables = {**os.environ, "ENGINE_CLUSTER": self.cluster, SEED_VARIABLE: str(self.seed)}
+        variables.pop("ENGINE_KEYS", None)
+        if self._groups[1].redis_ports:
+            variables["REDIS_URL"] = self.redis_url
+            variables["ENGINE_REDIS_PORT"] = str(self.redis_ports[1])
+            variables["ENGINE_REDIS_PORTS"] = ",".join(map(str, self.redis_ports.values()))
+        return variables
+
+    def replicas(self, group: int | None = None) -> list[int]:
+        """Return the numbers of all replicas, or of those of a group; 0 is the shard controller."""
+        groups = self._groups.values() if group is None else [self._group(group)]
+        return [int(name) for one in groups for name in one.names]
+
+    def pids(self) -> list[int]:
+        """Return the process IDs of the replicas that are not down, in the order of their
+        numbers."""
+        with self._in_use():
+            return [self._processes.node(str(number)).process.pid for number in self._alive()]
+
+    def leader(self, group: int = 1) -> int:
+        """Return the leader of a group, once a majority follows one. Raises ConnectionFailed at
+        once if the faults have left no majority."""
+        with self._in_use():
+            members, deadline = self._group(group), monotonic() + LEADER_SECONDS
+            while (majority := self._majority(group)) and monotonic() < deadline:
+                if name := members.agreed_leader(members.statuses([*map(str, majority)])):
+                    return int(name)
+                Event().wait(POLL_SECONDS)
+            if majority:
+                raise ConnectionFailed(f"Group {group} has no leader after {LEADER_SECONDS:g} s.")
+            raise ConnectionFailed(
+                f"Group {group} has no leader, since no majority of its replicas runs and is "
+                "connected: call heal()."
+            )
+
+    def logs(self) -> str:
+        """Return the faults so far, and the last lines that each replica has logged."""
+        with self._in_use():
+            sections = {f"faults (seed {self.seed})": self._events or ["none"]}
+            for number in self.replicas():
+                sections[f"replica {number}"] = self._processes.log_lines(str(number))[-LOG_LINES:]
+            return "\n".join(
+                "\n  ".join([f"{title}:", *lines]) for title, lines in sections.items()
+            )
+
+    # --- faults ----------------------------------------------------------------------------------
+
+    def kill_leader(self, group: int = 1) -> int:
+        """Kill the leader of a group with SIGKILL, and return its number."""
+        with self._in_use():
+            return self.kill(self.leader(group))[0]
+
+    def kill(self, *replicas: int) -> list[int]:
+        """Kill replicas with SIGKILL. They stay down until `restart`."""
+        with self._fault("kill", replicas, self._alive) as chosen:
+            self._kill(chosen)
+        return chosen
+
+    def pause(self, *replicas: int) -> list[int]:
+        """Stop replicas with SIGSTOP until `resume`; their connections stay open."""
+        with self._fault("pause", replicas, self._responding) as chosen:
+            for number in chosen:
+                if number not in self._alive():
+                    raise RefusedError(f"Replica {number} is down, so it cannot be paused.")
+            for number in chosen:
+                self._processes.pause(str(number))
+                self._paused.add(number)
+        return chosen
+
+    def partition(self, *replicas: int) -> list[int]:
+        """Drop all messages between these replicas and the others until `heal`. Clients still
+        reach both sides."""
+        with self._fault("partition", replicas, self._connected) as chosen:
+            proxy, others = self._processes.proxy, set(self.replicas()) - set(chosen)
+            if not others:
+                raise UsageError("A partition needs a replica on each side.")
+            for near in chosen:
+                self._sides[near] = self._sides.get(near, 0) | 1 << len(self._events)
+                for far in others:
+                    proxy.cut(str(near), str(far))
+                    proxy.cut(str(far), str(near))
+        return chosen
+
+    def lose_disk(self, *replicas: int) -> list[int]:
+        """Kill replicas and delete their data. After `restart` they join as new members, and copy
+        the data of the others. Raises RefusedError unless a majority keeps its data."""
+        with self._fault("lose_disk", replicas, self.replicas) as chosen:
+            for group in self._groups.values():
+                lost = {*group.lost_disks, *map(str, chosen)} & set(group.names)
+                if 2 * len(lost) >= len(group.names):
+                    raise RefusedError(
+                        f"Without the disks of replicas {_listed(sorted(map(int, lost)))}, no "
+                        "majority would have the data, and the store could never recover."
+                    )
+            self._kill(chosen)
+            for number in chosen:
+                self._group_of(number).lose_disks(str(number))
+        return chosen
+
+    # --- repairs ---------------------------------------------------------------------------------
+
+    def restart(self, *replicas: int) -> list[int]:
+        """Start replicas from their files, by default all that are down; one that runs is killed
+        first. A group that has no fault left has recovered on return."""
+        with self._in_use():
+            chosen = self._checked(replicas) or sorted({*self.replicas()} - {*self._alive()})
+            self._record("restart", chosen)
+            self._kill(chosen)
+            self._start_replicas(chosen)
+            self._await_recovery()
+            return chosen
+
+    def resume(self, *replicas: int) -> list[int]:
+        """Continue paused replicas, by default all."""
+        with self._in_use():
+            chosen = self._checked(replicas) or sorted(self._paused)
+            self._record("resume", chosen)
+            for number in chosen:
+                self._processes.resume(str(number))
+                self._paused.discard(number)
+            self._await_recovery()
+            return chosen
+
+    def heal(self) -> None:
+        """Undo all faults, and return when the store has recovered."""
+        with self._in_use():
+            if self._sides:
+                self._record("heal", sorted(self._sides))
+                self._processes.proxy.heal()
+                self._sides.clear()
+            self.resume()
+            self.restart()
+
+    # --- replicas --------------------------------------------------------------------------------
+
+    def _group(self, group: int) -> StoreGroup:
+        if group not in self._groups:
+            known = _listed(sorted(self._groups))
+            raise UsageError(f"There is no group {group!a}: the store has {known}.")
+        return self._groups[group]
+
+    def _group_of(self, replica: int) -> StoreGroup:
+        return next(group for group in self._groups.values() if str(replica) in group.names)
+
+    def _checked(self, replicas: Sequence[int]) -> list[int]:
+        for number in replicas:
+            _check_count("A replica", number, 1, len(self.replicas()))
+        return sorted(set(replicas))
+
+    def _alive(self) -> list[int]:
+        return [int(name) for group in self._groups.values() for name in group.running()]
+
+    def _responding(self) -> list[int]:
+        return [number for number in self._alive() if number not in self._paused]
+
+    def _connected(self) -> list[int]:
+        return [number for number in self._responding() if number not in self._sides]
+
+    def _majority(self, group: int) -> list[int]:
+        """Return the replicas of a group that respond and reach each other, if they are a
+        majority."""
+        members = self.replicas(group)
+        responding = [number for number in self._responding() if number in members]
+        for side in {0, *self._sides.values()}:
+            together = [number for number in responding if self._sides.get(number, 0) == side]
+            if 2 * len(together) > len(members):
+                return together
+        return []
+
+    @contextmanager
+    def _fault(
+        self, name: str, replicas: Sequence[int], candidates: Callable[[], list[int]]
+    ) -> Iterator[list[int]]:
+        """Yield the given replicas, or a random candidate, and record the fault."""
+        with self._in_use():
+            if not replicas and not candidates():
+                raise RefusedError(f"No replica is left for {name}(): call heal().")
+            chosen = self._checked(replicas) or [self._rng.choice(candidates())]
+            yield chosen
+            self._record(name, chosen)
+
+    def _record(self, action: str, replicas: Sequence[int]) -> None:
+        if replicas:
+            now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+            self._events.append(f"{now} {action} {_listed(replicas)}")
+
+    def _kill(self, replicas: Sequence[int]) -> None:
+        for group in self._groups.values():
+            group.kill(*[name for name in map(str, replicas) if name in group.names])
+        self._paused -= set(replicas)
+
+    def _start_replicas(self, replicas: Sequence[int]) -> None:
+        for number in replicas:
+            self._group_of(number).start(str(number), wait=False)
+        for number in replicas:
+            self._processes.await_start(str(number))
+
+    def _await_recovery(self) -> None:
+        """Wait until each group without a fault has a leader, and has replaced its lost disks."""
+        connected = set(self._connected())
+        for number, group in self._groups.items():
+            if connected >= set(self.replicas(number)):
+                self.leader(number)
+                group.await_disk_recovery()
+
+
+def _close_in_owner(resources: ExitStack, owner: int) -> None:
+    if process_identity() == owner:
+        resources.close()
+
+
+def _check_count(name: str, value: object, first: int, last: int) -> None:
+    if type(value) is not int or not first <= value <= last:
+        raise UsageError(f"{name} must be a number from {first} to {last}, not {value!a}.")
+
+
+def _listed(numbers: Sequence[int]) -> str:
+    return ", ".join(map(str, numbers))
