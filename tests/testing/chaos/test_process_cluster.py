@@ -268,7 +268,7 @@ def test_interrupted_start_leaves_no_process(
     def start(cluster: Cluster) -> None:
         with cluster:
             cluster.start("s1", program=str(program))
-            monkeypatch.setattr(module.select, "poll", interrupted)
+            monkeypatch.setattr(module, "_is_ready_message", interrupted)
             cluster.start("s2", program=str(program))
 
     cluster = Cluster(tmp_path)
