@@ -7,7 +7,9 @@ import re
 import shutil
 import socket
 import urllib.request
+from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +20,7 @@ from kv.running_cluster import Cluster, cluster, make_slow_put
 from shards.running_store import sharded_store
 from support import engine, eventually, import_or_skip, scaled_timeout
 
-from engine.kv.admin.cluster_control import stop_cluster
+from engine.kv.admin.cluster_control import get_statuses, stop_cluster
 from engine.kv.admin.metrics import (
     HOST_INFO,
     PREFIX,
@@ -86,6 +88,55 @@ def test_all_metrics_come_from_a_real_cluster(three: Cluster) -> None:
     others = {PREFIX + name for name in (HOST_INFO, REFUSED_TOTAL, *SHARD_GAUGES)}
     assert names_in(ran.out) == metric_names() - others
     assert ran.out.count("engine_kv_up{") == 3
+
+
+def histogram_counts(folder: str) -> Counter[str]:
+    """Return the counts of the histograms and of answered requests, summed over a store's groups.
+    The parser of OpenMetrics checks the buckets of each histogram, and its count."""
+    parser = import_or_skip("prometheus_client.openmetrics.parser", "test")
+    text = engine("kv", "metrics", "--cluster", folder).out
+    wanted = re.findall(r"^.*(?:_duration_seconds|(?:write|read)_requests_total\{).*\n", text, re.M)
+    counts = Counter[str]()
+    for family in parser.text_string_to_metric_families("".join(wanted) + "# EOF\n"):
+        assert (family.type == "histogram") == ("duration" in family.name)
+        for name, labels, value, *_ in family.samples:
+            if labels.get("group") != "controller" and labels.get("le", "+Inf") == "+Inf":
+                counts[name.removeprefix(PREFIX)] += value
+    return counts
+
+
+@pytest.mark.parametrize("sharded", [False, True], ids=["plain", "sharded"])
+def test_histograms_count_each_request_of_both_protocols(tmp_path: Path, sharded: bool) -> None:
+    redis = import_or_skip("redis", "test")
+    flags = ("--replicas", "1", "--redis", "0")
+    with ExitStack() as stack:
+        if sharded:
+            folder = stack.enter_context(sharded_store(tmp_path / "s", "--groups", "2", *flags))
+        else:
+            folder = stack.enter_context(cluster(tmp_path, *flags)).dir
+        with Store(folder) as store:
+            for number in range(20):
+                store.put(f"k{number}", "v")
+                store.get(f"k{number}")
+        native = histogram_counts(folder)
+        (status,) = get_statuses(
+            load_cluster(group_folder(folder, 1) if sharded else folder)
+        ).values()
+        host, _, port = status.redis.rpartition(":")
+        with redis.Redis(host, int(port), socket_timeout=scaled_timeout(30)) as client:
+            for command in (("SET", "v"), ("GET",)):
+                pipeline = client.pipeline(transaction=False)
+                for number in range(100):
+                    pipeline.execute_command(command[0], f"k{number}", *command[1:])
+                pipeline.execute()
+        both = histogram_counts(folder)
+    for kind in ("write", "read"):
+        count = f"{kind}_duration_seconds_count"
+        assert native[count] >= 20
+        assert both[count] - native[count] >= 100
+        assert both[count] == both[f"{kind}_duration_seconds_bucket"]
+        assert both[count] == both[f"{kind}_requests_total"]
+    assert native["fsync_duration_seconds_count"] >= 20
 
 
 def test_metrics_and_data_of_a_sharded_store(
@@ -263,6 +314,8 @@ def test_slow_write_waiting_for_disk_is_shown(
             store.get("k")
             power.heal()
             slow_requests = [one for status in made.statuses().values() for one in status.slow]
+            counts = histogram_counts(made.dir)
+    assert counts["write_duration_seconds_sum"] >= 0.4 <= counts["fsync_duration_seconds_sum"]
     (found,) = [one for one in slow_requests if one.key == b"slow" and one.ended == "done"]
     assert (found.verb, found.waited, found.others) == ("put", "its disk", 0)
     assert found.took_ms >= 400

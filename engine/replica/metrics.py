@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from engine.replica.client_messages import Status
+from engine.runtime.histogram import FSYNC_DURATION, DurationHistogram
 
 GAUGES = {
     "term": "The member's term.",
@@ -24,6 +25,7 @@ GAUGES = {
     "log_bytes": "Bytes of live entries.",
     "disk_bytes": "Bytes of all files in the data directory.",
 }
+FSYNC_DESCRIPTION = "Time that a sync of the log to disk took."
 COUNTERS_AS_GAUGES = {
     "redis_clients": ("redis_connected_clients", "Redis clients that are connected."),
     "redis_leases": ("redis_tracked_leases", "Leases of expiring keys that the gateway tracks."),
@@ -63,6 +65,11 @@ def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> 
                 counters = dict(status.counters)
                 if name in counters:
                     lines.append(f"{_series(metric, status)} {counters[name]}")
+    metric = f"{FSYNC_DURATION}_seconds"
+    lines += _header(metric, "histogram", FSYNC_DESCRIPTION)
+    for status in reachable:
+        if histogram := DurationHistogram.from_figures(FSYNC_DURATION, dict(status.figures)):
+            lines += histogram.prometheus_lines(f"engine_raft_{metric}", _labels(status))
     return "\n".join(lines) + "\n"
 
 
@@ -71,7 +78,11 @@ def _header(name: str, kind: str, description: str) -> list[str]:
 
 
 def _series(name: str, status: Status) -> str:
-    return f'engine_raft_{name}{{group="{status.group}",member="{status.member}"}}'
+    return f"engine_raft_{name}{{{_labels(status)}}}"
+
+
+def _labels(status: Status) -> str:
+    return f'group="{status.group}",member="{status.member}"'
 
 
 def _escape(value: str) -> str:

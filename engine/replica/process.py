@@ -34,6 +34,7 @@ from engine.replica.server import recover
 from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
 from engine.runtime.health import Health
+from engine.runtime.histogram import FSYNC_DURATION
 from engine.runtime.process_activity import own_usage
 from engine.runtime.server_loop import new_incarnation, run
 from engine.runtime.stderr_log import log_error, log_info
@@ -177,6 +178,7 @@ class ReplicaProcess(ReplicaServer):
     def status(self, number: int, commands: int, digest: int) -> Status:
         raft = self.raft
         snapshots = raft.snapshots.retained
+        figures = own_usage() | self.environment.fsync_durations.as_figures(FSYNC_DURATION)
         return Status(
             number=number,
             member=raft.node_id,
@@ -202,7 +204,7 @@ class ReplicaProcess(ReplicaServer):
             disk_bytes=self._disk_bytes(),
             up_ms=(monotonic_ns() - self.started_at) // MILLISECOND,
             counters=tuple(sorted(self._counters().items())),
-            figures=tuple(own_usage().items()),
+            figures=tuple(figures.items()),
             redis=self.gateway.address if self.gateway is not None else "",
         )
 

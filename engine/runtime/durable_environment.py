@@ -15,6 +15,7 @@ from engine.kernels.fsync_thread import FsyncThread
 from engine.kernels.zmq_frames import FrameSocket
 from engine.runtime.background_thread import BackgroundThread
 from engine.runtime.environment import ClientListener, SocketEnvironment
+from engine.runtime.histogram import DurationHistogram
 from engine.sansio import Event, Job, Nanos, Send, Synced, Write
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.wal import WriteAheadLog
@@ -44,6 +45,9 @@ class DurableEnvironment(SocketEnvironment):
         self._marks: deque[tuple[int, int]] = deque()
         """(ticket, log position) of writes that are not durable yet."""
         self._fsync_thread = FsyncThread()
+        self.fsync_durations = DurationHistogram()
+        """Durations of the syncs of the log; of those that end between two polls, the longest."""
+        self._longest_fsync: Nanos = 0
         self._background_thread = BackgroundThread(work)
         self.watch(self._fsync_thread)
         self.watch(self._background_thread)
@@ -60,8 +64,18 @@ class DurableEnvironment(SocketEnvironment):
                     mark = self._marks.popleft()[1]
                 self.log.mark_synced(mark, write_watermark=False)
                 events.append(Synced(durable))
+                self._count_fsync()
         if ready is None or self._job_signal in ready:
             events += self._background_thread.results()
+
+    def _count_fsync(self) -> Nanos:
+        """Count the sync that has ended, if any, and return the age of the one in progress."""
+        duration, age = self._fsync_thread.take_durations()
+        if duration:
+            self.fsync_durations.observe(duration)
+            if duration > self._longest_fsync:
+                self._longest_fsync = duration
+        return age
 
     def write(self, writes: Sequence[Write]) -> int:
         """Append one batch to the log. The file write and the sync start after messages that do not
@@ -101,7 +115,9 @@ class DurableEnvironment(SocketEnvironment):
     def take_fsync_durations(self) -> tuple[Nanos, Nanos]:
         """Return the duration of the longest sync since the last call, and the age of the one in
         progress."""
-        return self._fsync_thread.take_durations()
+        age = self._count_fsync()
+        longest, self._longest_fsync = self._longest_fsync, 0
+        return longest, age
 
     def is_connected(self, address: str) -> bool:
         """Return whether the peer at this address has accepted a connection that is still open."""

@@ -224,7 +224,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             requests = [row for row in requests if shard_of_frame(row[1]) != UNSHARDED]
         super().reply_rejected(requests, reason, leader, unknown=unknown)
 
-    def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> None:
+    def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> int:
         if self.is_sharded and REFUSED in answers:
             by_client: dict[Link, list[int]] = {}
             for (link, frame), answer in zip(frames, answers, strict=True):
@@ -239,7 +239,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             served = [position for position, answer in enumerate(answers) if answer != REFUSED]
             frames = [frames[position] for position in served]
             answers = [answers[position] for position in served]
-        super()._answer(counter, frames, answers)
+        return super()._answer(counter, frames, answers)
 
     def _refuse(self, link: Link, numbers: Sequence[int]) -> None:
         """Refuse requests and watches of shards that this group does not serve, and those of

@@ -47,6 +47,15 @@ def test_current_values_among_the_counters_are_gauges_too() -> None:
         assert f'engine_raft_{name}{{group="1",member="7"}} 7' in lines
 
 
+def test_fsync_histogram_is_rendered() -> None:
+    status = STATUS._replace(figures=(("fsync_duration_sum_us", 9), ("fsync_duration_to_25us", 2)))
+    lines = render_metrics(["a"], {"a": status}).splitlines()
+    metric = "engine_raft_fsync_duration_seconds"
+    assert f"# TYPE {metric} histogram" in lines
+    assert f'{metric}_bucket{{group="1",member="7",le="+Inf"}} 2' in lines
+    assert f'{metric}_sum{{group="1",member="7"}} 0.000009' in lines
+
+
 def test_every_line_is_valid_prometheus_text() -> None:
     """Each series has one header, directly before it."""
     text = render_metrics(['a"\\\n', "b"], {"b": STATUS})

@@ -1,9 +1,9 @@
 """Metrics of the store's replicas in the text format of Prometheus (exposition format 0.0.4).
 
 Metric names are stable, since dashboards and alerts depend on them. Each begins with `engine_kv_`
-and contains its unit. Counters end with `_total` and start at 0 with the process of a replica. The
-label `replica` is the id that `engine kv status` shows. In a sharded store, each series also has
-the label `group`, which is the number of a group, or `controller`.
+and contains its unit. Counters end with `_total`; they and histograms start at 0 with the process
+of a replica. The label `replica` is the id that `engine kv status` shows. In a sharded store, each
+series also has the label `group`, which is the number of a group, or `controller`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 from engine.kv.admin.cluster_control import current_leader
 from engine.record import Record
-from engine.replica.metrics import COUNTERS_AS_GAUGES
+from engine.replica.metrics import COUNTERS_AS_GAUGES, FSYNC_DESCRIPTION
+from engine.runtime.histogram import (
+    FSYNC_DURATION,
+    READ_DURATION,
+    WRITE_DURATION,
+    DurationHistogram,
+)
 from engine.wire.addresses import tcp_host
 
 if TYPE_CHECKING:
@@ -109,6 +115,11 @@ REDIS_COUNTERS = {
     name: f"Not a counter: use {PREFIX}{gauge}." for name, (gauge, _) in COUNTERS_AS_GAUGES.items()
 }
 """Counters that exist only where Redis clients are served."""
+HISTOGRAMS = {
+    WRITE_DURATION: "Time from the arrival of a write at the leader to its response.",
+    READ_DURATION: "Time from the arrival of a linearizable read to its response.",
+    FSYNC_DURATION: FSYNC_DESCRIPTION,
+}
 REFUSED_COUNTER = re.compile(r"(peers|clients|admin|redis)_refused_(\w+)")
 REFUSED_TOTAL = "refused_by_reason_total"
 """Counter that exists once a connection was refused."""
@@ -158,13 +169,24 @@ class MetricsText:
 
     def add(self, name: str, description: str, rows: Iterable[Series]) -> None:
         """Add series to a metric; without series nothing is added."""
-        series = []
-        for labels, value in rows:
-            pairs = {**self.labels, **labels}.items()
-            label_text = ",".join(f'{label}="{text}"' for label, text in pairs)
-            series.append(f"{PREFIX}{name}{{{label_text}}} {_format_number(value)}")
+        series = [
+            f"{PREFIX}{name}{{{self._label_text(labels)}}} {_format_number(value)}"
+            for labels, value in rows
+        ]
+        self._extend(name, "counter" if name.endswith("_total") else "gauge", description, series)
+
+    def add_histogram(
+        self, name: str, description: str, labels: Mapping[str, Any], histogram: DurationHistogram
+    ) -> None:
+        """Add the series of one histogram to a metric."""
+        series = histogram.prometheus_lines(PREFIX + name, self._label_text(labels))
+        self._extend(name, "histogram", description, list(series))
+
+    def _label_text(self, labels: Mapping[str, Any]) -> str:
+        return ",".join(f'{label}="{text}"' for label, text in {**self.labels, **labels}.items())
+
+    def _extend(self, name: str, kind: str, description: str, series: list[str]) -> None:
         if series:
-            kind = "counter" if name.endswith("_total") else "gauge"
             head = [f"# HELP {PREFIX}{name} {description}", f"# TYPE {PREFIX}{name} {kind}"]
             self._metrics.setdefault(name, head).extend(series)
 
@@ -223,6 +245,10 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
     of_process = {name: REDIS_COUNTERS.get(name, default) for name in sorted(others)}
     for name, description in {**COUNTERS, **of_process}.items():
         text.add(f"{name}_total", description, _rows(known, "counters", name))
+    for name, description in HISTOGRAMS.items():
+        for number, status in known:
+            if histogram := DurationHistogram.from_figures(name, dict(status.figures)):
+                text.add_histogram(f"{name}_seconds", description, {"replica": number}, histogram)
     for name, (field, description) in PROCESS_METRICS.items():
         rows = [({"replica": n}, getattr(usage, field)) for n, usage in sorted(processes.items())]
         text.add(name, description, rows)
@@ -269,5 +295,6 @@ def metric_names() -> set[str]:
     names = {"up", "role", "follower_lag_entries", "follower_silent_seconds", "votes"}
     names |= STATUS_GAUGES.keys() | FIGURE_GAUGES.keys() | PROCESS_METRICS.keys()
     names |= SHARD_GAUGES.keys()
+    names |= {f"{one}_seconds_{part}" for one in HISTOGRAMS for part in ("bucket", "sum", "count")}
     names |= {HOST_INFO, REFUSED_TOTAL, *[f"{name}_total" for name in COUNTERS]}
     return {f"{PREFIX}{name}" for name in names}

@@ -60,6 +60,7 @@ from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import Rejected, Status
 from engine.replica.disk_recovery import MAJORITY_LOST, AnnounceMember, DiskRecovery
 from engine.replica.request_handler import ENTRY_BYTES_MAX, RequestHandler
+from engine.runtime.histogram import READ_DURATION, WRITE_DURATION
 from engine.sansio import NEVER, PEER, SECOND, Link, Nanos, ReadState, Send, earliest
 from engine.storage.entries import COMMAND, Entry
 
@@ -412,14 +413,14 @@ class KvRequestHandler(RequestHandler):
         batch, self._confirmed_reads = self._confirmed_reads[:count], self._confirmed_reads[count:]
         self._read_round_active = bool(self._confirmed_reads)
         self.outcomes["reads"] += len(batch)
-        self._answer("read_requests", batch, answers)
+        answered = self._answer("read_requests", batch, answers)
         now = self.replica.environment.now()
-        self.slowlog.on_reads_ended(batch, answers, now)
+        self.slowlog.on_reads_ended(batch, answers, now, answered)
         self.read_batching.on_replies_sent(len(batch), len(self._pending_reads), now)
 
-    def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> None:
+    def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> int:
         """Send the answers to request frames, all answers for one client in a single message if
-        they fit. `counter` is the metric that counts the requests."""
+        they fit. `counter` is the metric that counts the requests; their number is returned."""
         header = self._response_header or self._encode_response_header()
         messages, requests, malformed = pack_responses(header, frames, answers, ANSWER_BYTES_MAX)
         self.outcomes[counter] += requests
@@ -428,6 +429,7 @@ class KvRequestHandler(RequestHandler):
             self._on_dropped(
                 [one for one, answer in zip(frames, answers, strict=True) if not answer]
             )
+        return requests
 
     def _on_dropped(self, frames: Frames) -> None:
         """Refuse the frames that were dropped for an operation of a higher format level."""
@@ -511,10 +513,11 @@ class KvRequestHandler(RequestHandler):
         if deadline is not None and deadline <= self.store.time:  # a lease is ending
             ready = self.revocations.hold(requests, answers, self.served_machines())
             self._answer("write_requests", *ready)
+            answered = -1
         else:
-            self._answer("write_requests", requests, answers)
+            answered = self._answer("write_requests", requests, answers)
         synced_index, now = self.replica.raft.synced_index, self.replica.environment.now()
-        self.slowlog.on_writes_ended(requests, answers, synced_index, now)
+        self.slowlog.on_writes_ended(requests, answers, synced_index, now, answered)
         return len(requests)
 
     def fail_pending(self) -> None:
@@ -549,6 +552,8 @@ class KvRequestHandler(RequestHandler):
         status = self.replica.status(number, self.store.revision, self.store.digest)
         slow = self.slowlog.recent(self.replica.environment.now())
         figures = self.figures() | dict(status.figures) | self.maintenance.figures()
+        figures |= self.slowlog.write_durations.as_figures(WRITE_DURATION)
+        figures |= self.slowlog.read_durations.as_figures(READ_DURATION)
         return status._replace(figures=tuple(figures.items()), slow=slow)
 
     def figures(self) -> dict[str, int]:

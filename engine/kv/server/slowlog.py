@@ -3,6 +3,7 @@
 Writes that arrive together share a log entry, and reads share a read-index round. So only arrival
 times are recorded for each batch, and a few more times for each entry or round. When a batch is
 complete, one comparison shows whether it was slow, and only then its frames are decoded.
+The same times fill the latency histograms, with one addition for each arrival time.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kv import commands
 from engine.kv.validation import UNPACK_ERRORS
 from engine.replica.client_messages import SlowRequest
+from engine.runtime.histogram import DurationHistogram
 from engine.sansio import SECOND, Link, Nanos
 
 SLOW_AFTER: Nanos = SECOND // 10
@@ -25,7 +27,7 @@ SLOW_AFTER: Nanos = SECOND // 10
 SLOWLOG_MAX = 32
 KEY_BYTES = 64
 """Length at which logged keys are cut."""
-TIME_RESOLUTION: Nanos = SECOND // 1000
+TIME_RESOLUTION: Nanos = SECOND // 10_000
 """Requests that arrive within this time share an arrival time."""
 
 QUEUE, DISK, MAJORITY, APPLYING = "earlier requests", "its disk", "a majority", "applying"
@@ -99,6 +101,28 @@ class InFlight:
         position = bisect_left(self.arrivals.times, time)
         return max(0, self.arrivals.counts[position - 1] - self.done_count) if position else 0
 
+    def count_latencies(
+        self, histogram: DurationHistogram, answers: Sequence[bytes], requests: int, now: Nanos
+    ) -> Nanos:
+        """Count the latencies of the next frames to complete, and return the longest. Their
+        `answers` are for this number of `requests`, or for an unknown number if that is -1."""
+        times, counts = self.arrivals.times, self.arrivals.counts
+        if len(times) == 1 and requests >= 0:
+            histogram.observe(longest := now - times[0], requests)
+            return longest
+        start, done, size = 0, self.done_count, len(answers)
+        if not done and times and requests == size == counts[-1]:  # all, each with one request
+            for n, end in enumerate(counts):
+                histogram.observe(now - times[n], end - start)
+                start = end
+            return now - times[0]
+        # Frames that were queued again have no arrival time.
+        for count, time in zip((*counts, done + size), (*times, self.sent_at), strict=True):
+            if (end := count - done) > start:
+                histogram.observe(now - time, sum(map(_request_count, answers[start:end])))
+                start = end
+        return now - self.arrived_at(0)
+
 
 class SlowLog:
     """Log of the most recent slow requests, and their total number. `now` is the start time of the
@@ -117,6 +141,8 @@ class SlowLog:
         """Session and sequence of the logged requests, to recognize retries."""
         self.count = 0
         """Number of slow requests, including retries."""
+        self.write_durations, self.read_durations = DurationHistogram(), DurationHistogram()
+        """Latencies of all answered requests."""
 
     def on_arrivals(self, writes: int, reads: int) -> None:
         """Record how many frames are waiting now."""
@@ -139,17 +165,33 @@ class SlowLog:
             entry.synced_at = self.now
 
     def on_writes_ended(
-        self, frames: Frames, answers: Sequence[bytes] | None, synced_index: int, now: Nanos
+        self,
+        frames: Frames,
+        answers: Sequence[bytes] | None,
+        synced_index: int,
+        now: Nanos,
+        requests: int = -1,
     ) -> None:
-        """Log these writes if they were slow. Without answers, their outcome is unknown."""
-        if now - self.entry.arrived_at(0) > self.threshold:
+        """Count these writes, and log them if they were slow. Without answers, their outcome is
+        unknown. `requests` is the number of answered ones, if the caller knows it."""
+        if answers is None:
+            longest = now - self.entry.arrived_at(0)
+        else:
+            longest = self.entry.count_latencies(self.write_durations, answers, requests, now)
+        if longest > self.threshold:
             ended = UNKNOWN if answers is None else DONE
             self._log(self.entry, frames, answers, self._write_waits(synced_index), ended, now)
         self.entry.done_count += len(frames)
 
-    def on_reads_ended(self, frames: Frames, answers: Sequence[bytes] | None, now: Nanos) -> None:
-        """Log these reads if they were slow. Without answers, they were rejected."""
-        if now - self.read_round.arrived_at(0) > self.threshold:
+    def on_reads_ended(
+        self, frames: Frames, answers: Sequence[bytes] | None, now: Nanos, requests: int = -1
+    ) -> None:
+        """Count and log reads like `on_writes_ended`. Without answers, they were rejected."""
+        if answers is None:
+            longest = now - self.read_round.arrived_at(0)
+        else:
+            longest = self.read_round.count_latencies(self.read_durations, answers, requests, now)
+        if longest > self.threshold:
             ended = NOT_DONE if answers is None else DONE
             waits = {MAJORITY: self.now - self.read_round.sent_at}
             self._log(self.read_round, frames, answers, waits, ended, now)

@@ -15,6 +15,7 @@ from web.sample_statuses import SEATS, THREE, cluster_status, healthy_statuses, 
 from engine.kv.admin.metrics import (
     COUNTERS,
     FIGURE_GAUGES,
+    HISTOGRAMS,
     PREFIX,
     SHARD_GAUGES,
     ClusterSample,
@@ -23,6 +24,7 @@ from engine.kv.admin.metrics import (
     metric_names,
 )
 from engine.replica.client_messages import Status
+from engine.runtime.histogram import DurationHistogram
 from engine.web.status_poller import ClusterStatus
 
 DASHBOARD = ROOT / "docs/grafana.json"
@@ -45,7 +47,8 @@ def parse_text(metrics: str) -> dict[str, dict[tuple[tuple[str, str], ...], floa
     found: dict[str, dict[tuple[tuple[str, str], ...], float]] = {}
     for family in families:
         assert family.documentation.endswith("."), family.name
-        assert family.type in ("gauge", "counter"), family.name
+        assert family.type in ("gauge", "counter", "histogram"), family.name
+        assert (family.type == "histogram") == family.name.endswith("_duration_seconds")
         for sample in family.samples:
             assert (family.type == "counter") == sample.name.endswith("_total"), sample
             series = found.setdefault(sample.name, {})
@@ -63,6 +66,8 @@ def value(poll: ClusterStatus, name: str, replica: int, **labels: str) -> float:
 def test_all_metric_names_are_exported() -> None:
     """Renaming a metric breaks dashboards of users: such a change belongs in CHANGELOG.md."""
     figures = tuple([(name, 1) for name in FIGURE_GAUGES | SHARD_GAUGES])
+    for name in HISTOGRAMS:
+        figures += tuple(DurationHistogram().as_figures(name).items())
     counters = tuple(ALL.items())
     statuses = [one._replace(counters=counters, figures=figures) for one in healthy_statuses()]
     assert parse_metrics(cluster_status(*statuses)).keys() == metric_names()
@@ -177,7 +182,7 @@ def test_dashboard_queries_existing_metrics() -> None:
         assert re.search(r"\bengine_kv_", query), query
         for name in re.findall(r"\bengine_\w+", query):
             counted = re.search(rf"(rate|increase)\({name}\b", query) is not None
-            assert counted == name.endswith("_total"), query
+            assert counted == name.endswith(("_total", "_bucket")), query
 
 
 def test_dashboard_panels_are_valid_for_grafana() -> None:
@@ -206,6 +211,7 @@ def test_the_documentation_has_every_name() -> None:
     assert len(endpoints) == 3
     for name in sorted(query.removeprefix(PREFIX) for query in metric_names()):
         if not name.startswith(tuple(f"{endpoint}_" for endpoint in endpoints)):
-            assert re.search(rf"`{name}[`{{]", page), name
+            family = re.sub("(?<=_seconds)_(bucket|sum|count)$", "", name)
+            assert re.search(rf"`{family}[`{{]", page), name
     used = set(re.findall(r"\bengine_kv_\w+", page)) - {PREFIX}
     assert used <= metric_names(), used - metric_names()

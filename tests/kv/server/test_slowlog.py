@@ -11,7 +11,7 @@ import pytest
 from engine.kernels.checksum import crc32c
 from engine.kv import commands
 from engine.kv.commands import delete, get, pack_frame, put, request, txn
-from engine.kv.messages import READ, WRITE
+from engine.kv.messages import LOCAL, READ, WRITE
 from engine.kv.server import slowlog
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.server.slowlog import (
@@ -26,6 +26,7 @@ from engine.kv.server.slowlog import (
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.messages import Appended, Propose, RequestReadIndex, RequestRefused
 from engine.replica.client_messages import SlowRequest, Status
+from engine.runtime.histogram import DurationHistogram
 from engine.sansio import NEVER, SECOND, Link, ReadState, RequestBatch
 from engine.storage.entries import COMMAND, Entry
 
@@ -394,3 +395,52 @@ def test_a_long_key_is_cut() -> None:
     leader.apply_last_entry()
     (entry,) = leader.slow
     assert (entry.key, entry.cut) == (b"k" * KEY_BYTES, True)
+
+
+# --- latency histograms ---------------------------------------------------------------------------
+
+
+def latencies(leader: Leader, name: str) -> dict[str, int]:
+    figures = dict(leader.handler.status(1).figures)
+    prefix = f"{name}_duration_"
+    return {key.removeprefix(prefix): n for key, n in figures.items() if key.startswith(prefix)}
+
+
+@pytest.mark.parametrize("sizes", [(1, 1, 1), (20, 1, 3)], ids=["single", "pipelined"])
+def test_each_write_counts_from_its_own_arrival(sizes: tuple[int, ...]) -> None:
+    leader = Leader()
+    leader.step(1000, write(1, put(b"a", b""), put(b"b", b"")))
+    for number, (at, size) in enumerate(zip((1001, 1020, 1029), sizes, strict=True), 2):
+        leader.step(at, write(number, *[put(b"k", b"")] * size))
+    leader.apply_last_entry(1)
+    assert latencies(leader, "write") == {"sum_us": 60_000, "to_40000us": 2}
+    leader.step(1040)
+    leader.apply_last_entry()
+    assert latencies(leader, "write") == {
+        "sum_us": 60_000 + 39_000 * sizes[0] + 20_000 * sizes[1] + 11_000 * sizes[2],
+        "to_15000us": sizes[2], "to_25000us": sizes[1], "to_40000us": 2 + sizes[0],
+    }  # fmt: skip
+    assert leader.handler.outcomes["write_requests"] == 2 + sum(sizes)
+
+
+def test_parts_of_a_batch_count_when_each_is_answered() -> None:
+    in_flight, histogram = InFlight(Arrivals(), 30 * MS), DurationHistogram()
+    in_flight.arrivals.add(2, 10 * MS)
+    in_flight.arrivals.add(4, 20 * MS)
+    for size, now in ((1, 100), (2, 200), (2, 300)):  # the last frame has no arrival time
+        in_flight.count_latencies(histogram, [b"\x92\1\1"] * size, size, now * MS)
+        in_flight.done_count += size
+    assert (sum(histogram.counts), histogram.total) == (5, (90 + 190 + 180 + 280 + 270) * MS)
+
+
+def test_only_answered_linearizable_requests_count() -> None:
+    leader = Leader()
+    local = (CLIENT, LOCAL, pack_frame(3, get(b"k")))
+    events = leader.step(1000, write(1, put(b"k", b"")), read(2, get(b"k"), get(b"l")), local)
+    leader.step(1005)
+    leader.handler.on_read_ready(ReadState(events[-1].context, 0))
+    leader.handler.fail_pending()
+    (refused,) = leader.step(2000, read(4, get(b"k")))
+    leader.handler.on_proposal_result(RequestRefused(refused.context, "not the leader", 0))
+    assert latencies(leader, "read") == {"sum_us": 10_000, "to_6000us": 2}
+    assert latencies(leader, "write") == {"sum_us": 0}
