@@ -8,13 +8,13 @@ from argparse import ArgumentTypeError, Namespace
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import OutcomeUnknown, RefusedError, UsageError
+from engine.errors import RefusedError, UsageError
 from engine_cmd.flags import Parser, non_negative_int, print_json, to_float
-from engine_cmd.verdicts import run_check
+from engine_cmd.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
 
 if TYPE_CHECKING:
     from engine.testing.chaos.fault_plan import Fault
-    from engine.testing.chaos.runner import ChaosRun, RunConfig
+    from engine.testing.chaos.runner import RunConfig
 
 EXAMPLES = """\
 examples:
@@ -25,14 +25,18 @@ examples:
   engine chaos --dir again --plan run/plan.json
   engine chaos --dir broken --unsafe no-fsync --i-am-testing
   engine chaos --list
+  engine chaos -- python app.py
+  engine chaos --sharded --only kill,move --seed 7 -- pytest tests/test_orders.py
 
 DIR must be new, and on a disk. It keeps everything needed to examine a failure: plan.json,
 history.jsonl (engine verify DIR/history.jsonl --model store), and the replicas' stderr in
 replicas/*.log. The exit code is 0 if the store kept its guarantees, 1 if it broke one, 5 if some
 of them could not be checked, 70 if the run itself failed; docs/chaos.md lists the guarantees.
+
+A COMMAND finds the store in $ENGINE_CLUSTER and $REDIS_URL. The store has 3 replicas by default,
+faults continue until the program ends, and DIR is optional: it gets the replicas' logs. The exit
+code is 0 if the program succeeded under faults, 1 if it failed, 5 if no fault hit it.
 """
-EXIT_CODES = {"ok": 0, "failed": 1, "undecided": OutcomeUnknown.exit_code}
-"""Exit codes by verdict."""
 SHOWN_MAX = 10
 """Maximum number of violations, or reasons for an undecided run, that are printed."""
 REPLICAS = (3, 5, 7)
@@ -50,7 +54,15 @@ def main(argv: list[str]) -> int:
 
 def _run(argv: list[str]) -> int:
     parser = _parser()
-    flags = parser.parse_args(argv)
+    end = argv.index("--") if "--" in argv else len(argv)  # the rest is a command of the user
+    flags = parser.parse_args(argv[:end])
+    if end < len(argv):
+        from engine_cmd import chaos_command
+
+        code: int = chaos_command.run(flags, argv[end + 1 :])
+        return code
+    if flags.fault_seconds:
+        parser.error("--fault-seconds is only valid with -- COMMAND")
     if flags.list:
         return _list(flags.json)
     if not flags.dir:
@@ -59,7 +71,7 @@ def _run(argv: list[str]) -> int:
     from engine.testing.chaos.runner import ChaosRun
 
     chaos = ChaosRun(settings, _progress)
-    ended_by = _stop_on_signals(chaos)
+    ended_by = stop_on_signals(chaos.stop)
     _progress(f"seed {settings.seed}, {settings.replicas} replicas, in {settings.folder}")
     chaos.run()
     if ended_by and chaos.verdict != "failed":
@@ -70,13 +82,14 @@ def _run(argv: list[str]) -> int:
         print_json({**report, "error": error})
     else:
         _print(report)
-    return EXIT_CODES[chaos.verdict]
+    return int(EXIT_CODES[chaos.verdict])
 
 
 def _parser() -> Parser:
     parser = Parser(
         prog="engine chaos",
-        description="Run a store under faults, and check its guarantees.",
+        description="Run a store under faults, and check its guarantees; or, with -- COMMAND at "
+        "the end,\nrun any program against such a store.",
         epilog=EXAMPLES,
     )
     parser.option("--dir", "DIR", "a new folder, on a disk", default="")
@@ -88,6 +101,8 @@ def _parser() -> Parser:
     parser.flag("--sharded", "test a sharded store, also with the faults of shards")
     help_text = "inject only these faults; those of shards imply --sharded"
     parser.option("--only", "KIND,…", help_text, default="")
+    help_text = "with a COMMAND: longest duration of a fault (default: 1)"
+    parser.option("--fault-seconds", "S", help_text, type=_fault_seconds)
     parser.option("--plan", "FILE", "replay the faults of another run", default="")
     parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
     parser.flag("--i-am-testing", "required with --unsafe")
@@ -101,6 +116,13 @@ def _seconds(text: str) -> int:
     value: int = non_negative_int(text)
     if not 1 <= value <= SECONDS_MAX:
         raise ArgumentTypeError(f"{text} seconds: use 1 to {SECONDS_MAX}")
+    return value
+
+
+def _fault_seconds(text: str) -> float:
+    value: float = to_float(text)
+    if not 0.1 <= value <= 600:
+        raise ArgumentTypeError(f"{text!r} is not a number from 0.1 to 600")
     return value
 
 
@@ -165,33 +187,6 @@ def _fault_plan(flags: Namespace) -> tuple[int, int, Iterable[Fault], set[str], 
     window = min(longest, max(shortest, seconds / WINDOWS_PER_RUN))
     names = {kind.partition(":")[0] for kind in kinds}
     return flags.replicas or 5, seed, schedule(seed, kinds, window), names, seconds, flags.sharded
-
-
-class StoppedBySignal(KeyboardInterrupt):
-    """A signal ended the run; everything was cleaned up."""
-
-    def __init__(self, number: int) -> None:
-        self.exit_code = 128 + number
-
-
-def _stop_on_signals(chaos: ChaosRun) -> list[int]:
-    """Stop the run cleanly at the first signal, and exit at once at the next one.
-
-    A clean stop frees memory and processes. Returns a list, which gets the signals that arrive.
-    """
-    import signal
-
-    received: list[int] = []
-
-    def end(number: int, frame: object) -> None:
-        received.append(number)
-        chaos.stop()
-        for signal_number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(signal_number, signal.SIG_DFL)
-
-    for signal_number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(signal_number, end)
-    return received
 
 
 def _progress(line: str) -> None:

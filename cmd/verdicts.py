@@ -7,6 +7,9 @@ from collections.abc import Callable
 
 from engine.errors import EngineError, OutcomeUnknown, RefusedError
 
+EXIT_CODES = {"ok": 0, "failed": 1, "undecided": OutcomeUnknown.exit_code}
+"""Exit codes by the verdict of a run under faults."""
+
 
 class CheckFailed(EngineError):
     """The check itself has failed, which says nothing about its subject."""
@@ -33,6 +36,33 @@ def run_check(check: Callable[[list[str]], int], argv: list[str]) -> int:
     from engine.runtime.limits import out_of_memory
 
     raise OutcomeUnknown(f"There is no verdict. {out_of_memory()}")
+
+
+class StoppedBySignal(KeyboardInterrupt):
+    """A signal ended the run; everything was cleaned up."""
+
+    def __init__(self, number: int) -> None:
+        self.exit_code = 128 + number
+
+
+def stop_on_signals(stop: Callable[[], None]) -> list[int]:
+    """Call `stop` at the first signal, and exit at once at the next one.
+
+    A clean stop frees memory and processes. Returns a list, which gets the signals that arrive.
+    """
+    import signal
+
+    received: list[int] = []
+
+    def end(number: int, frame: object) -> None:
+        received.append(number)
+        stop()
+        for signal_number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(signal_number, signal.SIG_DFL)
+
+    for signal_number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(signal_number, end)
+    return received
 
 
 def _failure(error: Exception) -> EngineError:

@@ -83,7 +83,8 @@ class TemporaryStore(Closeable):
         _check_count("groups", groups, 0, GROUPS_MAX)
         self.seed = choose_seed() if seed is None else seed
         self._rng, self._lock, self._owner = Random(self.seed), RLock(), process_identity()
-        self._groups: dict[int, StoreGroup] = {}
+        self.groups: dict[int, StoreGroup] = {}
+        """Groups by number, for faults of `engine.testing.chaos.nemesis`."""
         self._paused: set[int] = set()
         self._sides: dict[int, int] = {}
         """Side of each replica that a partition has cut off; all others are on side 0."""
@@ -98,7 +99,7 @@ class TemporaryStore(Closeable):
 
     def _start(self, replicas: int, groups: int, redis: bool, proxy: bool, parent: str) -> None:
         modules = [*REPLICA_MODULES, *REDIS_MODULES * redis]
-        self._keeper = keeper = self._resources.enter_context(Keeper(modules, parent))
+        self.keeper = keeper = self._resources.enter_context(Keeper(modules, parent))
         # These imports run while the keeper does its own.
         from engine.kv.store_parts import CONTROLLER
         from engine.runtime.tcp_ports import reserve_port
@@ -114,7 +115,7 @@ class TemporaryStore(Closeable):
         flags = ["--parent", str(keeper.pid), *[f"--segment-bytes={SEGMENT_BYTES}"] * proxy]
         for part in [*range(1, groups + 1), CONTROLLER] if groups else [1]:
             folder, first = part_folder(self.cluster, part), len(self.replicas()) + 1
-            group = self._groups[part] = StoreGroup(folder, first, self._processes, flags)
+            group = self.groups[part] = StoreGroup(folder, first, self._processes, flags)
             self._resources.callback(group.close)
             keeper.request("lock_folder", folder)  # so commands know that the store is up
             for name in group.names if redis and part != CONTROLLER else ():
@@ -124,15 +125,15 @@ class TemporaryStore(Closeable):
         self._await_recovery()
 
     def _create_folder(self, replicas: int, groups: int) -> None:
-        with open(os.path.join(self._keeper.folder, "creation"), "w+", errors="replace") as errors:
+        with open(os.path.join(self.keeper.folder, "creation"), "w+", errors="replace") as errors:
             arguments = self.cluster, str(replicas), str(groups)
-            process = self._keeper.run_module(
+            process = self.keeper.run_module(
                 "engine.testing.new_store", arguments, stderr=errors.fileno()
             )
             if process.wait():
                 errors.seek(0)
                 reason = errors.read().strip().rpartition("\n")[2].rstrip(".")
-                raise EngineError(f"No store can be created in {self._keeper.folder}: {reason}.")
+                raise EngineError(f"No store can be created in {self.keeper.folder}: {reason}.")
 
     def close(self) -> None:
         """Kill all replicas and remove their files; a second call does nothing, and so does one in
@@ -170,7 +171,7 @@ class TemporaryStore(Closeable):
     @property
     def redis_ports(self) -> dict[int, int]:
         """Return the port at 127.0.0.1 of each replica; it stays the same after a restart."""
-        groups = self._groups.values()
+        groups = self.groups.values()
         ports = {int(name): port for one in groups for name, port in one.redis_ports.items()}
         if not ports:
             raise UsageError("This temporary store has no Redis ports: create it with redis=True.")
@@ -185,7 +186,7 @@ class TemporaryStore(Closeable):
         """Return the environment of this process with the store's addresses, for a program."""
         variables = {**os.environ, "ENGINE_CLUSTER": self.cluster, SEED_VARIABLE: str(self.seed)}
         variables.pop("ENGINE_KEYS", None)
-        if self._groups[1].redis_ports:
+        if self.groups[1].redis_ports:
             variables["REDIS_URL"] = self.redis_url
             variables["ENGINE_REDIS_PORT"] = str(self.redis_ports[1])
             variables["ENGINE_REDIS_PORTS"] = ",".join(map(str, self.redis_ports.values()))
@@ -193,7 +194,7 @@ class TemporaryStore(Closeable):
 
     def replicas(self, group: int | None = None) -> list[int]:
         """Return the numbers of all replicas, or of those of a group; 0 is the shard controller."""
-        groups = self._groups.values() if group is None else [self._group(group)]
+        groups = self.groups.values() if group is None else [self._group(group)]
         return [int(name) for one in groups for name in one.names]
 
     def pids(self) -> list[int]:
@@ -270,7 +271,7 @@ class TemporaryStore(Closeable):
         """Kill replicas and delete their data. After `restart` they join as new members, and copy
         the data of the others. Raises RefusedError unless a majority keeps its data."""
         with self._fault("lose_disk", replicas, self.replicas) as chosen:
-            for group in self._groups.values():
+            for group in self.groups.values():
                 lost = {*group.lost_disks, *map(str, chosen)} & set(group.names)
                 if 2 * len(lost) >= len(group.names):
                     raise RefusedError(
@@ -319,13 +320,13 @@ class TemporaryStore(Closeable):
     # --- replicas --------------------------------------------------------------------------------
 
     def _group(self, group: int) -> StoreGroup:
-        if group not in self._groups:
-            known = _listed(sorted(self._groups))
+        if group not in self.groups:
+            known = _listed(sorted(self.groups))
             raise UsageError(f"There is no group {group!a}: the store has {known}.")
-        return self._groups[group]
+        return self.groups[group]
 
     def _group_of(self, replica: int) -> StoreGroup:
-        return next(group for group in self._groups.values() if str(replica) in group.names)
+        return next(group for group in self.groups.values() if str(replica) in group.names)
 
     def _checked(self, replicas: Sequence[int]) -> list[int]:
         for number in replicas:
@@ -333,7 +334,7 @@ class TemporaryStore(Closeable):
         return sorted(set(replicas))
 
     def _alive(self) -> list[int]:
-        return [int(name) for group in self._groups.values() for name in group.running()]
+        return [int(name) for group in self.groups.values() for name in group.running()]
 
     def _responding(self) -> list[int]:
         return [number for number in self._alive() if number not in self._paused]
@@ -370,7 +371,7 @@ class TemporaryStore(Closeable):
             self._events.append(f"{now} {action} {_listed(replicas)}")
 
     def _kill(self, replicas: Sequence[int]) -> None:
-        for group in self._groups.values():
+        for group in self.groups.values():
             group.kill(*[name for name in map(str, replicas) if name in group.names])
         self._paused -= set(replicas)
 
@@ -383,7 +384,7 @@ class TemporaryStore(Closeable):
     def _await_recovery(self) -> None:
         """Wait until each group without a fault has a leader, and has replaced its lost disks."""
         connected = set(self._connected())
-        for number, group in self._groups.items():
+        for number, group in self.groups.items():
             if connected >= set(self.replicas(number)):
                 self.leader(number)
                 group.await_disk_recovery()

@@ -77,6 +77,8 @@ class Nemesis:
         """Seconds from each heal, when all processes ran again, until the group served."""
         self.notes: list[str] = []
         """Details of the last fault, for the log."""
+        self.affected: list[str] = []
+        """Members that the last fault was aimed at, if it has singled out some."""
         self.stop_event = stop_event or Event()
         self.sharded_store, self.check_shards = sharded_store, check_shards
         self.rng = random.Random(0)
@@ -90,12 +92,13 @@ class Nemesis:
         """Return whether a fault keeps replicas from reaching each other now."""
         return self.current_fault is not None and FAULT_KINDS[self.current_fault.name].partitions
 
-    def inject(self, fault: Fault) -> None:
-        """Inject a fault, keep it up for its duration, and heal it."""
-        self.rng, self.notes = random.Random(fault.seed), []
+    def inject(self, fault: Fault, on_injected: Callable[[], None] = lambda: None) -> None:
+        """Inject a fault, call `on_injected`, keep the fault up for its duration, and heal it."""
+        self.rng, self.notes, self.affected = random.Random(fault.seed), [], []
         repeat = ACTIONS[fault.name](self._injector_of(fault), fault.target)
         self.current_fault = fault
         deadline = monotonic() + fault.seconds
+        on_injected()
         # The duration is a part of the fault.
         while (left := deadline - monotonic()) > 0 and not self.stop_event.is_set():
             self.stop_event.wait(min(left, RESET_INTERVAL) if repeat else left)
@@ -214,10 +217,12 @@ class Nemesis:
     def select_targets(self, target: str) -> list[str]:
         """Return the members that a fault with this target applies to."""
         total = len(self.members)
-        if target == "leader":
-            return [self.leader()]
         count = {"one": 1, "minority": max(1, (total - 1) // 2), "majority": total // 2 + 1}
-        return self.rng.sample(self.members, count.get(target, total))
+        if target == "leader":
+            self.affected = [self.leader()]
+        else:
+            self.affected = self.rng.sample(self.members, count.get(target, total))
+        return list(self.affected)
 
     def _spare_name(self) -> str:
         return next((name for name in self.group.names if name not in self.members), "")
@@ -265,7 +270,7 @@ class Nemesis:
         self.partition(self.select_targets(target), self.group.names)
 
     def split(self, _: str) -> None:
-        near = self.rng.sample(self.members, (len(self.members) - 1) // 2)
+        near = self.affected = self.rng.sample(self.members, (len(self.members) - 1) // 2)
         self.partition(near, [name for name in self.group.names if name not in near])
 
     def bridge(self, _: str) -> None:
