@@ -10,7 +10,6 @@ from __future__ import annotations
 import argparse
 import ctypes
 import os
-import subprocess
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -133,12 +132,10 @@ def measure_kernels(corpus: inputs.Corpus, workers: int, rounds: int, work: Path
 def measure_command(text: Path, rounds: int, work: Path) -> float:
     """Return the seconds of the whole command for one word: imports, journal and publishing."""
     command = [*harness.engine_command(), "mr", "run", "wordcount", str(text), "--workers", "1"]
-    times = []
-    for turn in range(rounds):
-        started = time.perf_counter()
-        subprocess.run([*command, "--out", work / f"out-{turn}"], check=True, capture_output=True)
-        times.append(time.perf_counter() - started)
-    return median(times)
+    ours = harness.Competitor("engine", "engine", 1, lambda to: [*command, "--out", f"{to}/out"])
+    (row,) = harness.run_rounds([ours], [], 0, work, harness.Rounds(rounds))
+    assert not row.failed, row.answer
+    return row.wall
 
 
 def measure_spawn(text: Path, workers: int, rounds: int, work: Path) -> float:

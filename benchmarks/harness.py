@@ -1,22 +1,11 @@
-"""Harness that measures whole processes side by side, in interleaved rounds.
+"""Harness that measures engine beside its peers, with the stopwatch of `engine bench`.
 
-Figures of different hours or computers cannot be compared, but the ratio of two medians from the
-same rounds can. In each *round* every competitor runs once, in an order that rotates, so that none
-always follows the heaviest one. Before the rounds each competitor runs once without being counted.
-This run warms byte code and page cache, and only in this run the memory of the process tree is
-sampled, because sampling takes CPU time from the measured processes.
+Memory is sampled only in the first, uncounted run of a competitor. Runs during which other
+processes used more than 0.2 cores are dropped from the medians if at least half of the runs were
+below; otherwise all are kept and the row is marked.
 
 Every workload has the same four steps, and the last one checks the output of every run: `prepare`
 (build programs, warm caches), `generate` (inputs and expected outputs), `execute`, `verify`.
-
-Measurements of a command, started as by a shell:
-
-* wall: from before spawn to after the exit of the command;
-* CPU: user + system time of all its processes, orphans included;
-* peak RSS of the largest process: exact, from the kernel;
-* peak RSS of the tree: sampled, shared pages counted once for each process;
-* foreign: cores that other processes used meanwhile. Runs above 0.2 are dropped from the medians if
-  at least half of the runs were below; otherwise all are kept and the row is marked.
 """
 
 from __future__ import annotations
@@ -35,39 +24,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-import psutil
-from system_info import ROOT, describe, environment, filesystem
+from system_info import ROOT, describe, environment
 
-T = TypeVar("T")
+from engine.bench.machine import IN_MEMORY, filesystem
+from engine.bench.stopwatch import Measurement, TreeSampler, Watch, last_lines, measure, rotated
+
 HERE = ROOT / "benchmarks"
-SAMPLE_SECONDS = 0.01
-SAMPLE_SECONDS_MAX = 0.25
-"""A long run is sampled less often, since its first run may be the only one that is measured."""
 FOREIGN_MAX = 0.2
-FOREIGN_WALL_MIN = 0.25
-"""Below this duration, the kernel's ticks of 10 ms are too coarse to measure other processes."""
-IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
-
-
-class Measurement(NamedTuple):
-    """Measurement of one run of a command, in seconds and bytes."""
-
-    wall: float
-    user: float
-    system: float
-    largest: int
-    tree: int
-    """0 if it was not sampled."""
-    foreign: float | None
-    code: int
-    timed_out: bool
-    left_behind: int
-
-    @property
-    def cpu(self) -> float:
-        return self.user + self.system
 
 
 class Result(NamedTuple):
@@ -277,13 +242,6 @@ def parse_names(known: Sequence[str], text: str) -> tuple[str, ...]:
     return names
 
 
-def rotated(items: Sequence[T], turn: int) -> list[T]:
-    """Return the items in an order that rotates from turn to turn, so that none always follows the
-    heaviest one, which may leave the disk busy."""
-    first = turn % len(items)
-    return [*items[first:], *items[:first]]
-
-
 def wait_until(what: str, condition: Callable[[], Any], seconds: float = 60.0) -> Any:
     """Return the first true result of `condition`. AssertionError after so many seconds."""
     deadline = time.monotonic() + seconds
@@ -291,95 +249,6 @@ def wait_until(what: str, condition: Callable[[], Any], seconds: float = 60.0) -
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
         time.sleep(0.01)
     return found
-
-
-# --- one run --------------------------------------------------------------------------------------
-
-
-class Sampler:
-    """Sampler of the peak of the total RSS of a process tree."""
-
-    def __init__(self, root: int) -> None:
-        self.root = psutil.Process(root)
-        self.peak = 0
-
-    def sample(self) -> None:
-        try:
-            tree = self.root.children(recursive=True)
-        except psutil.NoSuchProcess:
-            return
-        total = 0
-        for process in tree:
-            try:
-                total += process.memory_info().rss
-            except psutil.Error:
-                continue  # the process ended meanwhile
-        self.peak = max(self.peak, total)
-
-
-def system_busy_seconds() -> float:
-    times = psutil.cpu_times()
-    return float(sum(times) - times.idle - getattr(times, "iowait", 0.0))
-
-
-def measure(
-    command: Sequence[str],
-    *,
-    folder: Path,
-    timeout: float,
-    sampled: bool = False,
-    extra: Mapping[str, str] | None = None,
-    on_poll: Callable[[psutil.Process], None] | None = None,
-) -> Measurement:
-    """Run `command` to its end and leave its output in `folder`/stdout and `folder`/stderr.
-
-    `on_poll` is called repeatedly with the launcher's process while the command runs.
-    """
-    launcher = [sys.executable, "-I", "-S", str(HERE / "measure_command.py"), str(timeout)]
-    streams = [str(folder / "stdout"), str(folder / "stderr")]
-    before, begin = system_busy_seconds(), time.monotonic()
-    with subprocess.Popen(
-        [*launcher, *streams, *command], stdout=subprocess.PIPE, env=environment(extra), text=True
-    ) as process:
-        peak = observe(process, sampled, on_poll)
-        assert process.stdout is not None
-        text = process.stdout.read()
-    if process.returncode:
-        raise SystemExit(f"Could not start {command[0]!r}: see the message above.")
-    cost = json.loads(text)
-    elapsed = time.monotonic() - begin
-    busy = system_busy_seconds() - before - cost["user"] - cost["system"]
-    known = cost["wall"] >= FOREIGN_WALL_MIN and not sampled
-    return Measurement(**cost, tree=peak, foreign=max(0.0, busy / elapsed) if known else None)
-
-
-def observe(
-    process: subprocess.Popen[str], sampled: bool, on_poll: Callable[[psutil.Process], None] | None
-) -> int:
-    """Wait for the launcher. Returns the peak RSS of the process tree if `sampled`."""
-    if on_poll is not None:
-        root = psutil.Process(process.pid)
-        while process.poll() is None:
-            on_poll(root)
-        return 0
-    if not sampled:
-        process.wait()
-        return 0
-    sampler = Sampler(process.pid)
-    begin = time.monotonic()
-    while True:
-        try:
-            interval = max(SAMPLE_SECONDS, (time.monotonic() - begin) / 50)
-            process.wait(min(interval, SAMPLE_SECONDS_MAX))
-            return sampler.peak
-        except subprocess.TimeoutExpired:
-            sampler.sample()
-
-
-def last_lines(path: Path, lines: int = 3) -> str:
-    """Return the last lines of an output file, for a message."""
-    text = path.read_text(errors="replace").strip() if path.exists() else ""
-    return " / ".join(text.splitlines()[-lines:])[-400:]
 
 
 # --- rounds --------------------------------------------------------------------------------------
@@ -398,7 +267,7 @@ class Competitor(NamedTuple):
     extra: Mapping[str, str] = MappingProxyType({})
     """Additional environment variables."""
     note: str = ""
-    watch: Callable[[psutil.Process], None] | None = None
+    watch: Watch | None = None
 
 
 class Rounds(NamedTuple):
@@ -468,14 +337,9 @@ def run_competitor(
     folder = work / "run"
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
-    turn = measure(
-        competitor.command(folder),
-        folder=folder,
-        timeout=rounds.timeout,
-        sampled=sampled and competitor.watch is None,
-        extra=competitor.extra,
-        on_poll=competitor.watch,
-    )
+    command, variables = competitor.command(folder), environment(competitor.extra)
+    watch = competitor.watch or (TreeSampler() if sampled else None)
+    turn = measure(command, folder, variables, timeout=rounds.timeout, watch=watch)
     answer = check_output(competitor, folder, turn)
     if outputs.get(competitor.name, "equal") in ("equal", "n/a"):
         outputs[competitor.name] = answer  # keep the first wrong output

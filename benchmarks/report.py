@@ -13,7 +13,9 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from harness import FOREIGN_MAX, Measurement, Result
+from harness import FOREIGN_MAX, Result
+
+from engine.bench.stopwatch import Measurement
 
 MB = 1e6
 TEXTS = ("books", "small", "natural")
@@ -25,7 +27,7 @@ class Table(NamedTuple):
     """Results that were measured in the same rounds."""
 
     kind: str
-    """Kind that selects targets and plots: "natural", "cardinal", "scaling" …"""
+    """Kind that selects targets and plots: "natural", "cardinal", "cold" …"""
     title: str
     about: str
     rows: tuple[Result, ...]
@@ -218,7 +220,7 @@ def plot(results: Results, path: Path) -> str:
     )
     panels = list(axes.flat)
     for panel, table in zip(panels, tables, strict=False):
-        scaling_panel(panel, table) if table.kind == "scaling" else bar_panel(panel, table)
+        bar_panel(panel, table)
     size_panel(panels[len(tables)], tables)
     for panel in panels[len(tables) + 1 :]:
         panel.set_axis_off()
@@ -247,19 +249,6 @@ def bar_panel(panel: Any, table: Table) -> None:
         panel.set_xscale("log")
     panel.tick_params(axis="y", labelsize=7)
     panel.set_xlabel("seconds, whole process (* another answer)")
-    panel.set_title(table.title)
-
-
-def scaling_panel(panel: Any, table: Table) -> None:
-    """Plot MB/s over the number of workers, with a line for each kind."""
-    for kind in ("limit", "engine"):
-        rows = sorted((r for r in table.rows if r.kind == kind), key=lambda row: row.workers)
-        speeds = [row.bytes / MB / row.wall for row in rows]
-        panel.plot([r.workers for r in rows], speeds, "o-", color=COLOURS[kind], label=kind)
-    panel.set_ylim(bottom=0)
-    panel.set_xlabel("workers")
-    panel.set_ylabel("MB/s")
-    panel.legend()
     panel.set_title(table.title)
 
 

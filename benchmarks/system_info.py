@@ -1,11 +1,9 @@
-"""The measured system: its environment, and a description of hardware, software and commit."""
+"""The measured system: its environment, and the commit and the peers beside the machine."""
 
 from __future__ import annotations
 
-import datetime
 import json
 import os
-import platform
 import shutil
 import subprocess
 import sys
@@ -13,7 +11,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-import psutil
+from engine.bench.machine import describe_machine
+from engine.kernels.words import isa_levels
 
 ROOT = Path(__file__).resolve().parent.parent
 INHERITED_VARIABLES = ("HOME", "LOGNAME", "USER", "TMPDIR", "JAVA_HOME", "SHELL")
@@ -45,38 +44,13 @@ def describe(
 
     `path` is the PATH on which programs are found, by default that of this process.
     """
-    memory = psutil.virtual_memory()
-    return {
-        "when": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-        "cpu": cpu_model(),
-        "cores": psutil.cpu_count() or 1,
-        "memory_bytes": memory.total,
+    return describe_machine(work) | {
         "load": list(os.getloadavg()),
-        "system": f"{platform.system()} {platform.release()} {platform.machine()}",
-        "filesystem": filesystem(work),
         "huge_pages": first_line(Path("/sys/kernel/mm/transparent_hugepage/enabled")),
-        "python": f"{platform.python_implementation()} {platform.python_version()}",
         "isa": list(isa_levels()),
         "commit": commit(),
         "versions": versions(peers_python, path),
     }
-
-
-def filesystem(folder: Path) -> str:
-    """Return the type of the file system that contains `folder`."""
-    real = folder.resolve()
-    parts = [p for p in psutil.disk_partitions(all=True) if real.is_relative_to(p.mountpoint)]
-    return max(parts, key=lambda part: len(part.mountpoint)).fstype if parts else "unknown"
-
-
-def cpu_model() -> str:
-    try:
-        for line in Path("/proc/cpuinfo").read_text().splitlines():
-            if line.startswith("model name"):
-                return line.split(":", 1)[1].strip()
-    except OSError:
-        pass
-    return platform.processor() or platform.machine()
 
 
 def first_line(path: Path) -> str:
@@ -84,16 +58,6 @@ def first_line(path: Path) -> str:
         return path.read_text().splitlines()[0]
     except OSError:
         return ""
-
-
-def isa_levels() -> tuple[str, ...]:
-    """Return the kernel's instruction sets on this computer, slowest first; () if it is not
-    built."""
-    try:
-        from engine.kernels.words import isa_levels as levels
-    except ImportError:
-        return ()
-    return tuple(levels())
 
 
 def commit() -> str:

@@ -7,12 +7,12 @@ shell, and every output is compared with the exact counts. Parts, in the order t
 * words: the corpora of `--corpora`, which are 8 books, 15 MB of natural text (small), and `--size`
   of the books repeated, of natural text, and of very many distinct words (cardinal); with
   `--large-size`, also engine and the limit on that much repeated and natural text;
-* scaling: engine and the limit with 1, 2, 4 … workers;
 * cold: engine and `cat`, with the inputs evicted from the page cache before each run;
 * faults (worker_failure.py): a worker killed at half of the bytes.
 
-Unless `--workers` is given, engine runs with its default flags and the others on every core.
-The exit code is 1 if an output of engine was wrong; a missed target is only reported.
+Unless `--workers` is given, engine runs with its default flags and the others on every core;
+`engine bench mr` measures how it scales. The exit code is 1 if an output of engine was wrong; a
+missed target is only reported.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from targets import check_targets
 
 from engine.runtime.limits import usable_cores
 
-PARTS = ("start", "words", "scaling", "cold", "faults")
+PARTS = ("start", "words", "cold", "faults")
 CORPORA = ("books", "small", "repeated", "natural", "cardinal")
 SHORT_ROUNDS = 31
 """Rounds for commands of a few milliseconds, whose times vary most."""
@@ -224,19 +224,6 @@ class WordCount(harness.Workload):
             return True
         self.missing[f"{who.name} on {corpus.name}"] = f"would take about {seconds:.0f} s"
         return False
-
-    def scaling(self) -> None:
-        """Measure engine and the limit on the large text, with more and more workers."""
-        corpus, cores = self.corpus("natural", self.options.size), usable_cores()
-        counts = sorted({1, 2, 4, cores, *(2**n for n in range(3, 12) if 2**n <= cores)})
-        offers: list[Candidate] = []
-        for workers in counts:
-            offers.append(self.limit(workers, corpus.inputs))
-            offers.append(("engine", partial(competitors.engine, workers, corpus.inputs)))
-        selected, _ = competitors.select_runnable(offers, self.options.only)
-        if selected:
-            about = f"{corpus.about}; {cores} cores."
-            self.add("scaling", f"scaling, {corpus.name}", about, self.compete(selected, corpus))
 
     def cold(self) -> None:
         """Measure with a cold page cache. Reading from disk is then most of the work, so `cat` is

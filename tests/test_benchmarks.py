@@ -17,6 +17,8 @@ import pytest
 from code_rules import ROOT
 from support import ci_or_full, run
 
+from engine.bench.machine import IN_MEMORY, filesystem
+from engine.bench.stopwatch import Measurement
 from engine.mapreduce.apps.wordcount import words
 
 FOLDER = ROOT / "benchmarks"
@@ -48,7 +50,7 @@ def bench():
 def row(bench, name, *walls, memory=50e6, size=GIGABYTE, answer="equal"):
     kinds = {"engine": "engine", "limit": "limit", "python": "floor"}
     kind = kinds.get(name.split()[0].rstrip(":"), "peer")
-    turns = [bench.harness.Measurement(wall, 1, 0, memory, 0, 0, 0, False, 0) for wall in walls]
+    turns = [Measurement(wall, 1, 0, memory, 0, 0, 0, False, 0) for wall in walls]
     return bench.harness.Result(name, kind, 2, size, turns[0], tuple(turns), answer)
 
 
@@ -256,7 +258,7 @@ def test_tuned_rust_counts_like_engine(bench, tmp_path):
 
 def test_quick_run_measures_and_draws(bench, tmp_path):
     """The full dose adds the limit, Rust, the store with its peers, and a pair of checkouts."""
-    if bench.system_info.filesystem(tmp_path) in bench.harness.IN_MEMORY:
+    if filesystem(tmp_path) in IN_MEMORY:
         pytest.skip("the benchmarks need a real disk")
     (tmp_path / "book.txt").write_text("to be or not to be\n")
     command = [sys.executable, str(FOLDER / "run_all.py"), "--quick", "--folder", str(tmp_path)]

@@ -1,0 +1,120 @@
+"""Launcher of `engine.bench.stopwatch`: runs one command, and prints its time and peak memory.
+
+This is a separate process because Linux passes a parent's peak memory on to its children. Run with
+`-I -S` it takes 11 MB, which is the minimum of every reported peak. It adopts orphans of the
+command, so that a helper that outlives its parent is counted, and none is left behind.
+
+usage: python -I -S stopwatch_process.py TIMEOUT_SECONDS STDOUT STDERR COMMAND [ARGUMENT …]
+"""
+
+import json
+import os
+import resource
+import signal
+import sys
+import time
+from contextlib import suppress
+
+PR_SET_PDEATHSIG = 1
+PR_SET_CHILD_SUBREAPER = 36
+GRACE_SECONDS = 5.0
+"""Time in which orphans, and a command that was interrupted, may end by themselves."""
+KILL_INTERVAL_SECONDS = 0.2
+INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+
+
+def adopt_orphans() -> None:
+    """Adopt orphans of the command, and end with the parent. This needs Linux and `ctypes`."""
+    with suppress(ImportError, OSError, AttributeError):
+        import ctypes
+
+        prctl = ctypes.CDLL(None).prctl
+        prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        prctl(PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+
+
+def start(stdout: str, stderr: str, command: list[str]) -> int:
+    """Start the command in a process group of its own; return its pid."""
+    write = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+    return os.posix_spawnp(
+        command[0],
+        command,
+        os.environ,
+        file_actions=[
+            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+            (os.POSIX_SPAWN_OPEN, 1, stdout, write, 0o644),
+            (os.POSIX_SPAWN_OPEN, 2, stderr, write, 0o644),
+        ],
+        setpgroup=0,
+        setsigmask=[],
+    )
+
+
+def kill_children(group: int) -> int:
+    """Kill the command's process group and all children; return the number of these. Their own
+    children are adopted and killed next."""
+    with suppress(ProcessLookupError):
+        os.killpg(group, signal.SIGKILL)
+    try:
+        with open(f"/proc/self/task/{os.getpid()}/children") as file:
+            children = [int(pid) for pid in file.read().split()]
+    except OSError:
+        return 1
+    for pid in children:
+        os.kill(pid, signal.SIGKILL)
+    return len(children)
+
+
+def main(timeout: str, stdout: str, stderr: str, *command: str) -> None:
+    """Run the command; a timeout of 0 is none."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, INTERRUPTS)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    adopt_orphans()
+    begin = time.monotonic()
+    pid = start(stdout, stderr, list(command))
+    killed = 0
+
+    def expire(*_: object) -> None:
+        nonlocal killed
+        killed += kill_children(pid)
+
+    def interrupt(*_: object) -> None:
+        for number in INTERRUPTS:  # a second signal would interrupt the command's cleanup
+            signal.signal(number, lambda *_: None)
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
+        signal.setitimer(signal.ITIMER_REAL, GRACE_SECONDS)
+
+    signal.signal(signal.SIGALRM, expire)
+    signal.setitimer(signal.ITIMER_REAL, float(timeout))
+    for number in INTERRUPTS:
+        if signal.getsignal(number) != signal.SIG_IGN:  # as after `nohup`
+            signal.signal(number, interrupt)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    _, status = os.waitpid(pid, 0)
+    wall = time.monotonic() - begin
+    signal.pthread_sigmask(signal.SIG_BLOCK, INTERRUPTS)
+    timed_out, killed = killed > 0, 0
+    signal.setitimer(signal.ITIMER_REAL, GRACE_SECONDS, KILL_INTERVAL_SECONDS)
+    with suppress(ChildProcessError):
+        while True:
+            os.wait()
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    unit = 1 if sys.platform == "darwin" else 1024  # unit of ru_maxrss
+    cost = {
+        "wall": wall,
+        "user": used.ru_utime,
+        "system": used.ru_stime,
+        "largest": used.ru_maxrss * unit,
+        "code": os.waitstatus_to_exitcode(status),
+        "timed_out": timed_out,
+        "left_behind": killed,
+        "started_at": begin,
+    }
+    with suppress(BrokenPipeError):  # the parent was killed
+        os.write(1, json.dumps(cost).encode())
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
