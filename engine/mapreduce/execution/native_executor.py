@@ -85,13 +85,17 @@ class NativeExecutor(Executor):
                 self._report.note_malformed(block)
         return True
 
-    def _read_block(self, task: Map, block: Block) -> None:
-        table, text, position = self._table, block.data, block.context
+    def _text_of(self, block: Block) -> bytes:
+        """Return the text of a block, or of its field."""
         if self._documents.reading.field:
             reader = self._documents.reader(block.document.format)
-            text, _ = field_text(self.job, reader, block, self._report, b"\n\n")
-        elif not block.offset:
-            self._note_json_lines(block.document.path, text)
+            return field_text(self.job, reader, block, self._report, b"\n\n")[0]
+        if not block.offset:
+            self._note_json_lines(block.document.path, block.data)
+        return block.data
+
+    def _read_block(self, task: Map, block: Block) -> None:
+        table, text, position = self._table, self._text_of(block), block.context
         is_malformed = False
         try:
             while True:

@@ -29,6 +29,8 @@ from engine.wire.endpoint import Dialer
 
 CONNECT_SECONDS = 30.0
 """Time limit for a joining worker whose coordinator does not listen yet."""
+PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
+"""Environment variable with which `engine bench mr` attaches a probe to every worker."""
 
 
 def main(node: int, address: str, arguments: tuple[Any, ...]) -> None:
@@ -77,6 +79,10 @@ def _serve(dialer: Dialer, timeout: float | None) -> None:
     except EngineError as error:
         dialer.send(messages.Failed(0, "user", str(error), 0, ""))
         return
+    if probe := os.environ.pop(PROBE_VARIABLE, ""):
+        from engine.mapreduce.execution.probes import attach_probe
+
+        attach_probe(executor, probe)
     page[progress.PHASE] = progress.IDLE
     if not executor.job.native:
         tune_gc()

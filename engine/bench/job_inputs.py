@@ -1,0 +1,53 @@
+"""Inputs of a job's benchmark: the user's own, which it reads many times, or a text of any size."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterable
+from pathlib import Path
+
+from engine.corpora.generate import generate
+from engine.errors import NotFoundError, UsageError
+from engine.storage.files import sync_file
+
+STREAM_FOLDERS = ("/dev/fd/", "/dev/stdin", "/proc/self/")
+"""Paths that mean another file in each process."""
+
+
+def check_repeatable(inputs: Iterable[str]) -> None:
+    """Raise UsageError for an input that can be read only once."""
+    for name in inputs:
+        is_special = os.path.exists(name) and not (os.path.isfile(name) or os.path.isdir(name))
+        if name == "-" or is_special or os.path.abspath(name).startswith(STREAM_FOLDERS):
+            raise UsageError(
+                f"{name} can be read only once, but a benchmark runs the job many times: "
+                "save it in a file first."
+            )
+
+
+def find_books(folder: str) -> list[Path]:
+    """Return the texts in a folder of `engine data fetch`. Raises NotFoundError if it has none."""
+    paths = sorted(Path(folder).glob("[!._]*.txt"))
+    if books := [path for path in paths if path.is_file() and path.stat().st_size]:
+        return books
+    raise NotFoundError(
+        f"--books {folder} has no *.txt: get books with `engine data fetch --to {folder}`."
+    )
+
+
+def write_text(folder: Path, size: int, books: list[Path]) -> None:
+    """Write about `size` bytes into a new folder: copies of the books, or else generated prose."""
+    if not books:
+        generate(str(folder), size)
+        return
+    folder.mkdir()
+    copies = max(1, round(size / sum(book.stat().st_size for book in books)))
+    for book in books:
+        with book.open("rb") as source, (folder / book.name).open("wb") as file:
+            for _ in range(copies):
+                source.seek(0)
+                shutil.copyfileobj(source, file)
+                file.write(b"\n")
+            file.flush()
+            sync_file(file.fileno())  # so that no run competes with its writeback

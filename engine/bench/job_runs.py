@@ -1,0 +1,147 @@
+"""Runs of `engine mr run` for a benchmark: timed rounds, and runs with probes in the workers."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Callable, Sequence
+from hashlib import file_digest
+from pathlib import Path
+from typing import Any
+
+from engine.bench.job_limits import FunctionTime, TaskTime, read_profile, read_tasks
+from engine.bench.stopwatch import (
+    Measurement,
+    TreeSample,
+    TreeSampler,
+    last_lines,
+    measure,
+    rotated,
+)
+from engine.errors import EngineError, JobFailed, UsageError
+from engine.mapreduce.execution import probes
+from engine.mapreduce.execution.worker import PROBE_VARIABLE
+from engine.mapreduce.outputs.output_committer import listed_outputs, read_manifest
+from engine.mapreduce.scheduling.failure_tracker import describe_exit
+from engine.mapreduce.units import format_duration, plural
+from engine.record import Record
+from engine.storage.files import remove_tree
+
+
+class JobRun(Record):
+    """One run of the command."""
+
+    name: str
+    measurement: Measurement
+    samples: list[TreeSample]
+    summary: dict[str, Any]
+    """The JSON object that it has printed."""
+    digests: dict[str, str]
+    """SHA-256 of each output file, by its name."""
+
+
+class JobRuns(Record):
+    """All runs of a benchmark. Only `rounds` are timed, since probes slow a job down."""
+
+    warm_ups: list[JobRun]
+    rounds: dict[int, list[JobRun]]
+    """Runs by their number of workers."""
+    probed: JobRun
+    """A run with the largest number of workers, whose tasks are in `tasks`."""
+    tasks: list[TaskTime]
+    profile: list[FunctionTime] | None
+
+    @property
+    def timed(self) -> list[JobRun]:
+        return [run for runs in self.rounds.values() for run in runs]
+
+
+class JobRunner:
+    """Runs a job as a user would; `arguments` follow `mr run`. It writes only below `work`."""
+
+    def __init__(
+        self, arguments: Sequence[str], work: Path, progress: Callable[[str], None]
+    ) -> None:
+        self._arguments, self._work, self._progress = arguments, work, progress
+        # Byte code is cached, as in any installation, but not beside the job's files.
+        self._environment = dict(os.environ)
+        if not os.environ.get("PYTHONPYCACHEPREFIX"):
+            self._environment["PYTHONPYCACHEPREFIX"] = str(work / "bytecode")
+        self._environment.pop("PYTHONDONTWRITEBYTECODE", None)
+
+    def run_all(self, counts: Sequence[int], rounds: int, *, profile: bool) -> JobRuns:
+        """Run the job with these numbers of workers. Raises the job's error if a run fails."""
+        warm_ups = [self._run("warm-up", workers) for workers in reversed(counts)]
+        timed: dict[int, list[JobRun]] = {workers: [] for workers in counts}
+        seconds = sum(run.measurement.wall for run in warm_ups)
+        for turn in range(rounds):
+            left = f", about {format_duration(seconds * (rounds - turn))} left"
+            for workers in rotated(counts, turn):
+                timed[workers].append(self._run(f"round {turn + 1} of {rounds}", workers, left))
+            seconds = sum(runs[-1].measurement.wall for runs in timed.values())
+        probed, tasks = self.time_stages(counts[-1])
+        if profile:
+            self._run("profile", counts[-1], probe="profile")
+        return JobRuns(
+            warm_ups, timed, probed, tasks, read_profile(self._work) if profile else None
+        )
+
+    def time_stages(self, workers: int) -> tuple[JobRun, list[TaskTime]]:
+        """Run the job once with a timer in each worker."""
+        # Compiling the probes during their run would count as planning.
+        measure([sys.executable, "-Pc", f"import {probes.__name__}"], self._work, self._environment)
+        return self._run("timing of the stages", workers, probe="stages"), read_tasks(self._work)
+
+    def _run(self, purpose: str, workers: int, left: str = "", probe: str = "") -> JobRun:
+        name = f"{purpose} with {plural(workers, 'worker')}"
+        self._progress(name + left)
+        out = self._work / "out"
+        own = [f"--workers={workers}", f"--out={out}", "--json"]
+        command = [*_engine_command(), "mr", "run", *own, *self._arguments]
+        environment = self._environment | {PROBE_VARIABLE: probe and f"{probe}:{self._work}"}
+        sampler = TreeSampler(states=probe == "stages")
+        measurement = measure(command, self._work, environment, watch=sampler)
+        summary = self._read_summary(name, measurement.code)
+        names = sorted(listed_outputs(read_manifest(str(out))))
+        digests = {file: _digest(out / file) for file in names}
+        remove_tree(str(out))
+        return JobRun(name, measurement, sampler.samples, summary, digests)
+
+    def _read_summary(self, name: str, code: int) -> dict[str, Any]:
+        try:
+            summary: dict[str, Any] = json.loads((self._work / "stdout").read_bytes())
+        except ValueError:
+            reason = last_lines(self._work / "stderr") or "it printed no message"
+            raise JobFailed(f"The {name} ended with {describe_exit(code)}: {reason}.") from None
+        if summary["error"]:
+            error = EngineError(summary["error"])
+            error.exit_code = summary["exit_code"]
+            error.add_note(summary["detail"])
+            raise error
+        if not summary["bytes"]:
+            raise UsageError("The inputs are empty, so there is nothing to measure.")
+        return summary
+
+
+def _engine_command() -> list[str]:
+    """Return the command that starts engine in the way in which this process was started."""
+    script = getattr(sys.modules["__main__"], "__file__", None) or ""
+    is_script = os.path.basename(script) == "engine"
+    return [sys.executable, *([script] if is_script else ["-m", "engine_cmd.main"])]
+
+
+def _digest(path: Path) -> str:
+    with path.open("rb") as file:
+        return file_digest(file, "sha256").hexdigest()
+
+
+def find_difference(runs: JobRuns) -> str:
+    """Return a clause that names two runs whose outputs or counters differ, or ""."""
+    first, *others = runs.warm_ups + runs.timed
+    for run in others:
+        files = sorted(name for name, _ in first.digests.items() ^ run.digests.items())
+        if files or first.summary.get("counters") != run.summary.get("counters"):
+            what = f"{files[0]} differs" if files else "the counters differ"
+            return f"{what} between the {first.name} and the {run.name}"
+    return ""
