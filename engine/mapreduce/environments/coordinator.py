@@ -114,7 +114,8 @@ class CoordinatorEnvironment(JobEnvironment):
         A joined worker may run on another host or in a container, with pids of its own.
         """
         if node >= ASSIGNED_NODE_FIRST and node not in self._local_nodes:
-            if not maps_file(pid, self.output.pages_path):
+            # This process has the pages too, and in containers both often have pid 1.
+            if pid == os.getpid() or not maps_file(pid, self.output.pages_path):
                 return False
             self._local_nodes.add(node)
         return True
