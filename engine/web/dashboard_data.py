@@ -8,7 +8,7 @@ its start.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from engine.kv.server.slowlog import SLOWLOG_MAX, format_key
@@ -22,6 +22,9 @@ WRITES, READS = "write_requests", "read_requests"
 ENTRIES = ("commit", "applied", "last", "durable", "snapshot")
 OTHER_FIGURES = ("pid", "role", "term", "log_bytes", "disk_bytes", "lost", "full")
 SLOW_REQUEST = ("number", "took_ms", "verb", "client", "session", "waited", "ended", "others")
+
+StatusChange = tuple[Status | None, Status]
+"""Earlier and later status of a replica; the first is None if its process has started between."""
 
 
 class RequestRates(Record):
@@ -161,17 +164,22 @@ def _request_rates(previous: ClusterStatus, latest: ClusterStatus) -> RequestRat
     return RequestRates(latest.time, writes, reads)
 
 
-def _count_requests(previous: ClusterStatus, latest: ClusterStatus, name: str) -> int:
-    """Return the increase of a counter, for replicas that were reachable both times or are new."""
-    total = 0
+def status_changes(previous: ClusterStatus, latest: ClusterStatus) -> Iterator[StatusChange]:
+    """Yield the change of each replica that was reachable both times or is new."""
     for replica, status in latest.statuses.items():
         earlier = previous.statuses.get(replica)
         if earlier is None and status.up_ms > (latest.time - previous.time) * 1000:
             continue  # unreachable at the last sample: the time of these requests is unknown
-        total += _counter(status, name)
         # A replica keeps its pid when it is upgraded, or restarted in a container.
-        if earlier is not None and earlier.pid == status.pid and earlier.up_ms <= status.up_ms:
-            total -= _counter(earlier, name)
+        is_same = earlier and earlier.pid == status.pid and earlier.up_ms <= status.up_ms
+        yield earlier if is_same else None, status
+
+
+def _count_requests(previous: ClusterStatus, latest: ClusterStatus, name: str) -> int:
+    """Return the increase of a counter of all replicas."""
+    total = 0
+    for earlier, status in status_changes(previous, latest):
+        total += _counter(status, name) - (_counter(earlier, name) if earlier else 0)
     return max(0, total)
 
 

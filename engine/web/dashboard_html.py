@@ -17,12 +17,14 @@ STYLE = """
   color-scheme: light dark;
   --paper: #f8f7f4; --card: #ffffff; --ink: #1b1f26; --faint: #59616e; --line: #e2dfd8;
   --rail: #e9e6df; --write: #1f5fc4; --read: #a34d00; --wash: 12%;
+  --median: #0f766e; --tail: #8a3fb8;
   --good: #18713a; --care: #8a5a00; --bad: #bb2a25;
 }
 @media (prefers-color-scheme: dark) {
   :root {
     --paper: #14161a; --card: #1b1e24; --ink: #e8e6e1; --faint: #a0a7b3; --line: #2d323b;
     --rail: #303641; --write: #84b4ff; --read: #f0a868; --wash: 16%;
+    --median: #4fd1bd; --tail: #d2a2f5;
     --good: #66c98a; --care: #e3b554; --bad: #ff8c84;
   }
 }
@@ -72,12 +74,21 @@ section { margin-top: 2rem; }
   border-top: 3px solid; vertical-align: .22em; }
 .key.w::before { border-color: var(--write); }
 .key.r::before { border-color: var(--read); border-top-style: dashed; }
-#chart { display: block; width: 100%; height: 150px; margin-top: .7rem; }
-#chart text { font-size: 12px; fill: var(--faint); }
-#chart .grid { stroke: var(--line); shape-rendering: crispEdges; }
-#chart .line { fill: none; stroke-width: 1.8; stroke-linejoin: round; }
-#chart .w { stroke: var(--write); } #chart .r { stroke: var(--read); stroke-dasharray: 5 3; }
-#chart .wash { stroke: none; fill: color-mix(in srgb, var(--write) var(--wash), transparent); }
+.chart { display: block; width: 100%; height: 150px; margin-top: .7rem; }
+.chart text { font-size: 12px; fill: var(--faint); }
+.chart .grid { stroke: var(--line); shape-rendering: crispEdges; }
+.chart .line { fill: none; stroke-width: 1.8; stroke-linejoin: round; }
+.chart .w { stroke: var(--write); } .chart .r { stroke: var(--read); stroke-dasharray: 5 3; }
+.chart .wash { stroke: none; fill: color-mix(in srgb, var(--write) var(--wash), transparent); }
+.latencies > div { margin-top: .6rem; }
+.latencies .head { column-gap: .8rem; }
+.latencies h3 { margin: 0 auto 0 0; font-size: .9rem; font-weight: 600; }
+.latencies .chart { height: 104px; margin-top: 0; }
+.key.p50::before { border-color: var(--median); }
+.key.p99::before { border-color: var(--tail); border-top-width: 1.5px; }
+.chart .p50 { stroke: var(--median); stroke-width: 2.4; stroke-linecap: round; }
+.chart .p99 { stroke: var(--tail); stroke-width: 1.4; stroke-linecap: round; }
+.scroll + .small, .latencies + .small { margin-top: .5rem; }
 
 .scroll { overflow-x: auto; margin-top: .7rem; background: var(--card);
   border: 1px solid var(--line); border-radius: 10px; }
@@ -125,12 +136,11 @@ footer { display: flex; flex-wrap: wrap; gap: .2rem 1.4rem; margin-top: 1.6rem; 
     font-weight: 400; color: var(--faint); }
   td > b, th > b, td > small, th > small { white-space: normal; }
   tbody .gone td:nth-child(n + 3) { display: none; }
-  tbody td:last-child { grid-column: 1 / -1; }
+  tbody:not(#rows) td:last-child { grid-column: 1 / -1; }
   #slow-rows td:last-child, #group-rows td:last-child { width: auto; }
 }
 @media (max-width: 52rem) and (min-width: 34rem) {
   tbody tr { grid-template-columns: 1fr 1fr 1fr 1fr; }
-  #rows td:last-child { grid-column: auto; }
 }
 """
 
@@ -142,6 +152,14 @@ def _table(name: str, prefix: str) -> str:
 <thead role="rowgroup"><tr role="row" id="{prefix}columns"></tr></thead>
 <tbody role="rowgroup" id="{prefix}rows"></tbody>
 </table>"""
+
+
+def _latency_chart(kind: str, title: str) -> str:
+    """Return an empty chart of two percentiles, with their recent values."""
+    return f"""\
+<div id="{kind}-latency"><div class="head"><h3>{title}</h3>
+<p class="key p50">p50 <b>–</b></p><p class="key p99">p99 <b>–</b></p></div>
+<svg class="chart" role="img" aria-label="{title}: nothing measured yet"></svg></div>"""
 
 
 BODY = f"""\
@@ -159,7 +177,18 @@ BODY = f"""\
 <section aria-labelledby="speed">
 <div class="head"><h2 id="speed">Requests per second</h2>
 <p class="key w">writes <b id="writes">–</b></p><p class="key r">reads <b id="reads">–</b></p></div>
-<svg id="chart" role="img" aria-label="No requests yet"></svg>
+<svg id="chart" class="chart" role="img" aria-label="No requests yet"></svg>
+</section>
+<section aria-labelledby="latency">
+<h2 id="latency">Latency</h2>
+<div class="latencies">
+{_latency_chart("writes", "Writes")}
+{_latency_chart("reads", "Reads")}
+{_latency_chart("fsync", "Fsync")}
+</div>
+<p class="small">Requests count from their arrival at the leader to the response. The figures cover
+the last ten seconds.
+<b id="latency-incomplete" hidden>Replicas of releases before 0.3 are not included.</b></p>
 </section>
 <section aria-labelledby="shards" id="sharded" hidden>
 <h2 id="shards">Shards</h2>
@@ -172,6 +201,8 @@ BODY = f"""\
 <div class="scroll" tabindex="0" role="region" aria-labelledby="replicas">
 {_table("replicas", "")}
 </div>
+<p class="small">A turn is one iteration of a replica's event loop. A slow one takes more than
+10&nbsp;ms, during which all requests to that replica wait.</p>
 </section>
 <section aria-labelledby="slow">
 <h2 id="slow">Slow requests</h2>

@@ -5,7 +5,7 @@ from __future__ import annotations
 SCRIPT = r"""
 "use strict";
 const POLL_MS = 1000, TIMEOUT_MS = 4000, STALE_SECONDS = 5, NAME = document.title;
-const COLUMNS = ["Replica", "Role", "Log", "Applied", "Disk", "Memory", "Slow turns"];
+const COLUMNS = ["Replica", "Role", "Log", "Applied", "Disk", "Memory", "CPU", "Slow turns"];
 const GROUP_COLUMNS = ["Group", "Keys", "Size", "Shards"];
 const SLOW_COLUMNS = ["Ended at", "Took", "Waited for", "Client", "Request"];
 const byId = id => document.getElementById(id);
@@ -28,6 +28,12 @@ function duration(seconds) {
   if (days) return days + " d " + hours % 24 + " h";
   if (hours) return hours + " h " + minutes % 60 + " min";
   return minutes ? minutes + " min" : seconds + " s";
+}
+
+function latencyText(seconds) {
+  if (seconds == null) return "–";
+  const [factor, unit] = seconds >= 1 ? [1, "s"] : seconds >= 1e-3 ? [1e3, "ms"] : [1e6, "µs"];
+  return Number((seconds * factor).toPrecision(2)) + "\u00a0" + unit;
 }
 
 const timeText = date => date.toLocaleTimeString("en-GB");
@@ -197,20 +203,21 @@ function replicaCells(one) {
   const name = one.group === undefined ? String(one.id) : replicaName(one, one.id);
   const id = [name, [one.host, one.reachable && "pid " + one.pid].filter(Boolean).join(", ")];
   if (!one.reachable)
-    return [id, ["does not answer", membershipText(one)], ...Array(5).fill(["–", ""])];
+    return [id, ["does not answer", membershipText(one)], ...Array(6).fill(["–", ""])];
   const role = one.seat === "voter" ? one.role : membershipText(one);
   const details = [];
   if (one.lost) details.push("repairs its log");
   if (one.full) details.push("disk full");
   const slow = one.counters.slow_turns ?? 0, turns = one.counters.turns ?? 0;
-  const cpu = one.cpu == null ? "" : Math.round(one.cpu * 100) + " % of a core";
+  const cpu = one.cpu == null ? ["–", ""] : [Math.round(one.cpu * 100) + " %", "of a core"];
   return [
     id,
     [role, ["term " + number(one.term), "up " + duration(one.up_seconds), ...details].join(", ")],
     [number(one.last), lagText(one.log_behind), one.log_behind],
     [number(one.applied), lagText(one.applied_behind), one.applied_behind],
     [bytes(one.disk_bytes), "log " + bytes(one.log_bytes)],
-    [bytes(one.resident_bytes), cpu],
+    [bytes(one.resident_bytes), ""],
+    cpu,
     [number(slow), "of " + number(turns)],
   ];
 }
@@ -289,26 +296,57 @@ function axisMaximum(value) {
   return [1, 2, 5, 10].map(one => one * power).find(one => one >= value);
 }
 
-let rates = null;
+let rates = null, latencies = null;
 
-function drawChart() {
-  if (!rates) return;
-  const svg = byId("chart"), width = svg.clientWidth, height = svg.clientHeight, foot = 20;
-  const { before, writes, reads, kept_seconds: kept } = rates;
-  const largest = Math.max(...writes, ...reads, 0), high = axisMaximum(largest);
-  const left = 8 + 7 * number(high).length, floor = height - foot;
-  const x = seconds => left + (width - left) * (1 - seconds / kept);
-  const y = value => floor - (floor - 12) * value / high;
+/* Clear a chart, and draw its axes with these values and their labels, lowest first. `scale` maps a
+   value to a height from 0 to 1. Returns the functions for positions, and the floor. */
+function drawAxes(svg, ticks, label, scale) {
+  const width = svg.clientWidth, height = svg.clientHeight, floor = height - 20;
+  const left = 8 + 7.5 * Math.max(6, ...ticks.map(value => label(value).length));
+  const x = seconds => left + (width - 2 - left) * (1 - seconds / rates.kept_seconds);
+  const y = value => floor - (floor - 12) * scale(value);
   svg.replaceChildren();
   setAttr(svg, "viewBox", `0 0 ${width} ${height}`);
-  for (const value of [0, high / 2, high]) {
+  for (const value of ticks) {
     const at = Math.round(y(value)) + .5;
     addElement(svg, "line", { class: "grid", x1: left, x2: width, y1: at, y2: at });
-    const word = { x: left - 6, y: at + 4, "text-anchor": "end" };
-    addElement(svg, "text", word, number(value));
+    addElement(svg, "text", { x: left - 6, y: at + 4, "text-anchor": "end" }, label(value));
   }
-  addElement(svg, "text", { x: left, y: height - 4 }, duration(kept) + " ago");
+  addElement(svg, "text", { x: left, y: height - 4 }, duration(rates.kept_seconds) + " ago");
   addElement(svg, "text", { x: width, y: height - 4, "text-anchor": "end" }, "now");
+  return { x, y, floor };
+}
+
+function drawCharts() {
+  if (!rates) return;
+  drawRates();
+  for (const [kind, history] of Object.entries(latencies))
+    drawLatency(byId(kind + "-latency"), history);
+  byId("latency-incomplete").hidden = !latencies.writes.incomplete;
+}
+
+/* The scale is logarithmic, so that one slow second does not flatten all others. */
+function drawLatency(parent, { before, p50, p99, recent }) {
+  const svg = parent.querySelector("svg"), known = [...p50, ...p99].filter(Boolean);
+  const low = Math.floor(Math.log10(Math.min(...known, 1e-3)));
+  const high = Math.ceil(Math.log10(Math.max(...known, 1e-2)));
+  const ticks = Array.from({ length: high - low + 1 }, (_, at) => Number("1e" + (low + at)))
+    .filter((_, at, all) => all.length < 6 || at % 2 === 0);
+  const scale = value => (Math.log10(value) - low) / (high - low);
+  const { x, y } = drawAxes(svg, ticks, latencyText, scale);
+  for (const [name, values] of Object.entries({ p99, p50 })) {
+    addElement(svg, "path", { class: "line " + name, d: linePath(before, values, x, y) });
+    setText(parent.querySelector(`.key.${name} b`), latencyText(recent[name]));
+  }
+  setAttr(svg, "aria-label", parent.querySelector("h3").textContent + (known.length
+    ? `: p99 of at most ${latencyText(Math.max(...known))} in the last five minutes.`
+    : ": nothing measured in the last five minutes."));
+}
+
+function drawRates() {
+  const svg = byId("chart"), { before, writes, reads } = rates;
+  const high = axisMaximum(Math.max(...writes, ...reads, 0));
+  const { x, y, floor } = drawAxes(svg, [0, high / 2, high], number, value => value / high);
   const areas = linePath(before, writes, x, y, floor), lines = linePath(before, writes, x, y);
   addElement(svg, "path", { class: "wash", d: areas });
   addElement(svg, "path", { class: "line w", d: lines });
@@ -330,14 +368,15 @@ function linePath(before, values, x, y, floor) {
   values.forEach((value, index) => {
     if (value === null) return close();
     last = x(before[index]).toFixed(1);
-    text += (begun === null ? "M" : "L") + last + "," + y(value).toFixed(1);
+    const point = last + "," + y(value).toFixed(1);
+    text += begun === null ? `M${point}h.01` : "L" + point; /* a single value is a dot */
     begun ??= last;
   });
   close();
   return text;
 }
 
-new ResizeObserver(drawChart).observe(byId("chart"));
+new ResizeObserver(drawCharts).observe(byId("chart"));
 
 // --- polling ------------------------------------------------------------------------------------
 
@@ -352,7 +391,8 @@ function update(status) {
   showHealth(status.level, status.sentences);
   showFacts(status);
   rates = status.speeds;
-  drawChart();
+  latencies = status.latencies;
+  drawCharts();
   showShards(status);
   showReplicas(status);
   showSlowRequests(status);
@@ -378,6 +418,6 @@ async function poll() {
   setTimeout(poll, POLL_MS);
 }
 
-document.addEventListener("visibilitychange", () => { if (lastUpdate) drawChart(); });
+document.addEventListener("visibilitychange", () => { if (lastUpdate) drawCharts(); });
 poll();
 """

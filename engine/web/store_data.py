@@ -10,8 +10,9 @@ from typing import Any, TypeVar
 from engine.kv.server.slowlog import SLOWLOG_MAX
 from engine.kv.sharding import NO_GROUP
 from engine.shards.shard_map import MOVING, SERVING
-from engine.web.dashboard_data import DashboardData, RequestRates, format_rates
+from engine.web.dashboard_data import DashboardData, RequestRates, format_rates, status_changes
 from engine.web.health import check_store_health
+from engine.web.latency_history import KINDS, LatencyHistory
 from engine.web.store_poller import CONTROLLER, StoreStatus
 
 Number = TypeVar("Number", int, float)
@@ -26,18 +27,28 @@ class StoreDashboardData:
     A store that is not sharded has the JSON of `DashboardData`. That of a sharded store has the
     same keys: sums over all groups, and the replicas and slow requests of all, each with its
     `group`. `leader` and `term` are those of the first group. In addition, `shards` has the shard
-    map; it is None if there is none.
+    map; it is None if there is none. Both have `latencies`, without those of the shard controller.
     """
 
     def __init__(self, title: str, *, keys: bool = False) -> None:
         """Include keys of the store only if `keys` is set."""
         self._title, self._keys = title, keys
         self._clusters: dict[str, DashboardData] = {}
+        self._latencies = {kind: LatencyHistory(name) for kind, name in KINDS.items()}
         self.latest: StoreStatus | None = None
 
     def add_sample(self, sample: StoreStatus) -> None:
         """Add a sample; samples must be in chronological order."""
-        self.latest = sample
+        previous, self.latest = self.latest, sample
+        if previous is not None:
+            changes = [
+                change
+                for name, cluster in sample.clusters.items()
+                if name != CONTROLLER and name in previous.clusters
+                for change in status_changes(previous.clusters[name], cluster)
+            ]
+            for history in self._latencies.values():
+                history.add_interval(sample.time, changes)
         self._clusters = {
             name: self._clusters.get(name) or DashboardData(self._title, keys=self._keys)
             for name in sample.clusters
@@ -50,8 +61,9 @@ class StoreDashboardData:
         latest = self.latest
         assert latest is not None
         states = {name: data.as_json(now) for name, data in self._clusters.items()}
+        latencies = {kind: one.as_json(latest.time) for kind, one in self._latencies.items()}
         if not latest.is_sharded:
-            return {**states[""], "shards": None}
+            return {**states[""], "latencies": latencies, "shards": None}
         groups = {name: state for name, state in states.items() if name != CONTROLLER}
         health = check_store_health(latest)
         figures: Counter[str] = Counter()
@@ -68,6 +80,7 @@ class StoreDashboardData:
             "figures": dict(figures),
             "replicas": _join_rows(states, "replicas"),
             "speeds": format_rates(latest.clusters[first].time, rates),
+            "latencies": latencies,
             "slow": slow[:SLOWLOG_MAX],
             "shards": _shards_as_json(latest),
         }

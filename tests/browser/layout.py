@@ -7,6 +7,9 @@ import re
 from pathlib import Path
 
 from browser.chrome import Tab
+from support import eventually
+
+from engine.kv.client.store import Store
 
 PICTURES = os.environ.get("ENGINE_PICTURES", "")
 """Folder for screenshots of the page, for developers who change it."""
@@ -53,3 +56,24 @@ def check_layout(
     assert (sum(map(int, re.findall(r"\d+", paper))) < 200) == dark
     if PICTURES:
         tab.picture(Path(PICTURES) / f"{name}-{width}-{'dark' if dark else 'light'}.png")
+
+
+def check_latency_charts(tab: Tab, cluster: str) -> None:
+    """Send requests until the dashboard shows two percentiles in each chart, p99 not below p50."""
+    script = """[...document.querySelectorAll(".latencies > div")].map(one => [
+      ...[...one.querySelectorAll(".key b")].map(figure => figure.textContent),
+      ...[".p50", ".p99"].map(name => one.querySelector("path" + name)?.getBBox().y ?? 0)])"""
+
+    def charts() -> list[list] | None:
+        store.delete("absent")
+        store.get("absent")
+        found = tab.run(script)
+        return found if all("–" not in chart for chart in found) else None
+
+    with Store(cluster) as store:
+        shown = eventually(charts, description="latencies")
+    assert len(shown) == 3
+    for *figures, median_y, tail_y in shown:
+        assert all(re.fullmatch(r"[\d.]+\s[µm]?s", figure) for figure in figures), figures
+        assert 0 < tail_y <= median_y
+    assert tab.run("document.getElementById('latency-incomplete').hidden")

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from browser.chrome import Tab, browser
-from browser.layout import check_layout
+from browser.layout import check_latency_charts, check_layout
 from harness import Program, programs
 from kv.running_cluster import Cluster, cluster, make_slow_put
 from support import eventually
@@ -25,7 +25,7 @@ ROWS = """
 [...document.querySelectorAll("#rows tr")].map(row =>
   [...row.children].map(cell => cell.innerText.trim()))
 """
-
+TICKS = "[...document.querySelectorAll('#writes-latency text')].map(one => one.textContent)"
 
 HOSTILE_KEYS = (
     b'<img src=x onerror="window.planted=1">\0\x1b[31m\xff' + "\u202e&amp;".encode() + b"z" * 99,
@@ -94,7 +94,8 @@ def test_dashboard_shows_replicas_and_leader(stage: Stage) -> None:
         assert row[0] == f"{number}\npid {pids[int(number)]}"
         assert re.search(r"^[\d.]+\sMB\nlog ", row[4]), row
         assert re.search(r"^\d+\sMB", row[5]), row
-        assert re.search(r"^\d+\nof [\d,]+$", row[6]), row
+        assert re.fullmatch(r"–|\d+ %\nof a core", row[6]), row
+        assert re.search(r"^\d+\nof [\d,]+$", row[7]), row
 
 
 def test_chart_counts_requests(stage: Stage) -> None:
@@ -163,6 +164,18 @@ def test_slow_request_keys_are_shown_as_text(stage: Stage) -> None:
     assert rows_by_key()[text] == row
 
 
+def test_latency_charts_show_a_slow_write(stage: Stage) -> None:
+    check_latency_charts(stage.tab, stage.store.dir)
+
+    def longest_write() -> float:
+        make_slow_put(stage.store, b"k1")
+        state = json.loads(stage.tab.run("fetch('/status.json').then(a => a.text())"))
+        return max(filter(None, state["latencies"]["writes"]["p99"]))
+
+    eventually(lambda: longest_write() > 0.1, description="a p99 of more than 100 ms")
+    eventually(lambda: "1\u00a0s" in stage.tab.run(TICKS), description="a higher axis")
+
+
 @pytest.mark.parametrize("dark", [False, True], ids=["light", "dark"])
 @pytest.mark.parametrize("width", [320, 700, 1280])
 def test_page_fits_and_has_enough_contrast(stage: Stage, width: int, dark: bool) -> None:
@@ -188,17 +201,17 @@ def test_accessibility_tree_is_complete(stage: Stage, width: int) -> None:
     rows = stage.tab.run("document.querySelectorAll('#slow-rows tr').length")
     assert roles.count("row") == 4 + 1 + rows
     assert [name for role, name in tree if role == "columnheader"] == [
-        "Replica", "Role", "Log", "Applied", "Disk", "Memory", "Slow turns",
+        "Replica", "Role", "Log", "Applied", "Disk", "Memory", "CPU", "Slow turns",
         "Ended at", "Took", "Waited for", "Client", "Request",
     ]  # fmt: skip
     assert roles.count("rowheader") == 3
     assert "status" in roles
     assert "main" in roles
-    (picture,) = [name for role, name in tree if role == "image"]
-    assert picture.startswith("Writes: ")
+    pictures = [name.partition(":")[0] for role, name in tree if role == "image"]
+    assert pictures == ["Writes", "Writes", "Reads", "Fsync"]
     headings = [name for role, name in tree if role == "heading"]
-    assert headings == ["store · engine kv", "Requests per second", "Replicas",
-                        "Slow requests"]  # fmt: skip
+    assert headings == ["store · engine kv", "Requests per second", "Latency", "Replicas",
+                        "Slow requests", "Writes", "Reads", "Fsync"]  # fmt: skip
 
 
 def test_page_is_usable_by_keyboard(stage: Stage) -> None:

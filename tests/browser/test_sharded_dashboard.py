@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from browser.chrome import Tab, browser
-from browser.layout import check_layout
+from browser.layout import check_latency_charts, check_layout
 from harness import programs
 from shards.memory_groups import keys_of
 from shards.running_hosts import free_host, sharded_hosts
@@ -82,6 +82,10 @@ def test_shard_map(stage: Stage) -> None:
     assert "Shards\n8\nMoving\n0\nKeys\n8" in facts
     names = stage.tab.run("[...document.querySelectorAll('#rows th b')].map(one => one.innerText)")
     assert names == ["group 1, replica 1", "group 2, replica 1", "controller, replica 1"]
+
+
+def test_latency_charts(stage: Stage) -> None:
+    check_latency_charts(stage.tab, stage.folder)
 
 
 def test_move_is_shown_live(stage: Stage) -> None:

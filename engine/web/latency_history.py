@@ -1,0 +1,68 @@
+"""Latency percentiles over time, from the increase of the replicas' histograms between samples.
+
+The histograms of all replicas and groups are added first, since percentiles cannot be averaged.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Any
+
+from engine.runtime.histogram import (
+    FSYNC_DURATION,
+    READ_DURATION,
+    WRITE_DURATION,
+    DurationHistogram,
+)
+from engine.web.dashboard_data import HISTORY_SECONDS, StatusChange
+
+KINDS = {"writes": WRITE_DURATION, "reads": READ_DURATION, "fsync": FSYNC_DURATION}
+PERCENTILES = {"p50": 0.5, "p99": 0.99}
+RECENT_SAMPLES = 10
+"""Number of samples that the figures beside a chart cover."""
+
+
+class LatencyHistory:
+    """Percentiles of the histogram with this name, for each interval between two samples."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._points: deque[tuple[float, dict[str, float | None]]] = deque()
+        self._recent: deque[DurationHistogram] = deque(maxlen=RECENT_SAMPLES)
+        self._is_missing = False
+
+    def add_interval(self, time: float, changes: Iterable[StatusChange]) -> None:
+        """Add the interval that ends at `time`."""
+        increase, self._is_missing = DurationHistogram(), False
+        for earlier, status in changes:
+            if (after := DurationHistogram.from_figures(self._name, dict(status.figures))) is None:
+                self._is_missing = True
+                continue
+            before = earlier and DurationHistogram.from_figures(self._name, dict(earlier.figures))
+            if before:
+                after.add(before, -1)
+            if min(after.counts) >= 0:  # or else the replica has restarted unnoticed
+                increase.add(after)
+        self._recent.append(increase)
+        self._points.append((time, _percentiles(increase)))
+        while self._points[0][0] < time - HISTORY_SECONDS:
+            self._points.popleft()
+
+    def as_json(self, time: float) -> dict[str, Any]:
+        """Return the percentiles in seconds, None where nothing was measured. `before` has the
+        seconds before `time`, and `incomplete` is set if a replica has no histograms."""
+        recent = DurationHistogram()
+        for histogram in self._recent:
+            recent.add(histogram)
+        return {
+            "before": [round(time - at, 1) for at, _ in self._points],
+            **{name: [point[name] for _, point in self._points] for name in PERCENTILES},
+            "recent": _percentiles(recent),
+            "incomplete": self._is_missing,
+        }
+
+
+def _percentiles(histogram: DurationHistogram) -> dict[str, float | None]:
+    found = {name: histogram.quantile(fraction) for name, fraction in PERCENTILES.items()}
+    return {name: seconds and round(seconds, 6) for name, seconds in found.items()}
