@@ -49,7 +49,7 @@ class _ObservedServer(Server):
         self._bar = ProgressBar(self._meter, now) if draws else None
         self._monitor: Monitor | None = request.monitor
         if self._monitor is not None:
-            self._monitor.begin_step(self._meter, environment.bytes_read)
+            self._monitor.begin_step(self._meter, environment.bytes_read, environment.is_local)
 
     def filter_events(self, events: list[Event]) -> list[Event]:
         self._events = events

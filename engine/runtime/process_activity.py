@@ -26,6 +26,19 @@ def read_activity(pid: int) -> tuple[str, int, int] | None:
     return state, running, waiting
 
 
+def read_usage(pid: int) -> tuple[float, int, int] | None:
+    """Return (processor seconds, resident bytes, their peak) of a process, or None if it has ended
+    or the system has no /proc. The seconds include those of children that it has waited for."""
+    try:
+        ticks = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()[11:15]
+        with open(f"/proc/{pid}/status", "rb") as file:
+            rows = {row[0]: row[1:] for row in map(bytes.split, file) if row}
+        resident, peak = (int(rows[name][0]) * 1024 for name in (b"VmRSS:", b"VmHWM:"))
+    except (OSError, KeyError):  # a zombie has no memory
+        return None
+    return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK"), resident, peak
+
+
 def maps_file(pid: int, path: str) -> bool:
     """Return whether a process of this computer has this file mapped into its memory."""
     try:

@@ -17,9 +17,11 @@ SKEW_MIN = 2.0
 """Ratio of the largest partition to the mean from which it is highlighted."""
 LEGEND = {
     "map": "map",
+    "map running": "running map",
     "uncommitted": "not yet committed",
     "commit": "writing a run",
     "reduce": "reduce",
+    "reduce running": "running reduce",
     "backup": "second copy",
     "discarded": "not needed",
     "failed": "failed or lost",
@@ -54,6 +56,7 @@ def legend(spans: list[Status]) -> str:
     """Return the explanation of the colours that these spans have."""
     used = {span["kind"] for span in spans}
     used |= {"failed" if span["outcome"] in _FAILURES else span["outcome"] for span in spans}
+    used |= {f"{span['kind']} {span['outcome']}" for span in spans}
     used |= {"backup" for span in spans if span["backup"]}
     items = [
         f'<li><svg aria-hidden="true"><rect class="{name}" width="100%" height="100%" rx="2"/>'

@@ -100,6 +100,8 @@ def render_content(status: Status, *, live: bool) -> bytes:
     sections = {
         "timeline": _timeline(status),
         "errors": _errors(status),
+        "workers": _workers(status),
+        "tasks": _tasks(status),
         "partitions": _partitions(status),
         "rate": _rate(status),
         "counters": _counters(status),
@@ -216,6 +218,58 @@ def _timeline(status: Status) -> str:
     if not status["workers"]:
         return ""
     return _heading("Timeline", job_charts.legend(status["timeline"])) + job_charts.timeline(status)
+
+
+def _table(title: str, columns: list[str], rows: list[str]) -> str:
+    head = "".join(f'<th scope="col">{name}</th>' for name in columns)
+    body = "".join(f"<tr>{row}</tr>" for row in rows)
+    return (
+        f'{_heading(title)}<div class="card figures"><table aria-label="{title}">'
+        f"<thead><tr>{head}</tr></thead><tbody>{body}</tbody></table></div>"
+    )
+
+
+def _cells(texts: list[str]) -> str:
+    return "".join(f"<td>{text.replace(' ', '&nbsp;')}</td>" for text in texts)
+
+
+def _step_prefix(status: Status, step: int) -> str:
+    return f"step {step}, " if status["step_count"] > 1 else ""
+
+
+def _workers(status: Status) -> str:
+    """Return the processor time and memory of each worker process."""
+    is_running = not has_ended(status)
+    columns = ["CPU", "Memory"] * is_running + ["CPU time", "Peak memory"]
+    rows = []
+    for one in status["processes"]:
+        name = f"{_step_prefix(status, one['step'])}worker&nbsp;{one['node']}"
+        style, note = (' class="dead"', ", died") if one["died"] else ("", "")
+        head = f'<th scope="row"{style}>{name} <small>pid&nbsp;{one["pid"]}{note}</small></th>'
+        if one["cpu_seconds"] is None:
+            reason = "it runs on another host or in a container, or has ended too soon"
+            rows.append(f'{head}<td colspan="{len(columns)}">unknown: {reason}</td>')
+            continue
+        cpu, memory = one["cpu"], one["resident_bytes"]
+        texts = [
+            "–" if cpu is None else f"{cpu * 100:.0f} %",
+            "–" if memory is None else format_bytes(memory),
+            format_duration(one["cpu_seconds"]),
+            format_bytes(one["peak_bytes"]),
+        ]
+        rows.append(head + _cells(texts[-len(columns) :]))
+    return _table("Workers", ["Worker", *columns], rows) if rows else ""
+
+
+def _tasks(status: Status) -> str:
+    rows = [
+        f'<th scope="row">{_step_prefix(status, step["step"])}{kind}</th>'
+        + _cells([format_duration(one) for one in seconds])
+        for step in status["steps"]
+        for kind, seconds in step["task_seconds"].items()
+    ]
+    columns = ["Tasks", "Min", "25&nbsp;%", "Median", "75&nbsp;%", "Max"]
+    return _table("Task durations", columns, rows) if rows else ""
 
 
 def _partitions(status: Status) -> str:

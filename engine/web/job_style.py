@@ -29,7 +29,7 @@ _JOB_STYLE = """
 .head + .note { margin-top: .2rem; }
 
 .map { fill: var(--map); } .reduce { fill: var(--reduce); } .commit { fill: var(--commit); }
-.running, .uncommitted { fill-opacity: .55; }
+.uncommitted { fill-opacity: .62; } .running { fill-opacity: .32; }
 .legend .uncommitted { fill: var(--map); }
 .discarded { fill: var(--idle); }
 .failed, .lost, .death { fill: var(--fail); }
@@ -56,6 +56,18 @@ _JOB_STYLE = """
 .plot .curve { fill: none; stroke: var(--map); stroke-width: 2; vector-effect: non-scaling-stroke; }
 .ends { display: flex; justify-content: space-between; gap: 1rem; }
 
+.figures { overflow-x: auto; padding: .2rem .4rem; font-size: .9rem; }
+.figures table { display: table; }
+.figures thead { position: static; width: auto; height: auto; clip-path: none; }
+.figures tbody { display: table-row-group; }
+.figures tbody tr { display: table-row; border-width: 1px 0 0; border-radius: 0; }
+.figures :is(th, td) { padding: .4rem; text-align: right; white-space: normal; }
+.figures :is(th, td)::before { content: none; }
+.figures th:first-child, .figures [colspan] { text-align: left; }
+.figures [colspan] { color: var(--faint); }
+.figures th > small { display: inline; margin-left: .3rem; }
+.figures .dead { color: var(--bad); }
+
 .pairs > div { display: flex; justify-content: space-between; gap: 1rem; padding: .25rem 0; }
 .pairs dt { overflow-wrap: anywhere; unicode-bidi: isolate; min-width: 0; }
 .pairs dd { font-weight: 600; }
@@ -71,6 +83,8 @@ pre { margin: .5rem 0 0; padding: .6rem; white-space: pre-wrap; border-radius: 6
   font: 12.5px/1.45 ui-monospace, SFMono-Regular, Menlo, "DejaVu Sans Mono", monospace;
   background: var(--paper); }
 @media (max-width: 34rem) {
+  .figures th > small { display: block; margin: 0; }
+  .figures :is(th, td) { padding-inline: .25rem; }
   .lanes small, .axis .minor { display: none; }
 }
 """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from pathlib import Path
 
@@ -17,6 +18,9 @@ pytestmark = pytest.mark.processes
 
 HOSTILE = '<img src=x onerror="window.planted=1"></pre></script>\x1b[31m\u202e&amp;' + "z" * 150
 COLOURS = "[...document.querySelectorAll('.lane {}')].map(one => getComputedStyle(one).fill)"
+WORKERS = r"""[...document.querySelectorAll("#workers tbody tr")].map(row =>
+  [...row.children].map(cell => cell.textContent.replace(/\s/g, " ")))"""
+MB, TIME = r"[\d.]+ MB", r"[\d.]+ m?s"
 RED, ORANGE = "rgb(214, 51, 44)", "rgb(217, 138, 0)"
 
 
@@ -66,6 +70,9 @@ def test_page_follows_a_job_through_a_death_to_its_end(tab, start, tmp_path):
         wait_for_text(tab, "#timeline", f"pid {victim}")
         wait_for_text(tab, "#verdict", "Map")
         assert tab.run(COLOURS.format(".lost")) == []
+        wait_for_text(tab, ".legend", "running map")
+        row = eventually(lambda: (rows := tab.run(WORKERS)) and "%" in rows[0][1] and rows[0])
+        assert re.fullmatch(rf"worker 0 pid {victim}\|\d+ %\|{MB}\|{TIME}\|{MB}", "|".join(row))
         os.kill(victim, signal.SIGKILL)
         wait_for_text(tab, "#errors", f"(pid {victim}) died")
         assert set(tab.run(COLOURS.format(".lost"))) == {RED}
@@ -93,6 +100,10 @@ def test_page_follows_a_job_through_a_death_to_its_end(tab, start, tmp_path):
     report = (tmp_path / "out-report.html").as_uri()
     tab.open(report)
     assert tab.text("main") == live
+    dead, successor = map("|".join, tab.run(WORKERS))
+    assert re.fullmatch(rf"worker 0 pid {victim}, died\|{TIME}\|{MB}", dead)
+    assert re.fullmatch(rf"worker 1 pid \d+\|{TIME}\|{MB}", successor)
+    assert re.search(r"Median.*\nmap\t.*\nreduce\t", tab.text("#tasks"))
     assert (tab.requests[loaded:], tab.run("document.scripts.length")) == ([report], 0)
     assert set(tab.run(COLOURS.format(".lost"))) == {RED}
     for width, dark in ((1280, False), (360, True)):

@@ -43,7 +43,7 @@ class Script:
         )
         self.meter = ProgressMeter(self.scheduler, plan, self.now)
         self.monitor = Monitor("job", "out")
-        self.monitor.begin_step(self.meter, lambda: 0)
+        self.monitor.begin_step(self.meter, lambda: 0, lambda node, pid: False)
         self.step()
         for node in range(workers):
             self.say(node, m.Join(1000 + node))

@@ -54,6 +54,7 @@ def test_documented_examples_and_keys(capsys):
     run_page(PAGE, capsys)
     status = report("sums.json")
     keys = {*status, *status["steps"][0], *status["workers"][0], *status["timeline"][0]}
+    keys |= status["processes"][0].keys()
     assert [key for key in keys if f"`{key}`" not in PAGE.read_text()] == []
 
 

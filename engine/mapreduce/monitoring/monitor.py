@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from engine.mapreduce import messages
 from engine.mapreduce.monitoring.progress_meter import ProgressMeter, accepted_reports
 from engine.mapreduce.monitoring.timeline import Span, Timeline
+from engine.mapreduce.monitoring.worker_usage import WorkerUsage
 from engine.mapreduce.scheduling.attempts import MAP, REDUCE
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
 from engine.sansio import Event, ProcessExited, Ready, Received
@@ -72,6 +73,7 @@ class Monitor:
         """Counts from the summary, which replace the sums of the steps."""
         self._timeline = Timeline()
         self._workers: dict[int, Status] = {}
+        self._usage = WorkerUsage()
         self._errors: deque[Status] = deque(maxlen=ERRORS_MAX)
         self._samples: list[str] = []
         self._read: list[tuple[float, int]] = [(0.0, 0)]
@@ -89,11 +91,17 @@ class Monitor:
 
     # --- the job's loop ---
 
-    def begin_step(self, meter: ProgressMeter, bytes_read: Callable[[], int]) -> None:
-        """Follow a new scheduler. `bytes_read` is that of its environment."""
+    def begin_step(
+        self,
+        meter: ProgressMeter,
+        bytes_read: Callable[[], int],
+        is_local: Callable[[int, int], bool],
+    ) -> None:
+        """Follow a new scheduler. The functions are those of its environment."""
         self._meter, self._bytes_read = meter, bytes_read
         step, self._fields["step_count"] = meter.plan.request.step
         self._fields["step"] = step
+        self._usage.begin_step(step, is_local)
         name = type(meter.plan.job).__name__
         self._steps.append({"step": step, "name": name, "start": round(self._now(), 3)})
         self._update_step()
@@ -124,6 +132,9 @@ class Monitor:
                 self._start(now, link.node, message.attempt, MAP, message.task)
             elif isinstance(message, messages.Reduce):
                 self._start(now, link.node, message.attempt, REDUCE, message.partition)
+        # Workers exit soon after the outputs are published.
+        if self._usage.is_due(now) or any(type(job.work) is messages.Publish for job in ready.jobs):
+            self._sample_usage(now)
         if now - self._read[-1][0] >= self._read_interval:
             self._add_rate(now)
         # With --on inline, no iteration follows until the task that was just sent has ended.
@@ -136,10 +147,15 @@ class Monitor:
         self._discard_all(now)
         self._update_step()
         self._add_rate(now)
+        self._sample_usage(now)
+        self._usage.end_step()
         self._meter = None
         for worker in self._workers.values():
             worker["alive"] = False
         self._publish(now)
+
+    def _sample_usage(self, now: float) -> None:
+        self._usage.sample(now, [node for node, one in self._workers.items() if one["alive"]])
 
     def _discard_all(self, now: float) -> None:
         for number in reversed([*self._timeline.open]):
@@ -149,6 +165,7 @@ class Monitor:
         if isinstance(message, messages.Join):
             pid = message.pid or os.getpid()
             self._workers[node] = {"node": node, "pid": pid, "alive": False, "died_at": None}
+            self._usage.add(now, node, pid)
         elif isinstance(message, messages.Scanned | messages.Reduced):
             self._timeline.reported(message.attempt, now)
         elif isinstance(message, messages.Committed):
@@ -185,6 +202,7 @@ class Monitor:
         assert self._meter is not None
         worker = self._workers[node]
         worker["died_at"] = round(now, 3)
+        self._usage.on_death(node)
         what = f"died ({cause})" if cause else "stopped responding or exceeded a time limit"
         text = f"worker {node} (pid {worker['pid']}) {what}"
         for span in self._timeline.open.values():
@@ -200,6 +218,7 @@ class Monitor:
             if oldest not in busy and self._workers[oldest]["died_at"] < worker["died_at"]:
                 del self._workers[oldest]
                 self._timeline.forget(oldest)
+                self._usage.forget(oldest)
 
     def _close_revoked(self, now: float, died: set[int], ready: Ready) -> None:
         """Close the attempts that have ended, or were superseded, without an accepted report."""
@@ -283,6 +302,7 @@ class Monitor:
             "partitions_done": progress.partitions_done,
             "partition_bytes": list(meter.partition_bytes),
             "bytes_read": self._bytes_read(),
+            "task_seconds": self._timeline.task_seconds(self._fields["step"]),
             "records": job_state.counters().records,
             "skipped": job_state.skipped_count,
             "deaths": progress.deaths,
@@ -307,6 +327,7 @@ class Monitor:
             "skipped": self._totals.get("skipped", sum(step["skipped"] for step in self._steps)),
             "counters": _first_counters(self._totals.get("counters", counters)),
             "workers": [dict(self._workers[node]) for node in sorted(self._workers)],
+            "processes": self._usage.as_json(),
             "steps": list(self._steps),
             "timeline": [_span_json(span) for span in self._timeline.spans(now)],
             "rates": rates,

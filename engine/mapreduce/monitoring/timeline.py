@@ -44,6 +44,8 @@ class Timeline:
         """Attempts that each worker has not yet reported; it is running the first."""
         self._free_at: dict[int, float] = {}
         """Time of the last report of each worker."""
+        self._durations: dict[tuple[int, str], list[float]] = {}
+        """Seconds of the tasks that are done, by step and kind."""
         self._closed: list[Span] = []
         self._merge_at = 2 * SPANS_MAX
 
@@ -83,6 +85,8 @@ class Timeline:
             span = self._until(span, now)
             del queue[0]
             self._free_at[span.node] = now
+        if outcome == "done":
+            self._durations.setdefault((span.step, span.kind), []).append(span.end - span.start)
         if span.end > span.start or outcome != "discarded":
             self._add(span._replace(outcome=outcome))
 
@@ -99,6 +103,15 @@ class Timeline:
         if len(waiting) > SPANS_MAX:
             waiting = merge_spans(waiting)
         return sorted(self._closed + waiting + running, key=lambda span: span.start)
+
+    def task_seconds(self, step: int) -> dict[str, list[float]]:
+        """Return the shortest, the quartiles and the longest of a step's tasks, by kind."""
+        found = {}
+        for (number, kind), seconds in self._durations.items():
+            if number == step:
+                seconds.sort()
+                found[kind] = [round(seconds[(len(seconds) - 1) * n // 4], 4) for n in range(5)]
+        return found
 
     def _until(self, span: Span, now: float) -> Span:
         return span._replace(start=max(span.start, self._free_at.get(span.node, 0.0)), end=now)
