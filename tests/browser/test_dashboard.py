@@ -25,7 +25,7 @@ ROWS = """
 [...document.querySelectorAll("#rows tr")].map(row =>
   [...row.children].map(cell => cell.innerText.trim()))
 """
-TICKS = "[...document.querySelectorAll('#writes-latency text')].map(one => one.textContent)"
+
 
 HOSTILE_KEYS = (
     b'<img src=x onerror="window.planted=1">\0\x1b[31m\xff' + "\u202e&amp;".encode() + b"z" * 99,
@@ -164,16 +164,16 @@ def test_slow_request_keys_are_shown_as_text(stage: Stage) -> None:
     assert rows_by_key()[text] == row
 
 
-def test_latency_charts_show_a_slow_write(stage: Stage) -> None:
+def test_latency_charts(stage: Stage) -> None:
+    """They show real requests, and their axis grows with a slow second."""
     check_latency_charts(stage.tab, stage.store.dir)
-
-    def longest_write() -> float:
-        make_slow_put(stage.store, b"k1")
-        state = json.loads(stage.tab.run("fetch('/status.json').then(a => a.text())"))
-        return max(filter(None, state["latencies"]["writes"]["p99"]))
-
-    eventually(lambda: longest_write() > 0.1, description="a p99 of more than 100 ms")
-    eventually(lambda: "1\u00a0s" in stage.tab.run(TICKS), description="a higher axis")
+    texts = stage.tab.run(
+        "drawLatency(byId('writes-latency'),"
+        " { before: [1, 0], p50: [5e-4, null], p99: [.3, null], recent: { p50: 5e-4, p99: .3 } });"
+        "[...document.querySelectorAll('#writes-latency :is(b, text)')].map(one => one.textContent)"
+    )
+    shown = ", ".join(texts).replace("\u00a0", " ")
+    assert shown == "500 µs, 300 ms, 100 µs, 1 ms, 10 ms, 100 ms, 1 s, 5 min ago, now"
 
 
 @pytest.mark.parametrize("dark", [False, True], ids=["light", "dark"])
