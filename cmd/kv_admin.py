@@ -49,13 +49,17 @@ def up(argv: list[str]) -> int:
     default_segment_bytes()  # refuses an invalid value before any replica starts
     if flags.parent:
         exit_with_parent(flags.parent)
+    from engine.kv.class_folder import refuse_class_folder
+
+    if not flags.replicate:
+        refuse_class_folder(flags.dir)
     if flags.force_new_cluster:
         from engine.kv.admin.force_new_cluster import force_new_local_store
 
         force_new_local_store(flags.dir)  # before detaching, so that its warning is seen
         argv = [word for word in argv if word != "--force-new-cluster"]
     options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
-    options += quota_arguments(flags)
+    options += quota_arguments(flags) + (["--class", flags.replicate] if flags.replicate else [])
     restart = ["--no-restart"] if flags.no_restart else []
     code: int | None = up_instead_of_kv(flags, [*options, *restart])
     if code is not None:
@@ -95,6 +99,7 @@ def _up_flags(parser: Parser) -> None:
     help_text = "after the loss of a majority, keep only the best replica; writes may be lost"
     parser.flag("--force-new-cluster", help_text)
     parent_flag(parser)
+    parser.hidden_option("--replicate")  # the class of `engine raft up`
     parser.flag("--json", "print one JSON object once the cluster serves")
     store_flags(parser)
     timing_flag(parser)

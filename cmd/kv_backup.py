@@ -41,6 +41,7 @@ def restore(argv: list[str]) -> int:
     parser.flag("--json", "one JSON object, errors too")
     flags = parser.parse_args(argv)
     from engine.kv.admin import backup
+    from engine.kv.class_folder import class_folders
     from engine.kv.cluster_file import parse_hosts
 
     if flags.hosts is not None:
@@ -52,7 +53,8 @@ def restore(argv: list[str]) -> int:
     replicas = backup.restore(flags.file, flags.dir, flags.replicas or 0)
     ids = [{"id": replica.id} for replica in replicas]
     result = {"dir": os.path.abspath(flags.dir), "replicas": ids}
-    print_result(flags, result, f"engine kv up --dir {flags.dir}")
+    verb = "raft up CLASS" if class_folders(flags.dir) else "kv up"
+    print_result(flags, result, f"engine {verb} --dir {flags.dir}")
     return 0
 
 

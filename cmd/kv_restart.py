@@ -11,10 +11,10 @@ from engine_cmd.flags import Parser
 
 if TYPE_CHECKING:
     from engine.kv.server.process import Quarantine
+    from engine.kv.server.request_handler import KvRequestHandler
     from engine.kv.state.state_machine import KvStateMachine
     from engine.replica.config import ReplicaConfig
     from engine.replica.process import Gateway
-    from engine.shards.request_handler import ShardRequestHandler
 
 VERB = ("kv", "serve")
 ONE_TIME_FLAGS = ("--force-new-cluster",)
@@ -49,6 +49,11 @@ def serve_restartable(
     from engine.shards.request_handler import ShardRequestHandler
     from engine.storage.member_dir import relative_to_cwd
 
+    served_class = None
+    if flags.class_name:
+        from engine.replicated.request_handler import ServedClass
+
+        served_class = ServedClass(flags.class_name, relative_to_cwd(config.folder))
     if flags.check:
         _load_remaining_parts(config, has_gateway=gateway_factory is not None)
         return
@@ -64,9 +69,13 @@ def serve_restartable(
     def check_command() -> list[str]:
         return [word for word in (*command({}), "--check") if word != "--json"]
 
-    def create_handler(state: KvStateMachine, quarantine: Quarantine) -> ShardRequestHandler:
-        handler = ShardRequestHandler(state, quarantine)
-        handler.listed_controllers = listed_controllers
+    def create_handler(state: KvStateMachine, quarantine: Quarantine) -> KvRequestHandler:
+        handler: KvRequestHandler
+        if served_class is not None:
+            handler = served_class.create_handler(state.group, quarantine)
+        else:
+            handler = ShardRequestHandler(state, quarantine)
+            handler.listed_controllers = listed_controllers
         if program is not None:
             handler.maintenance.restarts = RestartHandler(check_command)
         return handler

@@ -43,6 +43,8 @@ def serve(argv: list[str]) -> int:
     help_text = "on a host of a sharded store: run only this replica, without a supervisor"
     parser.option("--replica", "ID", help_text, type=non_negative_int, default=0)
     store_flags(parser)
+    help_text = "replicate this class instead of keys, as `engine raft up` does: FILE.py:Class"
+    parser.option("--class", "CLASS", help_text, dest="class_name", default="")
     parent_flag(parser)
     kv_restart.check_flag(parser)
     parser.flag("--json", "one JSON object when it serves")
@@ -51,6 +53,13 @@ def serve(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     if flags.parent and not flags.check:
         exit_with_parent(flags.parent)
+    if flags.class_name and (flags.redis or flags.force_new_cluster):
+        parser.error("--redis and --force-new-cluster are not valid with --class")
+    from engine.kv.class_data import not_a_store
+    from engine.kv.class_folder import has_class_file
+
+    if not flags.class_name and has_class_file(flags.dir):
+        raise not_a_store(flags.dir)
     from engine.kv.cluster_config import has_cluster_file
     from engine.replica.server import ServerLimits
 
@@ -75,6 +84,7 @@ def serve(argv: list[str]) -> int:
 
 def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None:
     """Run the replica or the replicas in the folder of a host."""
+    from engine.kv.class_data import not_a_class
     from engine.kv.hosts import replica as host
 
     if given.initial_members or any(given.advertised):
@@ -87,6 +97,8 @@ def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None
 
         force_new_host(given)
     cluster = host.read_host_folder(flags.dir)
+    if cluster.is_sharded and flags.class_name:
+        raise not_a_class(flags.dir)
     if cluster.is_sharded and not flags.replica:
         from engine_cmd.shards_serve import supervise
 

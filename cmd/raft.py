@@ -1,4 +1,5 @@
-"""`engine raft`: a replicated log of commands on a group of members."""
+"""`engine raft`: a replicated log of commands on a group of members; `raft_class` has the verbs
+for a replicated class."""
 
 from __future__ import annotations
 
@@ -18,6 +19,7 @@ from engine_cmd.flags import (
     require_cluster,
 )
 from engine_cmd.kv_values import read_bytes
+from engine_cmd.raft_class import call, down, up
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 
 if TYPE_CHECKING:
@@ -27,7 +29,12 @@ if TYPE_CHECKING:
 CLIENT_ENDPOINTS = "the folders or client endpoints of its replicas: A,B,C"
 ADMIN_ENDPOINTS = "the folders or admin endpoints of its replicas: A,B,C"
 EXAMPLES = """\
-examples, for a group of three on this computer (a, b and c are folders):
+examples, for a class of your own (docs/library.md):
+  engine raft up app.py:Counter --detach    three replicas, in the folder Counter.raft
+  engine raft call app.py:Counter add 5
+  engine raft down --dir Counter.raft
+
+examples, for a log of commands in a group of three on this computer (a, b and c are folders):
   engine raft init a b c                    prints the member IDs, such as 11, 12 and 13
   I=11=ipc://$PWD/a/peers,12=ipc://$PWD/b/peers,13=ipc://$PWD/c/peers
   engine raft serve --dir a --initial $I    and the same for b and c
@@ -228,12 +235,19 @@ def _connect(flags: Namespace) -> CommandClient:
 
 
 def _endpoints(flags: Namespace, socket: str) -> list[str]:
-    """Return the endpoints of the cluster; a folder stands for the socket in it."""
+    """Return the endpoints of the cluster; a folder stands for the socket in it, or for those of
+    its replicas after `up`."""
+    if socket == "admin" and os.path.isfile(f"{flags.cluster}/cluster.json"):
+        from engine.kv.cluster_config import load_cluster
+
+        return [replica.admin for replica in load_cluster(flags.cluster)]
     return [
         replica if "://" in replica else f"ipc://{os.path.abspath(replica)}/{socket}"
         for replica in require_cluster(flags.cluster, "A,B,C").split(",")
     ]
 
 
-RAFT = CommandGroup("raft", EXAMPLES, (init, serve, submit, look, status, metrics, members, lead))
+RAFT = CommandGroup(
+    "raft", EXAMPLES, (up, call, down, init, serve, submit, look, status, metrics, members, lead)
+)
 main = RAFT.main

@@ -59,9 +59,11 @@ def up(argv: list[str]) -> int:
     health_flags.group_flag(parser)
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)
+    from engine.kv.class_folder import refuse_class_folder
     from engine.shards.store_folders import has_cluster, locate_part
 
     _check_local(flags.dir, "run `engine shards serve --dir FOLDER` on each host")
+    refuse_class_folder(flags.dir)
     folder = os.path.abspath(flags.dir)
     store, part = locate_part(folder) or ("", 1)
     if part != 1:

@@ -39,6 +39,8 @@ Writes, with the answers of successful ones::
     14 COMPACT       revision                       -> [OK, revision, compacted]
     15 END_SESSION                                  -> [OK, revision]
 
+The op 31 is taken: it is a command of a replicated class (`engine.replicated.calls`).
+
 Reads::
 
     32 GET           key                            -> [OK, revision, value, create, mod, version,

@@ -27,7 +27,7 @@ from engine.raft.node import Raft
 from engine.raft.snapshots import SnapshotMetadata
 from engine.record import Record
 from engine.replica.apply_loop import Applier, ReadSnapshot, find_snapshot
-from engine.replica.state_machine import StateMachine
+from engine.replica.state_machine import SnapshotPostponed, StateMachine
 from engine.sansio import (
     SECOND,
     Environment,
@@ -52,6 +52,8 @@ SPACE_CHECK_INTERVAL: Nanos = SECOND // 10
 """Interval at which a full disk is checked for free space."""
 SNAPSHOT_CHECK_INTERVAL: Nanos = SECOND // 50
 """Interval at which a snapshot is considered while no entries are applied."""
+POSTPONED_SNAPSHOT_INTERVAL: Nanos = 2 * SECOND
+"""Interval at which a state that cannot be saved is tried again."""
 PREALLOCATE_INTERVAL: Nanos = 10 * SECOND
 """Interval after which the log preallocates segments again, once the disk was full."""
 MAINTENANCE_STEP_INTERVAL: Nanos = SECOND // 200
@@ -414,7 +416,11 @@ class RaftServer(Server):
             self._snapshot_retry_at = now + SPACE_CHECK_INTERVAL
             self._start_job(Release())
             return
-        self._chunks, self._state_replaced = self.state.snapshot_chunks(), False
+        try:
+            self._chunks, self._state_replaced = self.state.snapshot_chunks(), False
+        except SnapshotPostponed:
+            self._writer, self._snapshot_retry_at = None, now + POSTPONED_SNAPSHOT_INTERVAL
+            return
         self._covered_bytes, self._chunk_pause = self.applier.applied_bytes, pause
         self._snapshot_bytes = 0
         self._write_next_chunk()

@@ -10,6 +10,10 @@ if TYPE_CHECKING:
     from engine.storage.entries import Entry
 
 
+class SnapshotPostponed(Exception):
+    """Raised by `snapshot_chunks` while the state cannot be saved; the log keeps its entries."""
+
+
 class StateMachine(Protocol):
     """Replicated state machine. It must be deterministic, and accept any entry."""
 

@@ -19,6 +19,7 @@ import zlib
 from collections.abc import Iterator
 
 from engine.errors import DamagedData
+from engine.kv.class_data import BINDING_CHUNK, OBJECT_CHUNK, not_a_store
 from engine.kv.format_level import FIRST_LEVEL, check_level
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.kv.state.limits import Limits
@@ -140,6 +141,8 @@ def read_snapshot(raft_group: int, chunks: Iterator[bytes]) -> KvStateMachine | 
         store = KvStateMachine(raft_group)
         store.restore(_chain(first, chunks))
         return store
+    if first.startswith((BINDING_CHUNK, OBJECT_CHUNK)):
+        raise not_a_store()
     try:
         return _read_group(raft_group, first, chunks)
     except DecodeError as error:

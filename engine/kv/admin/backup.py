@@ -14,6 +14,7 @@ import secrets
 import select
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from itertools import chain
 from math import inf
 from time import monotonic, time_ns
 
@@ -31,6 +32,8 @@ from engine.kv import messages
 from engine.kv.admin.cluster_control import is_listening, is_starting
 from engine.kv.admin.endpoints import AdminEndpoint, AnyReplica, ClusterEndpoints
 from engine.kv.admin.revision_bump import bump_revisions
+from engine.kv.class_data import BINDING_CHUNK, OBJECT_CHUNK
+from engine.kv.class_folder import CLASS_FILE
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import ReplicaInfo, new_cluster, write_cluster
 from engine.kv.cluster_file import ClusterFile, HostAddress
@@ -44,7 +47,7 @@ from engine.raft.membership import encode_configuration, initial_configuration
 from engine.replica.client import AdminClient
 from engine.replica.config import GROUP
 from engine.storage.entries import SnapshotMarker
-from engine.storage.files import sync_directory, sync_file, unlink_if_exists
+from engine.storage.files import sync_directory, sync_file, unlink_if_exists, write_atomically
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks, read_header
 from engine.storage.wal import WalConfig
@@ -184,8 +187,11 @@ def restore(path: str, folder: str, replica_count: int) -> Sequence[ReplicaInfo]
         _restoring(path, folder) as (backup, chunks),
         NewCluster(folder, replica_count, backup.last, backup.term) as cluster,
     ):
-        for chunk in chunks:
+        for number, chunk in enumerate(chunks):
             cluster.write(chunk)
+            if not number and chunk.startswith(OBJECT_CHUNK):
+                for replica in cluster.replicas:
+                    write_atomically(os.path.join(replica.folder, CLASS_FILE), b"", mode=0o600)
         cluster.finish()
         return cluster.replicas
 
@@ -208,17 +214,27 @@ def _restoring(path: str, folder: str) -> Iterator[tuple[Snapshot, Iterator[byte
     check_new_folder(folder)
     file, backup = open_backup(path)
     with closing(file):
-        if next(read_file_chunks(file, backup), b"")[:1] != bytes((HEAD,)):
+        if next(read_file_chunks(file, backup), b"")[:1] not in (bytes((HEAD,)), BINDING_CHUNK):
             raise RefusedError(
                 f"{path} is a backup of a sharded store: restore it with `engine shards restore`."
             )
         clock = time_ns()
-        for _ in bump_revisions(read_file_chunks(file, backup), clock):
+        for _ in _restored_chunks(read_file_chunks(file, backup), clock):
             pass  # check the whole backup before creating anything
         try:
-            yield backup, bump_revisions(read_file_chunks(file, backup), clock)
+            yield backup, _restored_chunks(read_file_chunks(file, backup), clock)
         except OSError as error:
             raise UsageError(f"{path} cannot be restored in {folder}: {error.strerror}.") from None
+
+
+def _restored_chunks(chunks: Iterator[bytes], clock: int) -> Iterator[bytes]:
+    """Yield the chunks of a backup for a new cluster. The object of a replicated class loses its
+    binding, so that a changed class can take it over."""
+    for chunk in chunks:
+        if chunk.startswith(OBJECT_CHUNK):
+            yield chunk
+        elif not chunk.startswith(BINDING_CHUNK):
+            yield from bump_revisions(chain([chunk], chunks), clock)
 
 
 def open_backup(path: str) -> tuple[LocalFile, Snapshot]:

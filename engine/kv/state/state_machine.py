@@ -4,7 +4,8 @@ result.
 An entry contains frames of requests (`engine.kv.commands`). It advances the replicated time,
 expires leases, and carries out its requests in order, each on its own. Applying never fails: every
 replica treats arbitrary bytes in the same way. An invalid entry, or one of another group, has no
-effect. Only a format level that this release does not know stops the replica.
+effect. Only a format level that this release does not know stops the replica, or the log of a
+replicated class.
 
 `digest` is a running CRC32C over the bodies of all entries and the answers to them. Replicas that
 have applied the same entries have the same digest, unless one of them is corrupt.
@@ -22,6 +23,7 @@ from engine.kernels.kv_get import execute_gets
 from engine.kernels.kv_put import execute_puts
 from engine.kernels.request_frames import decode_entry
 from engine.kv import commands
+from engine.kv.class_data import CLASS_ENTRY, not_a_store
 from engine.kv.format_level import CURRENT_LEVEL, level_after, required_level
 from engine.kv.state import snapshot_codec
 from engine.kv.state.event_history import HistoryEvent
@@ -66,6 +68,8 @@ class KvStateMachine(StoreState):
         if entry is not None and entry[0] == self.group:
             _, time, frames = entry
             self.apply_frames(time, frames, answers)
+        elif body.startswith(CLASS_ENTRY):
+            raise not_a_store()
         else:
             self.format_level = level_after(body, self.format_level)
         self.digest = crc32c(b"".join(answers), crc32c(body, self.digest))

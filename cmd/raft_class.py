@@ -1,0 +1,178 @@
+"""Verbs of `engine raft` for a replicated class: the store's commands, with the class in place of
+keys."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import EngineError, UsageError
+from engine_cmd.flags import (
+    Parser,
+    connection_options,
+    folder_flag,
+    int_between,
+    non_negative_int,
+    parse_client_flags,
+    print_result,
+)
+
+if TYPE_CHECKING:
+    from engine.replicated.definition import ReplicatedClass
+
+CLASS_HELP = "FILE.py:Class, or module:Class"
+CALL_EXAMPLES = """\
+examples:
+  engine raft call app.py:Counter add 5
+  engine raft call app.py:Bank transfer alice bob amount=10 --cluster data
+  engine raft call app.py:Queue push "{'id': 7, 'tags': ('a', 'b')}"
+
+An argument is a Python literal, or else a text; NAME=VALUE is a keyword if the method has that
+parameter. The exit code is 1 if the method raises an exception.
+"""
+
+
+def find_class(name: str) -> ReplicatedClass:
+    """Import a class; its module may be in the working directory, as with `python -m`. Raises
+    EngineError."""
+    from engine.replicated.definition import load_class
+
+    if os.getcwd() not in sys.path and not name.rpartition(":")[0].endswith(".py"):
+        sys.path.append(os.getcwd())
+    return load_class(name)
+
+
+def export_class(definition: ReplicatedClass) -> str:
+    """Return the name by which the children of this process import a class."""
+    name = definition.import_name()
+    if not name.rpartition(":")[0].endswith(".py") and os.getcwd() in sys.path:
+        paths = os.environ.get("PYTHONPATH"), os.getcwd()
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+    return name
+
+
+def up(argv: list[str]) -> int:
+    """start replicas of a Python class on this machine"""
+    from engine_cmd import kv_admin
+
+    description = "Start and supervise the replicas of a class with marked commands and queries."
+    parser = Parser(prog="engine raft up", description=description)
+    parser.positional("name", "CLASS", CLASS_HELP)
+    parser.option("--dir", "DIR", "keeps the object; created if missing (default: CLASS.raft)")
+    parser.option("--replicas", "N", "1 to 9 (default: 3)", type=int_between(0, 9), default=0)
+    parser.flag("--detach", "return once a leader is elected")
+    help_text = "log size at which a snapshot is taken (default: 4 MiB); 0 for never"
+    parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=4 << 20)
+    kv_admin.parent_flag(parser)
+    parser.flag("--json", "print one JSON object once the group serves")
+    flags = parser.parse_args(argv)
+    definition = find_class(flags.name)
+    definition.create()
+    folder = flags.dir or _default_folder(definition)
+    _check_folder(definition, folder)
+    arguments = [f"--replicate={export_class(definition)}", f"--dir={folder}"]
+    arguments += [f"--replicas={flags.replicas}", f"--snapshot-bytes={flags.snapshot_bytes}"]
+    arguments += [
+        f"--parent={flags.parent}",
+        *["--detach"] * flags.detach,
+        *["--json"] * flags.json,
+    ]
+    code: int = kv_admin.up(arguments)
+    return code
+
+
+def _default_folder(definition: ReplicatedClass) -> str:
+    return f"{definition.name}.raft"
+
+
+def _check_folder(definition: ReplicatedClass, folder: str) -> None:
+    """Raise RefusedError if a folder holds a store, or was written by other code."""
+    from engine.kv.class_data import not_a_class
+    from engine.kv.class_folder import class_folders
+    from engine.kv.cluster_config import has_log, is_marked_as_sharded, read_cluster
+    from engine.replicated.fingerprint import ReachedCode
+    from engine.replicated.request_handler import check_folder
+
+    fingerprint, marked = ReachedCode(definition).fingerprint(), class_folders(folder)
+    for replica in marked:
+        check_folder(fingerprint, replica, folder)
+    if marked or not os.path.exists(os.path.join(folder, "cluster.json")):
+        return
+    if is_marked_as_sharded(folder) or any(map(has_log, read_cluster(folder)[0])):
+        raise not_a_class(folder)
+
+
+def down(argv: list[str]) -> int:
+    """stop the replicas of a class"""
+    from engine_cmd import kv_admin
+
+    parser = Parser(prog="engine raft down", description="Stop the replicas; the object stays.")
+    folder_flag(parser, "folder of `engine raft up`")
+    parser.flag("--json", "one JSON object, errors too")
+    parser.parse_args(argv)
+    code: int = kv_admin.down(argv)
+    return code
+
+
+def call(argv: list[str]) -> int:
+    """call a command or a query of a class"""
+    description = "Call a command or a query of a replicated class, and print its result."
+    parser = Parser(prog="engine raft call", description=description, epilog=CALL_EXAMPLES)
+    parser.positional("name", "CLASS", CLASS_HELP)
+    parser.positional("method", "METHOD", "a command or a query")
+    parser.add_argument("arguments", metavar="ARGUMENT", nargs="*", help="VALUE, or NAME=VALUE")
+    flags = parse_client_flags(parser, argv, "folder or endpoints; without any, CLASS.raft")
+    definition = find_class(flags.name)
+    if flags.method not in definition.methods:
+        known = ", ".join(definition.methods)
+        raise UsageError(
+            f"{definition.name} has no command or query {flags.method!r}: use {known}."
+        )
+    from engine.replicated.client import connect
+    from engine.replicated.json_values import to_json
+
+    arguments, keywords = _parse_arguments(definition, flags.method, flags.arguments)
+    cluster = flags.cluster or _default_folder(definition)
+    if not flags.cluster and not os.path.isdir(cluster):
+        raise UsageError(
+            f"There is no {cluster}: give --cluster, or run `engine raft up {flags.name}`."
+        )
+    with connect(definition.cls, cluster, **connection_options(flags)) as client:
+        try:
+            result = getattr(client, flags.method)(*arguments, **keywords)
+        except EngineError:
+            raise
+        except Exception as error:
+            raise EngineError(f"{error!r} was {error.__notes__[-1]}.") from None
+    line = result if isinstance(result, str) else "" if result is None else repr(result)
+    print_result(flags, {"result": to_json(definition.codec, result)}, line)
+    return 0
+
+
+def _parse_arguments(
+    definition: ReplicatedClass, method: str, words: list[str]
+) -> tuple[list[Any], dict[str, Any]]:
+    """Return the arguments and keywords of a call. Raises UsageError if they do not fit."""
+    from ast import literal_eval
+    from inspect import signature
+
+    def value_of(text: str) -> Any:
+        try:
+            return literal_eval(text)
+        except (ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
+            return text
+
+    expected = signature(getattr(definition.cls, method))
+    arguments, keywords = [], {}
+    for word in words:
+        name, equals, text = word.partition("=")
+        if equals and name in expected.parameters:
+            keywords[name] = value_of(text)
+        else:
+            arguments.append(value_of(word))
+    try:
+        expected.bind(None, *arguments, **keywords)
+    except TypeError as error:
+        raise UsageError(f"{definition.name}.{method}{expected}: {error}.") from None
+    return arguments, keywords

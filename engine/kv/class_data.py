@@ -1,0 +1,31 @@
+"""Marks by which the store recognizes the data of a replicated class (`engine.replicated`), and
+refuses to serve it as keys.
+
+    03 "class" JSON  log entry that binds a group to a class; it precedes all commands
+    07 …             first chunk of a snapshot: that binding. A restored backup lacks it
+    08 …             next chunks: the object. The chunks of an empty store follow
+
+`engine.replicated.state_machine` has their contents.
+"""
+
+from __future__ import annotations
+
+from engine.errors import RefusedError
+
+CLASS_ENTRY = b"\x03class"
+BINDING_CHUNK, OBJECT_CHUNK = b"\x07", b"\x08"
+
+
+def not_a_store(subject: str = "This replica") -> RefusedError:
+    """Return the error for data of a class where a store was expected."""
+    return RefusedError(
+        f"{subject} holds a replicated class, not a key/value store: start it with `engine raft "
+        "up CLASS`, or with `engine kv serve --class CLASS`."
+    )
+
+
+def not_a_class(subject: str = "This replica") -> RefusedError:
+    """Return the error for data of a store where a class was expected."""
+    return RefusedError(
+        f"{subject} holds a key/value store, not a replicated class: name another folder."
+    )

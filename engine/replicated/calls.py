@@ -1,0 +1,121 @@
+r"""Calls of a replicated class and their outcomes, as clients, replicas and the model see them.
+
+In the frames of `engine.kv.commands`, with values of `engine.replicated.values`::
+
+    command   = [session, sequence, 31, method, arguments]
+    query     = [GET, "\0call\0" method "\0" arguments]     so keys that may only read can send it
+    method    = Class.name, in UTF-8
+    arguments = value of [keywords, argument, …]
+    answer    = [OK, revision, exception, result]
+
+`revision` is the number of commands so far. `exception` is "" or the name of an exception's class;
+then `result` is the value of [module, text, place, args, attributes], where the last two are nil if
+they cannot be encoded.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from engine.errors import EngineError, UsageError
+from engine.replicated.definition import ReplicatedClass
+from engine.replicated.values import UnsupportedValue
+
+CALL = 31
+QUERY_PREFIX = b"\0call\0"
+TEXT_CHARS_MAX = 2000
+
+Outcome = tuple[str, bytes]
+"""The fields `exception` and `result` of an answer."""
+
+
+class MethodFailed(EngineError):
+    """A command or query was run, but its outcome cannot be returned or raised as it is. What a
+    command has changed stays changed."""
+
+
+def pack_arguments(
+    definition: ReplicatedClass, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
+) -> bytes:
+    """Encode the arguments of a call. Raises UsageError."""
+    try:
+        return definition.codec.pack([keywords, *arguments])
+    except UnsupportedValue as error:
+        raise UsageError(f"An argument of {definition.name}.{method} has {error}.") from None
+
+
+def run_method(definition: ReplicatedClass, instance: Any, method: str, data: bytes) -> Outcome:
+    """Call a method with encoded arguments, and return the outcome. Never raises."""
+    codec, part = definition.codec, "An argument"
+    try:
+        keywords, *arguments = codec.unpack(data)
+        result = getattr(instance, method)(*arguments, **keywords)
+        part = "The result"
+        return "", codec.pack(result)
+    except UnsupportedValue as error:
+        return failure(definition, f"{part} of {definition.name}.{method} has {error}.")
+    except BaseException as error:  # also SystemExit: no signal handler of a replica raises
+        return _raised(definition, error)
+
+
+def failure(definition: ReplicatedClass, text: str) -> Outcome:
+    """Return the outcome that a client raises as `MethodFailed`."""
+    return MethodFailed.__name__, definition.codec.pack([__name__, text, "", None, None])
+
+
+def _raised(definition: ReplicatedClass, error: BaseException) -> Outcome:
+    kind = type(error)
+    try:
+        text = str(error)[:TEXT_CHARS_MAX]
+    except BaseException:
+        text = ""
+    module = "" if kind.__module__ == definition.cls.__module__ else kind.__module__
+    head = [module, text, definition.place_of(error)]
+    try:
+        return kind.__qualname__, definition.codec.pack([*head, list(error.args), vars(error)])
+    except BaseException:
+        return kind.__qualname__, definition.codec.pack([*head, None, None])
+
+
+def result_of(definition: ReplicatedClass, method: str, outcome: Outcome) -> Any:
+    """Return the result of a call, or raise its exception."""
+    exception, data = outcome
+    try:
+        result = definition.codec.unpack(data)
+    except UnsupportedValue as error:
+        raise MethodFailed(f"The result of {definition.name}.{method} has {error}.") from None
+    if not exception:
+        return result
+    raise _rebuild(definition, method, exception, *result)
+
+
+def _rebuild(
+    definition: ReplicatedClass,
+    method: str,
+    name: str,
+    module: str,
+    text: str,
+    place: str,
+    arguments: list[Any] | None,
+    attributes: dict[str, Any] | None,
+) -> Exception:
+    kind, origin = definition.codec.find(module, name), f"{definition.name}.{method}"
+    if kind is MethodFailed:
+        return MethodFailed(text)
+    # The errors of the engine would misstate whether the call was carried out, and the others
+    # would end the caller, or its loop.
+    misleading = (EngineError, StopIteration, StopAsyncIteration)
+    if (
+        not isinstance(kind, type)
+        or not issubclass(kind, Exception)
+        or issubclass(kind, misleading)
+    ):
+        return MethodFailed(f"{origin} raised {name}({text!r}){place}.")
+    arguments = [text] if arguments is None else arguments
+    try:
+        error = kind(*arguments) if module == "builtins" else kind.__new__(kind, *arguments)
+    except TypeError:
+        return MethodFailed(f"{origin} raised {name}({text!r}){place}.")
+    vars(error).update(attributes or {})
+    error.add_note(f"raised by {origin}{place}, on the replicas")
+    return error

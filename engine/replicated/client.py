@@ -1,0 +1,91 @@
+"""Blocking client of a replicated class: a `Store` behind the methods of the class."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Self
+
+from engine.errors import RefusedError
+from engine.kv import commands
+from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.response_errors import unwrap
+from engine.kv.client.store import Store
+from engine.kv.format_level import refusal
+from engine.kv.messages import READ, WRITE
+from engine.replicated.calls import CALL, QUERY_PREFIX, Outcome, pack_arguments, result_of
+from engine.replicated.definition import COMMAND, ReplicatedClass, definition_of
+
+Cluster = str | Sequence[str]
+_STORE_REFUSAL = commands.REFUSED, refusal(f"operation {CALL}")
+
+
+def prepare_call(definition: ReplicatedClass, method: str, arguments: bytes) -> PreparedRequest:
+    """Return the request of a call. Its result is the revision and the `Outcome`."""
+    name = f"{definition.name}.{method}".encode()
+    if definition.methods[method] == COMMAND:
+        return PreparedRequest(WRITE, (CALL, name, arguments), True, _decode, None)
+    key = b"".join((QUERY_PREFIX, name, b"\0", arguments))
+    return PreparedRequest(READ, commands.get(key), False, _decode, None)
+
+
+def _decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, Outcome]:
+    if answer[0] != commands.OK or len(answer) != 4:
+        if answer[0] in (commands.OK, commands.NOT_FOUND) or answer == _STORE_REFUSAL:
+            raise RefusedError(
+                "Nothing was done: this is a key/value store, not a replicated class."
+            )
+        unwrap(answer, attempts)
+    return answer[1], answer[2:]
+
+
+class Proxy:
+    """Object with the commands and queries of a class as its methods. `close` closes it, unless the
+    class has a method of that name; a `with` block always does."""
+
+    def __init__(
+        self, definition: ReplicatedClass, call: Callable[..., Any], close: Callable[[], None]
+    ) -> None:
+        self.__name, self.__close = definition.name, close
+        vars(self).update(close=close)
+        vars(self).update({name: partial(call, name) for name in definition.methods})
+
+    def __getattr__(self, name: str) -> Any:
+        owner = vars(self).get("_Proxy__name")
+        raise AttributeError(f"{owner} has no command or query {name!r}")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.__close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self.__close()
+
+
+def connect(
+    cls: type,
+    cluster: Cluster,
+    *,
+    timeout: float | None = 10.0,
+    token: str | None = None,
+    via: Mapping[str, str] | None = None,
+) -> Any:
+    """Return a client whose methods are the commands and queries of a class. Threads may share it.
+
+    The other arguments are those of `engine.kv.client.Store`. A call raises what the method has
+    raised, OutcomeUnknown if a command may have been carried out, MethodFailed, or another
+    EngineError if nothing was done.
+    """
+    definition = definition_of(cls)
+    store = Store(cluster, timeout=timeout, token=token, via=via)
+
+    def call(method: str, /, *arguments: Any, **keywords: Any) -> Any:
+        data = pack_arguments(definition, method, arguments, keywords)
+        return result_of(definition, method, store.run(prepare_call(definition, method, data))[1])
+
+    return Proxy(definition, call, store.close)

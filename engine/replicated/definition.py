@@ -1,0 +1,184 @@
+"""Definition of a replicated class: the marks of its methods, its checks, and how a process finds
+it by name. Code is never sent: every replica imports the class."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from contextlib import redirect_stdout
+from functools import cache
+from importlib import import_module, util
+from types import FunctionType, ModuleType
+from typing import Any, TypeVar
+
+from engine.errors import NotFoundError, UsageError
+from engine.replicated.values import UnsupportedValue, ValueCodec, attributes_of, is_own_module
+
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+COMMAND, QUERY = "command", "query"
+_MARK = "_engine_replicated"
+_SUSPENDS = 0x20 | 0x80 | 0x200
+"""Flags of the code of generators, coroutines and asynchronous generators."""
+
+importing: list[str] = []
+"""Name of the class whose module is being imported, if there is one."""
+
+
+def command(method: Method) -> Method:
+    """Mark a method that may change the object. Every replica runs it, so it must depend only on
+    its arguments and on the object."""
+    return _mark(method, COMMAND)
+
+
+def query(method: Method) -> Method:
+    """Mark a method that only reads the object. The leader runs it."""
+    return _mark(method, QUERY)
+
+
+def _mark(method: Method, kind: str) -> Method:
+    if not isinstance(method, FunctionType) or method.__code__.co_flags & _SUSPENDS:
+        name = getattr(method, "__qualname__", type(method).__name__)
+        raise UsageError(
+            f"@{kind} needs a plain method without async or yield, and {name} is none."
+        )
+    if getattr(method, _MARK, kind) != kind:
+        raise UsageError(f"{method.__qualname__} is marked as a command and as a query: keep one.")
+    setattr(method, _MARK, kind)
+    return method
+
+
+class ReplicatedClass:
+    """A checked class: `methods` has `COMMAND` or `QUERY` by name. Raises UsageError."""
+
+    def __init__(self, cls: type) -> None:
+        if not isinstance(cls, type):
+            raise UsageError(f"{cls!r:.60} is not a class: give the class itself, such as Counter.")
+        self.cls, self.name, self.codec = cls, cls.__qualname__, ValueCodec(cls.__module__)
+        self.methods: dict[str, str] = {}
+        for base in reversed(cls.__mro__):  # a method that overrides a marked one is marked too
+            for name, member in vars(base).items():
+                if kind := getattr(getattr(member, "fget", member), "__dict__", {}).get(_MARK):
+                    self.methods[name] = kind
+        for name, kind in self.methods.items():
+            if not isinstance(getattr(cls, name), FunctionType):
+                raise UsageError(f"The {kind} {self.name}.{name} must be a plain method.")
+        if COMMAND not in self.methods.values():
+            raise UsageError(f"{self.name} has no command: mark a method with @command.")
+
+    def create(self) -> Any:
+        """Return a new object. Raises UsageError."""
+        try:
+            object.__new__(
+                self.cls
+            )  # fails for subclasses of containers, whose items are no attributes
+            with redirect_stdout(sys.stderr):
+                instance = self.cls()
+        except (Exception, SystemExit) as error:
+            raise UsageError(
+                f"{self.name}() failed{self.place_of(error)} with {error!r}: a replicated class "
+                "is a plain class that can be created without arguments."
+            ) from None
+        if problem := self.state_problem(instance):
+            raise UsageError(f"{self.name}() cannot be saved: {problem}.")
+        return instance
+
+    def state_problem(self, instance: Any) -> str:
+        """Return which attribute of an object cannot be encoded, or ""."""
+        for name, value in attributes_of(instance).items():
+            try:
+                self.codec.save(value)
+            except UnsupportedValue as error:
+                return f"self.{name} has {error}"
+        return ""
+
+    def place_of(self, error: BaseException) -> str:
+        """Return " at FILE:LINE" of the user's code that has raised an exception, or ""."""
+        return _place_of(error, self.cls.__module__)
+
+    def import_name(self) -> str:
+        """Return the name by which another process finds the class. Raises UsageError."""
+        module = sys.modules[self.cls.__module__]
+        path = getattr(module, "__file__", None) or ""
+        if self.codec.find("", self.name) is not self.cls or not os.path.isfile(path):
+            raise UsageError(
+                f"Replicas cannot import {self.name}: define it at the top level of a Python file."
+            )
+        if module.__package__ and module.__spec__:
+            return f"{module.__spec__.name}:{self.name}"
+        return f"{os.path.abspath(path)}:{self.name}"
+
+
+@cache
+def definition_of(cls: type) -> ReplicatedClass:
+    """Return the checked class. Raises UsageError."""
+    return ReplicatedClass(cls)
+
+
+def load_class(name: str) -> ReplicatedClass:
+    """Import and check the class `FILE.py:Class` or `module:Class`. Raises NotFoundError or
+    UsageError."""
+    source, _, path = name.rpartition(":")
+    if not source or not path:
+        raise UsageError(f"{name!r} names no class: write FILE.py:Class, or module:Class.")
+    is_file = source.endswith(".py")
+    if is_file and not os.path.isfile(source):
+        raise NotFoundError(f"{source}: no such file; name the class as FILE.py:Class.")
+    module_name = _module_name(source) if is_file else source
+    importing.append(name)
+    try:
+        with redirect_stdout(sys.stderr):
+            module = _import_file(source, module_name) if is_file else import_module(source)
+    except UsageError:
+        raise
+    except (Exception, SystemExit) as error:
+        place = _place_of(error, module_name)
+        raise UsageError(
+            f"Importing {source} failed{place}: {type(error).__name__}: {error}."
+        ) from None
+    finally:
+        importing.pop()
+    found: Any = module
+    for part in path.split("."):
+        found = getattr(found, part, None)
+    if not isinstance(found, type):
+        raise NotFoundError(f"{source} has no class {path}.")
+    return definition_of(found)
+
+
+def _module_name(path: str) -> str:
+    """Return the name under which the modules beside a file import it, unless another module has
+    that name."""
+    folder, file = os.path.split(os.path.abspath(path))
+    if folder not in sys.path:
+        sys.path.append(folder)
+    name = file.removesuffix(".py")
+    try:
+        spec = util.find_spec(name) if name.isidentifier() else None
+    except ValueError:  # the module has no spec, as `__main__`
+        spec = None
+    is_free = spec is not None and spec.origin == os.path.join(folder, file)
+    return name if is_free else f"engine_class_{name.replace('.', '_')}"
+
+
+def _import_file(path: str, name: str) -> ModuleType:
+    path = os.path.abspath(path)
+    if getattr(sys.modules.get(name), "__file__", None) == path:
+        return sys.modules[name]
+    spec = util.spec_from_file_location(name, path)
+    assert spec is not None
+    module = sys.modules[name] = util.module_from_spec(spec)
+    # Cached bytecode would hide an edit that keeps the size, within a second of the last one.
+    with open(path, "rb") as file:
+        exec(compile(file.read(), path, "exec", dont_inherit=True), vars(module))
+    return module
+
+
+def _place_of(error: BaseException, home: str) -> str:
+    place, step = "", error.__traceback__
+    while step is not None:
+        if is_own_module(step.tb_frame.f_globals.get("__name__", ""), home):
+            place = f" at {os.path.basename(step.tb_frame.f_code.co_filename)}:{step.tb_lineno}"
+        step = step.tb_next
+    return place

@@ -1,0 +1,220 @@
+"""Fingerprint of the code on which the commands of a class depend, and the rule for changing it.
+
+A replica replays its log, so a command must do tomorrow what it did today. The fingerprint has a
+checksum for each *part* that the commands and the special methods can reach by name: methods, class
+attributes, and the functions, classes, constants and imports of the user's own modules. It is taken
+from the syntax tree, without comments, docstrings, annotations and layout.
+
+A class may take over the data of another if it has all its parts unchanged. So queries may change,
+and commands may be added.
+"""
+
+from __future__ import annotations
+
+import ast
+import json
+import sys
+from collections.abc import Iterator
+from hashlib import blake2b
+from tokenize import open as open_source
+from types import FunctionType, ModuleType
+from typing import Any
+
+from engine.errors import UsageError
+from engine.record import Record
+from engine.replicated.definition import COMMAND, ReplicatedClass
+from engine.replicated.values import is_own_module
+
+VERSION = 1
+SHOWN_MAX = 5
+_DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+_IGNORED_FIELDS = ("annotation", "returns", "type_comment", "kind", "ctx")
+_FOR_PEOPLE = ("__repr__", "__str__")
+
+Place = tuple[str, str]
+"""Module, and a name in it: `LIMIT`, or `Counter.add` in the replicated class and its bases."""
+
+
+class Fingerprint(Record):
+    """Name of a class, its commands, and the checksums of their parts by name. The name is "" for
+    data that no class has taken over yet."""
+
+    name: str = ""
+    commands: tuple[str, ...] = ()
+    parts: dict[str, str] = {}  # noqa: RUF012
+
+    def encode(self) -> bytes:
+        return json.dumps({"version": VERSION, **self._asdict()}, sort_keys=True).encode()
+
+    def changes_since(self, earlier: Fingerprint) -> str:
+        """Return why this class cannot take over the data of an earlier one, or ""."""
+        if earlier.name not in ("", self.name):
+            return f"it was created by the class {earlier.name}"
+        changed = {name for name, part in earlier.parts.items() if self.parts.get(name) != part}
+        changed |= {f"{self.name}.{name}" for name in {*earlier.commands} - {*self.commands}}
+        names = sorted(changed)[:SHOWN_MAX] + ["more"] * (len(changed) > SHOWN_MAX)
+        return f"the code of {', '.join(names)} is not the one that wrote it" if names else ""
+
+
+def decode_fingerprint(data: bytes) -> Fingerprint | None:
+    """Return the fingerprint of `Fingerprint.encode`, or None for any other data."""
+    try:
+        read = json.loads(data)
+        found = Fingerprint(str(read["name"]), tuple(read["commands"]), dict(read["parts"]))
+        return found if read["version"] == VERSION else None
+    except (ValueError, KeyError, TypeError):
+        return None
+
+
+class ReachedCode:
+    """The parts of a class: `statements` has those of each place that was reached. Raises
+    UsageError if the source cannot be read."""
+
+    def __init__(self, definition: ReplicatedClass) -> None:
+        self._definition, self._home = definition, definition.cls.__module__
+        self._modules: dict[str, dict[str, list[ast.AST]]] = {}
+        self._members: dict[str, list[Place]] = {}
+        """Places of the methods and attributes of the class and its bases, by their names."""
+        self.statements: dict[Place, list[ast.AST]] = {}
+        self._commands = sorted(n for n, kind in definition.methods.items() if kind == COMMAND)
+        for base in definition.cls.__mro__:
+            if is_own_module(base.__module__, self._home):
+                self._split_class(base)
+        special = [n for n in self._members if n.endswith("__") and n not in _FOR_PEOPLE]
+        self._roots = sorted(special)
+        pending = [
+            one for name in (*self._commands, *special) for one in self._members.get(name, ())
+        ]
+        for place in pending:
+            if place not in self.statements and (found := self._names(place[0]).get(place[1])):
+                self.statements[place] = found
+                pending += self._references(place[0], found)
+
+    def fingerprint(self) -> Fingerprint:
+        parts: dict[str, str] = {}
+        for (module, name), statements in self.statements.items():
+            parts[name if module == self._home else f"{module}.{name}"] = _checksum(statements)
+        parts["its special methods"] = _checksum(self._roots)
+        for name, places in self._members.items():  # an override changes what a name means
+            if places[0] in self.statements:
+                parts.setdefault(f"{self._definition.name}.{name}", _checksum(places[0][1]))
+        return Fingerprint(self._definition.name, tuple(self._commands), parts)
+
+    def _names(self, module: str) -> dict[str, list[ast.AST]]:
+        """Return the statements at the top of a module by the names that they set."""
+        if module not in self._modules:
+            path = getattr(sys.modules[module], "__file__", None) or module
+            try:
+                with open_source(path) as file:
+                    self._modules[module] = _by_name(ast.parse(file.read()).body)
+            except (OSError, SyntaxError, ValueError) as error:
+                raise UsageError(f"The source of {path} cannot be read: {error}.") from None
+        return self._modules[module]
+
+    def _split_class(self, cls: type) -> None:
+        """Make each member of a class a part of its own, since queries are none."""
+        names = self._names(cls.__module__)
+        found = [
+            node
+            for root in names.get(cls.__qualname__.partition(".")[0], ())
+            for node in ast.walk(root)
+        ]
+        for node in found:
+            if isinstance(node, ast.ClassDef) and node.name == cls.__name__:
+                members = _by_name(node.body)
+                if "__dataclass_fields__" in vars(cls):
+                    members["__fields__"] = [
+                        one for one in node.body if isinstance(one, ast.AnnAssign)
+                    ]
+                for member, statements in members.items():
+                    names[f"{cls.__qualname__}.{member}"] = statements
+                    place = cls.__module__, f"{cls.__qualname__}.{member}"
+                    self._members.setdefault(member, []).append(place)
+        names.pop(cls.__qualname__, None)
+
+    def _references(self, module: str, statements: list[ast.AST]) -> Iterator[Place]:
+        """Yield the places that statements may refer to."""
+        nodes = [node for statement in statements for node in _walk(statement)]
+        names = {node.id for node in nodes if isinstance(node, ast.Name)}
+        attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+        for name in attributes:
+            yield from self._members.get(name, ())
+        variables = vars(sys.modules[module])
+        reached = [variables.get(name) for name in names]
+        yield from [(module, name) for name in names]
+        for node in nodes:
+            if isinstance(node, ast.ImportFrom):
+                from importlib.util import resolve_name
+
+                source = resolve_name(
+                    "." * node.level + (node.module or ""), variables["__package__"]
+                )
+                if source in sys.modules and is_own_module(source, self._home):
+                    yield from [(source, alias.name) for alias in node.names]
+        for value in reached:
+            if isinstance(value, ModuleType) and is_own_module(value.__name__, self._home):
+                inner = [vars(value).get(name) for name in attributes]
+                reached += [
+                    one for one in inner if isinstance(one, ModuleType) and one not in reached
+                ]
+                if getattr(value, "__file__", None):
+                    yield from [(value.__name__, name) for name in attributes]
+            elif isinstance(value, type | FunctionType) and is_own_module(
+                value.__module__, self._home
+            ):
+                yield value.__module__, value.__name__  # also after `import *`
+
+
+def _by_name(body: list[ast.stmt]) -> dict[str, list[ast.AST]]:
+    """Return the statements of a module or class by the names that they set. An import is divided,
+    so that another name in it is no change."""
+    found: dict[str, list[ast.AST]] = {}
+    for statement in body:
+        if isinstance(statement, ast.Import | ast.ImportFrom):
+            for alias in statement.names:
+                single = type(statement)(**{**dict(ast.iter_fields(statement)), "names": [alias]})
+                found.setdefault(alias.asname or alias.name.partition(".")[0], []).append(single)
+        elif isinstance(statement, _DEFINITIONS):
+            found.setdefault(statement.name, []).append(statement)
+        elif not (isinstance(statement, ast.If) and "__name__" in ast.unparse(statement.test)):
+            for name in {name for node in ast.walk(statement) if (name := _name_set_by(node))}:
+                found.setdefault(name, []).append(statement)
+    return found
+
+
+def _name_set_by(node: ast.AST) -> str:
+    if isinstance(node, _DEFINITIONS):
+        return node.name
+    if isinstance(node, ast.alias):
+        return node.asname or node.name.partition(".")[0]
+    if not isinstance(getattr(node, "ctx", None), ast.Store):
+        return ""
+    while isinstance(node, ast.Subscript | ast.Attribute):
+        node = node.value
+    return node.id if isinstance(node, ast.Name) else ""
+
+
+def _fields(node: ast.AST) -> Iterator[tuple[str, Any]]:
+    """Yield the fields that matter. Empty ones are left out, since each Python has more."""
+    for name, value in ast.iter_fields(node):
+        if name == "body" and isinstance(node, _DEFINITIONS) and ast.get_docstring(node):
+            value = value[1:]
+        if name not in _IGNORED_FIELDS and value is not None and value != []:
+            yield name, value
+
+
+def _walk(node: Any) -> Iterator[ast.AST]:
+    if isinstance(node, ast.AST):
+        yield node
+        node = [value for _, value in _fields(node)]
+    for child in node if isinstance(node, list) else ():
+        yield from _walk(child)
+
+
+def _checksum(tree: Any) -> str:
+    def plain(node: Any) -> Any:
+        if isinstance(node, ast.AST):
+            return [type(node).__name__, *[(name, plain(value)) for name, value in _fields(node)]]
+        return [*map(plain, node)] if isinstance(node, list) else node
+
+    return blake2b(ascii(plain(tree)).encode(), digest_size=8).hexdigest()

@@ -1,0 +1,317 @@
+"""Codec for the arguments, results and state of a replicated class.
+
+A value is msgpack. Long integers, dates, times, `Decimal` and `UUID` are the extension types of
+`engine.kernels.shuffle_values`. Any other type is an array that begins with an empty extension
+type, its tag::
+
+    1 LIBRARY   name item…               a type of `_LIBRARY`, such as "builtins.set"
+    2 OBJECT    module name attribute value …   dataclass, named tuple, or the user's own class
+    3 MEMBER    module name value        of an enum
+    4 NAMED     module name              the factory of a `defaultdict`
+    5 TUPLE     item…
+    6 NUMBERED  value                    in a saved state: gets the next number, from 0
+    7 SAME      number                   in a saved state: that object again
+
+`module` is "" for the module of the replicated class, whose name differs between processes. Sets
+are sorted, so equal values have equal bytes in every process. No type is converted to another one,
+since a replica that has loaded a snapshot must behave like one that has not. Decoding calls no
+constructor of the user, and only a saved state imports modules.
+
+Worked example: `(1, "a")` is 93 c7 00 05 01 a1 61.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable
+from enum import Enum, IntEnum
+from functools import cache, partial
+from importlib import import_module
+from itertools import chain
+from types import FunctionType, MemberDescriptorType
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.errors import UsageError
+from engine.kernels import shuffle_values
+
+
+class UnsupportedValue(UsageError):
+    """A value cannot be encoded or decoded. The message continues "… has"."""
+
+
+class _ArrayTag(IntEnum):
+    LIBRARY = 1
+    OBJECT = 2
+    MEMBER = 3
+    NAMED = 4
+    TUPLE = 5
+    NUMBERED = 6
+    SAME = 7
+
+
+_LIBRARY_TAG, _OBJECT, _MEMBER, _NAMED, _TUPLE, _NUMBERED, _SAME = [
+    msgpack.ExtType(tag, b"") for tag in _ArrayTag
+]
+_TAGS = {tag.value: tag for tag in _ArrayTag}
+_ATOMS = {type(None), bool, int, float, str, bytes, msgpack.ExtType}
+_EXTENSION_MODULES = ("datetime", "decimal", "uuid")
+_EXTENSIONS = {shuffle_values.INTEGER, *range(shuffle_values.DATE, shuffle_values.UUID + 1)}
+_PLAIN_BASES = ("builtins.object", "typing.Generic", "typing.Protocol", "abc.ABC")
+_FACTORIES = ("builtins.int", "builtins.float", "builtins.str", "builtins.list", "builtins.bool")
+
+
+def _flat(mapping: Any) -> Iterable[Any]:
+    return chain.from_iterable(mapping.items())
+
+
+def _paired(items: list[Any]) -> dict[Any, Any]:
+    return dict(zip(items[::2], items[1::2], strict=True))
+
+
+def _random(kind: Any, items: list[Any]) -> Any:
+    generator = kind(0)
+    generator.setstate(tuple(items))
+    return generator
+
+
+_LIBRARY: dict[str, tuple[Callable[[Any], Iterable[Any]], Callable[[Any, list[Any]], Any]]] = {
+    "builtins.set": (iter, lambda kind, items: kind(items)),
+    "builtins.frozenset": (iter, lambda kind, items: kind(items)),
+    "builtins.dict": (_flat, lambda _, items: _paired(items)),
+    "builtins.bytearray": (lambda data: [bytes(data)], lambda kind, items: kind(b"".join(items))),
+    "builtins.complex": (lambda z: (z.real, z.imag), lambda kind, items: kind(*items)),
+    "fractions.Fraction": (lambda q: q.as_integer_ratio(), lambda kind, items: kind(*items)),
+    "collections.OrderedDict": (_flat, lambda kind, items: kind(_paired(items))),
+    "collections.Counter": (_flat, lambda kind, items: kind(_paired(items))),
+    "collections.deque": (
+        lambda queue: (queue.maxlen, *queue),
+        lambda kind, items: kind(items[1:], items[0]),
+    ),
+    "collections.defaultdict": (
+        lambda mapping: (mapping.default_factory, *_flat(mapping)),
+        lambda kind, items: kind(items[0], _paired(items[1:])),
+    ),
+    "random.Random": (lambda generator: generator.getstate(), _random),
+}
+"""Functions that take a value of the standard library apart, and put it together."""
+
+
+def _full_name(kind: Any) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
+@cache
+def _slots(kind: type) -> tuple[str, ...]:
+    members = [item for base in kind.__mro__ for item in vars(base).items()]
+    return tuple(name for name, member in members if type(member) is MemberDescriptorType)
+
+
+def attributes_of(value: Any) -> dict[str, Any]:
+    """Return the attributes of an object itself, with its slots."""
+    found: dict[str, Any] = getattr(value, "__dict__", {})
+    if slots := _slots(type(value)):  # type: ignore[arg-type]
+        return found | {name: getattr(value, name) for name in slots if hasattr(value, name)}
+    return found
+
+
+def set_attributes(target: Any, attributes: dict[str, Any]) -> Any:
+    """Set attributes without calling the object's own code, and return the object."""
+    slots = _slots(type(target))  # type: ignore[arg-type]
+    for name, value in attributes.items():
+        if name in slots:
+            object.__setattr__(target, name, value)
+        else:
+            vars(target)[name] = value
+    return target
+
+
+def is_own_module(name: str, home: str) -> bool:
+    """Return whether a module is in the package of the module `home`, or is not installed."""
+    package = name.partition(".")[0]
+    if package == home.partition(".")[0]:
+        return True
+    path = getattr(sys.modules.get(name), "__file__", None) or ""
+    is_library = package in sys.stdlib_module_names or package == "engine"
+    return path.endswith(".py") and not is_library and "-packages/" not in path
+
+
+class ValueCodec:
+    """Codec for the class in the module named `home`. Its methods raise UnsupportedValue."""
+
+    def __init__(self, home: str) -> None:
+        self._home = home
+        self._names: dict[Any, tuple[str, str]] = {}
+        self._object_types: set[type] = set()
+
+    # --- encoding ---------------------------------------------------------------------------------
+
+    def pack(self, value: Any) -> bytes:
+        """Encode a value. An object that occurs twice is decoded as two."""
+        try:
+            data: bytes = msgpack.Packer(
+                default=self._convert,
+                strict_types=True,
+                unicode_errors="surrogatepass",
+                buf_size=256,
+            ).pack(value)
+        except (ValueError, RecursionError):
+            raise _too_deep() from None
+        return data
+
+    def save(self, value: Any) -> bytes:
+        """Encode a value for `load`, which keeps objects that occur twice as one."""
+        try:
+            return self.pack(self._numbered(value, {}))
+        except RecursionError:
+            raise _too_deep() from None
+
+    def _numbered(self, value: Any, seen: dict[int, tuple[int, Any]]) -> Any:
+        kind = type(value)
+        if kind in _ATOMS:
+            return value
+        if id(value) in seen:
+            return [_SAME, seen[id(value)][0]]
+        if kind is dict and {*map(type, value), *map(type, value.values())} <= _ATOMS:
+            form = value
+        else:
+            form = value if kind is list else self._convert(value)
+            if type(form) is not list:
+                return form
+            if not set(map(type, form)) <= _ATOMS:
+                form = [self._numbered(item, seen) for item in form]
+        seen[id(value)] = len(seen), value  # the reference keeps its id from being used again
+        return [_NUMBERED, form]
+
+    def _convert(self, value: Any) -> Any:
+        """Return a value that msgpack lacks as an extension type, or as an array with a tag."""
+        kind = type(value)
+        if kind is tuple:
+            return [_TUPLE, *value]
+        if kind in self._object_types or self._is_object_type(kind):
+            fields = value._asdict() if issubclass(kind, tuple) else attributes_of(value)
+            return [_OBJECT, *self.name_of(kind), *_flat(fields)]
+        if (name := _full_name(kind)) in _LIBRARY:
+            items = self._sorted(value) if kind in (set, frozenset) else _LIBRARY[name][0](value)
+            return [_LIBRARY_TAG, name, *items]
+        if isinstance(value, Enum):
+            return [_MEMBER, *self.name_of(kind), value.value]
+        if isinstance(value, type | FunctionType) and self._is_factory(value):
+            return [_NAMED, *self.name_of(value)]
+        if kind is int or kind.__module__ in _EXTENSION_MODULES:
+            try:
+                return shuffle_values.to_extension(value)
+            except TypeError:
+                pass
+        name = name.removeprefix("builtins.").removeprefix(f"{self._home}.")
+        raise UnsupportedValue(f"a value of type {name}, which is not supported")
+
+    def _sorted(self, items: Any) -> list[Any]:
+        is_simple = set(map(type, items)) in ({str}, {int}, {bytes})
+        return sorted(items) if is_simple else sorted(items, key=self.pack)
+
+    def _is_object_type(self, kind: Any) -> bool:
+        """Return whether the objects of a class consist of their fields or attributes."""
+        if not isinstance(kind, type) or issubclass(kind, Enum):
+            return False
+        if issubclass(kind, tuple):
+            is_plain = hasattr(kind, "_fields")
+        else:
+            is_plain = kind is not object and all(
+                _full_name(base) in _PLAIN_BASES
+                or is_own_module(base.__module__, self._home)
+                or "__dataclass_fields__" in vars(base)
+                for base in kind.__mro__
+            )
+        if is_plain:
+            self._object_types.add(kind)
+        return is_plain
+
+    def _is_factory(self, value: Any) -> bool:
+        name = _full_name(value)
+        is_library = name in _FACTORIES or name in _LIBRARY or name == "decimal.Decimal"
+        return is_library or is_own_module(value.__module__, self._home)
+
+    def name_of(self, named: Any) -> tuple[str, str]:
+        """Return the module and the name by which `find` finds a class or a function."""
+        if named not in self._names:
+            module, name = named.__module__, named.__qualname__
+            if self.find(module, name) is not named:
+                raise UnsupportedValue(f"{name}, which is not defined at the top of a module")
+            self._names[named] = "" if module == self._home else module, name
+        return self._names[named]
+
+    # --- decoding ---------------------------------------------------------------------------------
+
+    def find(self, module: str, name: str) -> Any:
+        """Return a class or a function of a module that is imported, or None."""
+        found: Any = sys.modules.get(module or self._home)
+        for part in name.split("."):
+            found = getattr(found, part, None)
+        return found
+
+    def unpack(self, data: bytes) -> Any:
+        """Decode the result of `pack`."""
+        return self._decode(data, self._from_array)
+
+    def load(self, data: bytes) -> Any:
+        """Decode the result of `save`."""
+        return self._decode(data, partial(self._from_saved_array, []))
+
+    def _decode(self, data: bytes, from_array: Callable[[list[Any]], Any]) -> Any:
+        try:
+            return msgpack.unpackb(
+                data,
+                list_hook=from_array,
+                ext_hook=_from_extension,
+                strict_map_key=False,
+                unicode_errors="surrogatepass",
+            )
+        except UnsupportedValue:
+            raise
+        except Exception as error:  # the `__hash__` of a key may raise anything
+            raise UnsupportedValue(f"a value that cannot be decoded ({error!r})") from None
+
+    def _from_saved_array(self, numbered: list[Any], items: list[Any]) -> Any:
+        tag = items[0] if items else None
+        if tag is _ArrayTag.NUMBERED:
+            numbered.append(items[1])
+            return items[1]
+        if tag is _ArrayTag.SAME:
+            return numbered[items[1]]
+        if (tag is _ArrayTag.OBJECT or tag is _ArrayTag.MEMBER) and items[1]:
+            import_module(items[1])  # a command may have imported it
+        return self._from_array(items)
+
+    def _from_array(self, items: list[Any]) -> Any:
+        if not items or type(tag := items[0]) is not _ArrayTag:
+            return items
+        if tag is _ArrayTag.TUPLE:
+            return tuple(items[1:])
+        if tag is _ArrayTag.LIBRARY:
+            build = _LIBRARY[items[1]][1]
+            module, _, name = items[1].partition(".")
+            return build(getattr(import_module(module), name), items[2:])
+        _, module, name, *rest = items
+        found = self.find(module, name)
+        if tag is _ArrayTag.OBJECT and (found in self._object_types or self._is_object_type(found)):
+            if issubclass(found, tuple):
+                return tuple.__new__(found, [_paired(rest)[field] for field in found._fields])
+            return set_attributes(object.__new__(found), _paired(rest))
+        if tag is _ArrayTag.MEMBER and isinstance(found, type) and issubclass(found, Enum):
+            return found(*rest)
+        is_named = tag is _ArrayTag.NAMED and isinstance(found, type | FunctionType)
+        if is_named and self._is_factory(found):
+            return found
+        raise UnsupportedValue(
+            f"a {name}, which the module of the class neither defines nor imports"
+        )
+
+
+def _from_extension(code: int, data: bytes) -> Any:
+    return shuffle_values.from_extension(code, data) if code in _EXTENSIONS else _TAGS[code]
+
+
+def _too_deep() -> UnsupportedValue:
+    return UnsupportedValue("a value that contains itself, or is nested too deeply")
