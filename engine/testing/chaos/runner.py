@@ -91,6 +91,9 @@ class RunConfig(Record):
 class ChaosRun:
     """A chaos run: call `run` once, then `report`."""
 
+    serve_flags: tuple[str, ...] = ()
+    """Further flags of every replica."""
+
     def __init__(self, config: RunConfig, on_progress: OnProgress) -> None:
         self.config, self.on_progress = config, on_progress
         self.folder = Path(config.folder).absolute()
@@ -135,14 +138,14 @@ class ChaosRun:
         """
         config = self.config
         program_arguments = (config.unsafe, "--i-am-testing") if config.unsafe else ()
-        segments, snapshots = str(SEGMENT_BYTES), str(SNAPSHOT_BYTES)
+        sizes = "--segment-bytes", str(SEGMENT_BYTES), "--snapshot-bytes", str(SNAPSHOT_BYTES)
         with (
             ReplicaGroup(
                 self.folder / "replicas",
                 config.replicas,
                 seed=config.seed,
                 spares=SPARE_REPLICAS,
-                flags=("--segment-bytes", segments, "--snapshot-bytes", snapshots),
+                flags=(*sizes, *self.serve_flags),
                 factor=config.factor,
                 power=True,
                 program="engine.testing.chaos.mutants" if program_arguments else PROGRAM,
