@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import gc
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import NotFoundError, OutcomeUnknown, RefusedError, UsageError
@@ -16,15 +17,16 @@ from engine_cmd.flags import Parser, print_json, seconds, standard_input
 from engine_cmd.verdicts import run_check
 
 if TYPE_CHECKING:
-    from engine.verify.history import Operation, OperationCheck
-    from engine.verify.linearizable import KeyResult
-    from engine.verify.models import TableModel
-    from engine.verify.store_model import StoreModel
+    from engine.verify.history import Operation
+    from engine.verify.linearizable import KeyResult, Model
+
+    HistoryReader = Callable[[Iterable[bytes], str], list[Operation]]
 
 EXAMPLES = """\
 examples:
   engine verify history.jsonl --model register
   engine verify history.jsonl --model append --html wrong.html --timeout 600
+  engine verify run/history.jsonl --model app.py:Counter
   some-program | engine verify - --model lock --json
   engine verify --trace traces/*.jsonl
 
@@ -46,6 +48,15 @@ CONFIGURATIONS_MAX = 50_000_000
 """Limit for one key: 5 to 10 GB of memory, and minutes of searching."""
 
 
+class ModelNames(tuple[str, ...]):
+    """Choices of `--model`: these names, and that of any class."""
+
+    __slots__ = ()
+
+    def __contains__(self, name: object) -> bool:
+        return ":" in str(name) or super().__contains__(name)
+
+
 def main(argv: list[str]) -> int:
     """Check one history, or the traces of one group; the verdict is the exit code."""
     code: int = run_check(_verify, argv)
@@ -60,7 +71,8 @@ def _verify(argv: list[str]) -> int:
     )
     help_text = "a file of JSON lines, or - for stdin"
     parser.add_argument("history", metavar="HISTORY", nargs="?", help=help_text)
-    parser.add_argument("--model", choices=(*MODELS, STORE), help="sequential model of the service")
+    help_text = "sequential model of the service, or a replicated class as FILE.py:Class"
+    parser.add_argument("--model", choices=ModelNames((*MODELS, STORE)), help=help_text)
     parser.option("--trace", "FILE", "check event traces of all members instead", nargs="+")
     parser.option("--html", "OUT", "write an HTML page that shows a violation")
     parser.option("--timeout", "S", "seconds, or never (default: 60)", type=seconds, default=60.0)
@@ -85,26 +97,34 @@ def _check_history(flags: Namespace) -> int:
     from engine.runtime.process_memory import within_available_memory
     from engine.verify.linearizable import NOT_LINEARIZABLE, Limits, check, overall_verdict
 
-    model, validate = _load_model(flags.model)
+    model, read = _load_model(flags.model)
     limits = Limits(None, CONFIGURATIONS_MAX, flags.timeout)
     with within_available_memory():
-        operations = _read_operations(flags.history, validate)
+        operations = _read_operations(flags.history, read)
         results = check(operations, model, limits, explain=True)
     if flags.html and overall_verdict(results) == NOT_LINEARIZABLE:
         _draw(flags.html, flags.history, results, model)
     return _print_result(flags, len(operations), results)
 
 
-def _load_model(name: str) -> tuple[TableModel | StoreModel, OperationCheck]:
-    """Return a model and the function that validates its operations."""
+def _load_model(name: str) -> tuple[Model, HistoryReader]:
+    """Return a model and the function that reads and validates its operations."""
+    from engine.verify.history import read_history
+
+    if ":" in name:
+        from engine.replicated.model import ClassModel
+        from engine_cmd.raft_class import find_class
+
+        model = ClassModel(find_class(name))
+        return model, model.read_history
     if name == STORE:
         from engine.verify.store_model import StoreModel
 
         store = StoreModel()
-        return store, store.problem
+        return store, partial(read_history, validate=store.problem)
     from engine.verify.models import MODELS as MODEL_OF
 
-    return MODEL_OF[name], MODEL_OF[name].validator()
+    return MODEL_OF[name], partial(read_history, validate=MODEL_OF[name].validator())
 
 
 def _check_traces(files: Sequence[str], as_json: bool) -> int:
@@ -131,14 +151,14 @@ def _check_traces(files: Sequence[str], as_json: bool) -> int:
     return code
 
 
-def _read_operations(path: str, validate: OperationCheck) -> list[Operation]:
+def _read_operations(path: str, read: HistoryReader) -> list[Operation]:
     from engine.bounded_input import limited_lines
-    from engine.verify.history import LINE_BYTES_MAX, read_history
+    from engine.verify.history import LINE_BYTES_MAX
 
     name = "stdin" if path == "-" else path
     try:
         with nullcontext(standard_input()) if path == "-" else open(path, "rb") as file:
-            return read_history(limited_lines(file, LINE_BYTES_MAX, name), name, validate)
+            return read(limited_lines(file, LINE_BYTES_MAX, name), name)
     except FileNotFoundError:
         raise NotFoundError(f"There is no history {path}.") from None
     except OSError as error:
@@ -192,9 +212,7 @@ def _limit_reached(result: KeyResult, timeout: float | None) -> str:
     return f"out of {result.bound} after {result.tries:,} tries; the limit is {limit}"
 
 
-def _draw(
-    path: str, name: str, results: Sequence[KeyResult], model: TableModel | StoreModel
-) -> None:
+def _draw(path: str, name: str, results: Sequence[KeyResult], model: Model) -> None:
     from engine.verify.visualization import render_page
 
     page = render_page(results, model, "stdin" if name == "-" else name)

@@ -34,6 +34,7 @@ from engine.wire.codec import register_message
 
 DIGEST_INTERVAL: Nanos = SECOND // 10
 FILE_BYTES_MAX = 1 << 20
+HALT_ADVICE = "; `engine chaos` with the class looks for the cause"
 HALTED = "halted"
 """Figure of the status that is 1 after the replicas were found to differ."""
 
@@ -224,5 +225,5 @@ class ClassRequestHandler(KvRequestHandler):
         if difference and not self._difference:
             self._difference = (
                 f"{machine.definition.name} is not deterministic, and its group has halted: "
-                f"{difference}; `engine chaos` with the class looks for the cause"
+                f"{difference}{HALT_ADVICE}"
             )

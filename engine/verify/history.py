@@ -153,6 +153,22 @@ def operation_args(operation: Operation) -> list[Any]:
 
 def _parse_line(line: str | bytes, position: str) -> Operation | None:
     """Parse a line that the kernel does not accept, or raise UsageError with the reason."""
+    if (row := parse_row(line, position)) is None:
+        return None
+    check_row(row, position)
+    if row["outcome"] == "fail":
+        return None
+    returned, result = None, None
+    if row["outcome"] == "ok":
+        returned, result = row["return"], row.get("result")
+        result = tuple(result) if isinstance(result, list) else result
+    args = row["args"]
+    argument = args[0] if len(args) == 1 else tuple(args)
+    return Operation(row["client"], row["op"], row["key"], argument, row["call"], returned, result)
+
+
+def parse_row(line: str | bytes, position: str) -> dict[str, Any] | None:
+    """Return the JSON object in a line, or None if it is empty. Raises UsageError."""
     try:
         text = line.decode() if isinstance(line, bytes) else line
         if not text.strip():
@@ -164,18 +180,15 @@ def _parse_line(line: str | bytes, position: str) -> Operation | None:
         raise UsageError(f"{position} is not a JSON object: {error}.") from None
     if not isinstance(row, dict):
         raise UsageError(f"{position} is {_format_json(row)}, not a JSON object.")
-    problem = _line_problem(row)
-    if problem:
+    return row
+
+
+def check_row(row: dict[str, Any], position: str, *, any_values: bool = False) -> None:
+    """Raise UsageError if a line is invalid. With `any_values`, arguments and results are free."""
+    if any_values:
+        row = {**row, "result": None} | ({"args": []} if type(row.get("args")) is list else {})
+    if problem := _line_problem(row):
         raise UsageError(f"{position}: {problem}.")
-    if row["outcome"] == "fail":
-        return None
-    returned, result = None, None
-    if row["outcome"] == "ok":
-        returned, result = row["return"], row.get("result")
-        result = tuple(result) if isinstance(result, list) else result
-    args = row["args"]
-    argument = args[0] if len(args) == 1 else tuple(args)
-    return Operation(row["client"], row["op"], row["key"], argument, row["call"], returned, result)
 
 
 def _line_problem(row: dict[str, Any]) -> str:

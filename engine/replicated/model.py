@@ -1,0 +1,201 @@
+"""A replicated class as its own model for the linearizability checker, and its histories.
+
+A history is that of `engine.verify.history`, where `op` is a method, each `key` is an object of its
+own, and values are those of `json_values`. The last argument may be `{"$keywords": {…}}`, and a
+result `{"$raised": "ValueError"}`. A line may also have the `revision` of its answer: if that order
+explains the history, there is nothing to search.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Hashable, Iterable, Sequence
+from contextlib import redirect_stdout
+from typing import Any
+
+from engine.errors import UsageError
+from engine.replicated.calls import Outcome, pack_arguments, run_method
+from engine.replicated.definition import QUERY, ReplicatedClass
+from engine.replicated.json_values import from_json, short_repr, to_json
+from engine.replicated.values import UnsupportedValue, attributes_of, set_attributes
+from engine.verify.history import Operation, check_row, is_int, parse_row
+from engine.verify.linearizable import LINEARIZABLE
+
+KEYWORDS, RAISED = "$keywords", "$raised"
+
+
+class RecordedCall:
+    """Argument of an operation: the encoded arguments, and the revision of its answer, if known."""
+
+    def __init__(self, data: bytes, text: str, revision: int | None) -> None:
+        self.data, self.text, self.revision = data, text, revision
+
+    def __str__(self) -> str:
+        return self.text
+
+
+class RecordedResult:
+    """Result of an operation: a value, or the name of an exception's class."""
+
+    def __init__(self, value: Any, exception: str = "") -> None:
+        self.value, self.exception = value, exception
+
+    def __str__(self) -> str:
+        return f"raised {self.exception}" if self.exception else short_repr(self.value)
+
+
+class SavedObject(bytes):
+    """State of the model. The subclass of each model has its codec, to show the attributes."""
+
+    definition: ReplicatedClass
+
+    def __str__(self) -> str:
+        return short_repr(self.definition.codec.load(self))
+
+
+def history_row(
+    definition: ReplicatedClass, operation: Operation, revision: int | None
+) -> dict[str, Any]:
+    """Return the line of an operation, whose argument is encoded and whose result an `Outcome`."""
+    codec, result = definition.codec, None
+    keywords, *arguments = [to_json(codec, value) for value in codec.unpack(operation.argument)]
+    if operation.completed:
+        exception, data = operation.result
+        result = {RAISED: exception} if exception else to_json(codec, codec.unpack(data))
+    return {
+        "client": operation.client,
+        "op": operation.kind,
+        "key": operation.key,
+        "args": [*arguments, {KEYWORDS: keywords}] if keywords else arguments,
+        "call": operation.called,
+        "return": operation.returned,
+        "result": result,
+        "outcome": "ok" if operation.completed else "unknown",
+        "revision": revision,
+    }
+
+
+class ClassModel:
+    """Model that runs the methods of a class. Raises UsageError if an object cannot be saved."""
+
+    def __init__(self, definition: ReplicatedClass) -> None:
+        self.definition = definition
+        self._state_type = type("Saved", (SavedObject,), {"definition": definition})
+        self.initial: Hashable = self._save(definition.create())
+
+    def _save(self, instance: Any) -> Hashable:
+        try:
+            state: bytes = self._state_type(self.definition.codec.save(attributes_of(instance)))
+        except UnsupportedValue:
+            problem = self.definition.state_problem(instance)
+            raise UsageError(f"{self.definition.name} cannot be a model: {problem}.") from None
+        return state
+
+    def _load(self, state: Any) -> Any:
+        return set_attributes(
+            object.__new__(self.definition.cls), self.definition.codec.load(state)
+        )
+
+    def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]:
+        instance = self._load(state)
+        if not self._explains(self._run(instance, operation), operation):
+            return False, state
+        is_query = self.definition.methods[operation.kind] == QUERY
+        return True, state if is_query else self._save(instance)
+
+    def _run(self, instance: Any, operation: Operation) -> Outcome:
+        with redirect_stdout(sys.stderr):
+            return run_method(self.definition, instance, operation.kind, operation.argument.data)
+
+    def _explains(self, outcome: Outcome, operation: Operation) -> bool:
+        """Return whether an outcome is the recorded one. A recorded list may stand for a tuple."""
+        if not operation.completed:
+            return True
+        (exception, data), recorded = outcome, operation.result
+        if exception or recorded.exception:
+            return bool(exception == recorded.exception)
+        if data == self.definition.codec.pack(recorded.value):
+            return True
+        value = self.definition.codec.unpack(data)
+        try:
+            return bool(value == recorded.value or json.loads(json.dumps(value)) == recorded.value)
+        except (TypeError, ValueError):
+            return False
+
+    def decide(self, operations: list[Operation]) -> tuple[str, Sequence[int]] | None:
+        """Return the order of the revisions if it explains the history, otherwise None."""
+        if any(one.completed and one.argument.revision is None for one in operations):
+            return None
+        order = self.order_of(operations)
+        return None if self.first_problem([operations[n] for n in order]) else (LINEARIZABLE, order)
+
+    def order_of(self, operations: Sequence[Operation]) -> list[int]:
+        """Return the positions of the operations that have a revision, in that order."""
+
+        def rank(position: int) -> tuple[int, bool, int]:
+            one = operations[position]
+            return one.argument.revision, self.definition.methods[one.kind] == QUERY, one.called
+
+        return sorted([n for n, one in enumerate(operations) if one.completed], key=rank)
+
+    def first_problem(self, operations: Sequence[Operation]) -> str:
+        """Return why a single object does not give these answers in this order, or ""."""
+        instance, latest = self._load(self.initial), operations[0] if operations else None
+        for one in operations:
+            assert latest is not None
+            assert one.returned is not None
+            call = f"{one.kind}{one.argument} of client {one.client}"
+            if one.returned < latest.called:
+                return (
+                    f"{latest.kind}{latest.argument} did not see {call}, which had returned before"
+                )
+            latest = one if one.called > latest.called else latest
+            exception, data = outcome = self._run(instance, one)
+            if not self._explains(outcome, one):
+                expected = RecordedResult(self.definition.codec.unpack(data), exception)
+                return f"{call} gave {one.result}, and a single object gives {expected}"
+        return ""
+
+    # --- histories --------------------------------------------------------------------------------
+
+    def read_history(self, source: Iterable[str | bytes], name: str) -> list[Operation]:
+        """Return the operations of a history file, except failed ones. Raises UsageError."""
+        operations = []
+        for number, line in enumerate(source, 1):
+            position = f"{name}, line {number}"
+            if (row := parse_row(line, position)) is not None:
+                revision = row.pop("revision", None)
+                check_row(row, position, any_values=True)
+                if row["outcome"] != "fail":
+                    operations.append(self._operation(row, revision, position))
+        return operations
+
+    def _operation(self, row: dict[str, Any], revision: Any, position: str) -> Operation:
+        definition, method, result = self.definition, row["op"], row.get("result")
+        if method not in definition.methods:
+            known = ", ".join(definition.methods)
+            raise UsageError(f"{position}: {definition.name} has no {method!r}; it has {known}.")
+        if revision is not None and not is_int(revision):
+            raise UsageError(f"{position}: revision is not a whole number.")
+        try:
+            words = row["args"]
+            has_keywords = bool(words) and type(words[-1]) is dict and KEYWORDS in words[-1]
+            keywords = (
+                dict(from_json(definition.codec, words.pop()[KEYWORDS])) if has_keywords else {}
+            )
+            arguments = from_json(definition.codec, words)
+            data = pack_arguments(definition, method, arguments, keywords)
+            if type(result) is dict and RAISED in result:
+                recorded = RecordedResult(None, str(result[RAISED]))
+            else:
+                recorded = RecordedResult(from_json(definition.codec, result))
+        except (UsageError, ValueError, TypeError, RecursionError) as error:
+            raise UsageError(f"{position} has an invalid value: {error}.") from None
+        texts = [
+            *map(short_repr, arguments),
+            *[f"{k}={short_repr(v)}" for k, v in keywords.items()],
+        ]
+        call = RecordedCall(data, f"({', '.join(texts)})", revision)
+        end = (row["return"], recorded) if row["outcome"] == "ok" else (None, None)
+        return Operation(row["client"], method, row["key"], call, row["call"], *end)
