@@ -1,0 +1,224 @@
+"""Finds why a class is not deterministic, by replaying a history under changed conditions.
+
+    python -m engine.testing.class_replay CLASS HISTORY
+
+| a replay differs from the first one | cause |
+|---|---|
+| in another process with the same hash seed | a clock, random numbers, the process |
+| on a second object in the same process | state outside of the object |
+| with another hash seed | the order of a set |
+| if the object is saved and loaded between calls | the order of a set, or `is` |
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import subprocess
+import sys
+from collections.abc import Sequence
+from contextlib import ExitStack, redirect_stdout
+from types import FrameType, FunctionType, ModuleType
+from typing import Any
+
+from engine.kernels.checksum import crc32c
+from engine.kernels.process import parent_death_signal
+from engine.record import Record
+from engine.replicated.calls import run_method
+from engine.replicated.definition import COMMAND, load_class
+from engine.replicated.json_values import short_repr
+from engine.replicated.model import ClassModel
+from engine.replicated.values import UnsupportedValue, attributes_of, is_own_module, set_attributes
+from engine.verify.history import Operation
+
+HASH_SEEDS = ("1", "1", "2", "3")
+CHECKED_CALLS, CHECK_INTERVAL = 500, 100
+"""The object is encoded after each of the first calls, and then at this interval."""
+_CLOCKS = {"time", "monotonic", "perf_counter", "localtime", "gmtime", "strftime", "process_time"}
+_DATES = {"datetime.now", "datetime.utcnow", "datetime.today", "date.today"}
+_PROCESS = {"getpid", "id", "gethostname", "getcwd", "open"}
+
+Step = list[Any]
+"""Method, the checksum of its outcome, and that of each attribute after it, or None."""
+
+
+class Diagnosis(Record):
+    """`cause` explains a difference between replays, or is "". `suspects` are calls and changes
+    that can make replicas differ, whether or not they did."""
+
+    cause: str
+    suspects: list[str]
+
+
+def diagnose(class_name: str, history: str, seconds: float) -> Diagnosis | None:
+    """Replay a history in new processes, and compare them. Returns None if a replay fails or takes
+    too long."""
+    command = [sys.executable, "-P", "-m", __name__, class_name, history]
+    with ExitStack() as stack:
+        processes: list[subprocess.Popen[bytes]] = []
+        for seed in HASH_SEEDS:
+            process = subprocess.Popen(
+                command if processes else [*command, "--all"],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.DEVNULL,
+                env={**os.environ, "PYTHONHASHSEED": seed},
+            )
+            processes.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        try:
+            first, *others = [json.loads(one.communicate(timeout=seconds)[0]) for one in processes]
+        except (subprocess.TimeoutExpired, ValueError):
+            return None
+    suspects = [*first["reads"].values(), *first["changes"].values()]
+    return Diagnosis(_cause(first, [other["steps"] for other in others]), suspects)
+
+
+def _cause(first: dict[str, Any], others: list[list[Step]]) -> str:
+    steps, (same_seed, *other_seeds) = first["steps"], others
+    if found := _difference(steps, same_seed):
+        method, effect = found
+        read = first["reads"].get(method) or next(iter(first["reads"].values()), "")
+        reason = read or "it depends on something outside of the object, or on an address"
+        return f"{effect} in two processes: {reason}; let the caller pass such values as arguments"
+    if found := _difference(steps, first["second"]):
+        reason = "; ".join(first["changes"].values()) or "it keeps state outside of the object"
+        advice = "which no snapshot contains; keep it in an attribute of self"
+        return f"{found[1]} on a second object in the same process: {reason}, {advice}"
+    advice = "use sorted(), or a dict, which keeps its order"
+    for other in other_seeds:
+        if found := _difference(steps, other):
+            reason = "it depends on the order of a set, or on hash()"
+            return f"{found[1]} with another hash seed: {reason}; {advice}"
+    if found := _difference(steps, first["reloaded"]):
+        reason = "it depends on the order of a set, or on the identity of values"
+        return f"{found[1]} after a snapshot was loaded: {reason}; {advice}"
+    return ""
+
+
+def _difference(ours: list[Step], theirs: list[Step]) -> tuple[str, str] | None:
+    """Return the method at which two replays begin to differ, and a description."""
+    unchecked: set[str] = set()
+    for (method, outcome, state), other in zip(ours, theirs, strict=True):
+        unchecked.add(method)
+        if outcome != other[1]:
+            return method, f"{method} gives another result"
+        if state != other[2]:
+            names = sorted(
+                name for name in state | other[2] if state.get(name) != other[2].get(name)
+            )
+            return (
+                method,
+                f"{' or '.join(sorted(unchecked))} leaves another value in self.{names[0]}",
+            )
+        if state is not None:
+            unchecked.clear()
+    return None
+
+
+class Replay:
+    """Replays of the calls of a history in this process."""
+
+    def __init__(self, class_name: str, history: str) -> None:
+        self.definition = load_class(class_name)
+        self._home, self._method = self.definition.cls.__module__, "__init__"
+        self.reads: dict[str, str] = {}
+        """First call of a clock or the like, by method."""
+        self.changes: dict[str, str] = {}
+        """First change of each global variable or class attribute."""
+        model = ClassModel(self.definition)
+        with open(history, "rb") as file:
+            operations = model.read_history(file, history)
+        self._calls: Sequence[Operation] = [operations[n] for n in model.order_of(operations)]
+
+    def run(self, *, observes: bool = False, reloads: bool = False) -> list[Step]:
+        """Run all calls on a new object."""
+        definition, profile = self.definition, self._on_call if observes else None
+        variables = self._variables() if observes else {}
+        sys.setprofile(profile)
+        instance = definition.cls()
+        sys.setprofile(None)
+        steps: list[Step] = [["__init__", 0, self._checksums(attributes_of(instance))]]
+        for number, call in enumerate(self._calls):
+            if observes and number < CHECKED_CALLS:
+                variables = self._note_changes(variables)
+            self._method = call.kind
+            sys.setprofile(profile if definition.methods[call.kind] == COMMAND else None)
+            exception, data = run_method(definition, instance, call.kind, call.argument.data)
+            sys.setprofile(None)
+            is_checked = number < CHECKED_CALLS or number % CHECK_INTERVAL == 0
+            state = self._checksums(attributes_of(instance)) if is_checked else None
+            steps.append([call.kind, crc32c(exception.encode() or data), state])
+            if reloads and is_checked and not definition.state_problem(instance):
+                saved = definition.codec.load(definition.codec.save(attributes_of(instance)))
+                instance = set_attributes(object.__new__(definition.cls), saved)
+        if observes:
+            self._method = self._method if len(self._calls) <= CHECKED_CALLS else "a method"
+            self._note_changes(variables)
+        return steps
+
+    def _checksums(self, values: dict[str, Any]) -> dict[str, int]:
+        checksums = {}
+        for name, value in values.items():
+            try:
+                checksums[name] = crc32c(self.definition.codec.pack(value))
+            except UnsupportedValue:
+                checksums[name] = crc32c(ascii(short_repr(value).partition(" at 0x")[0]).encode())
+        return checksums
+
+    def _variables(self) -> dict[str, int]:
+        """Return the checksums of the global variables and class attributes of the user's code."""
+        values = {}
+        modules = [one for name, one in [*sys.modules.items()] if is_own_module(name, self._home)]
+        owners: list[tuple[str, Any]] = [("the global variable ", module) for module in modules]
+        for prefix, owner in owners:
+            for name, value in vars(owner).items():
+                if isinstance(value, type):
+                    if isinstance(owner, ModuleType) and value.__module__ == owner.__name__:
+                        owners.append((f"the class attribute {name}.", value))
+                elif not name.endswith("__") and not isinstance(value, ModuleType | FunctionType):
+                    values[prefix + name] = value
+        return self._checksums(values)
+
+    def _note_changes(self, before: dict[str, int]) -> dict[str, int]:
+        after = self._variables()
+        for name in after:
+            if before.get(name) != after[name]:
+                self.changes.setdefault(name, f"{self._method} changes {name}")
+        return after
+
+    def _on_call(self, frame: FrameType, event: str, function: Any) -> None:
+        """Record a call of a compiled function whose result differs between processes."""
+        if event != "c_call" or not (source := _source_of(function)):
+            return
+        caller: FrameType | None = frame
+        while caller and caller.f_globals.get("__name__") in ("random", "uuid", "secrets"):
+            caller = caller.f_back
+        if caller and is_own_module(caller.f_globals.get("__name__", ""), self._home):
+            place = f"{os.path.basename(caller.f_code.co_filename)}:{caller.f_lineno}"
+            self.reads.setdefault(self._method, f"{self._method} {source} at {place}")
+
+
+def _source_of(function: Any) -> str:
+    name, module = function.__qualname__, function.__module__
+    if name in _DATES or (module == "time" and name.removesuffix("_ns") in _CLOCKS):
+        return f"reads the clock with {name if name in _DATES else f'time.{name}'}()"
+    if name == "urandom" or function.__self__ is vars(random)["_inst"]:
+        return "draws random numbers"
+    return f"calls {name}()" if name in _PROCESS else ""
+
+
+def main(class_name: str, history: str, *options: str) -> None:
+    """Print the steps of a replay as JSON; with `--all` also those of the other replays."""
+    parent_death_signal(9)
+    with redirect_stdout(sys.stderr):
+        replay = Replay(class_name, history)
+        result: dict[str, Any] = {"steps": replay.run(observes=bool(options))}
+        if options:
+            result |= {"second": replay.run(), "reloaded": replay.run(reloads=True)}
+    print(json.dumps({**result, "reads": replay.reads, "changes": replay.changes}))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

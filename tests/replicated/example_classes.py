@@ -1,0 +1,155 @@
+"""Replicated classes for the tests: correct ones, and some with a planted fault."""
+
+import enum
+import random
+import sys
+import time
+from collections import defaultdict, deque
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import NamedTuple
+
+from engine.replicated import command, query
+
+
+class Counter:
+    def __init__(self):
+        self.value = 0
+
+    @command
+    def add(self, amount=1):
+        self.value += amount
+        return self.value
+
+    @query
+    def get(self):
+        return self.value
+
+
+class Overdrawn(Exception):
+    def __init__(self, name, missing):
+        super().__init__(f"{name} lacks {missing}")
+        self.missing = missing
+
+
+class Priority(enum.Enum):
+    LOW, HIGH = 1, 2
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+@dataclass
+class Account:
+    balance: Decimal = Decimal(0)
+    tags: set[str] = field(default_factory=set)
+
+
+class Bank:
+    """Keeps sets, objects that occur twice, and a seeded generator."""
+
+    def __init__(self):
+        self.accounts = defaultdict(Account)
+        self.recent = deque(maxlen=3)
+        self.lottery = random.Random(7)
+
+    @command
+    def deposit(self, name: str, amount: Decimal, *, tags: frozenset[str] = frozenset()):
+        self.accounts[name].balance += amount
+        self.accounts[name].tags |= tags
+        self.recent.append(self.accounts[name])
+
+    @command
+    def withdraw(self, name: str, amount: Decimal, priority: Priority = Priority.LOW):
+        account = self.accounts[name]
+        if account.balance < amount:
+            raise Overdrawn(name, amount - account.balance)
+        account.balance -= amount
+        return account, priority
+
+    @command
+    def reward(self):
+        for account in self.recent:
+            account.balance += self.lottery.randrange(3)
+
+    @query
+    def tags(self, name: str):
+        return self.accounts[name].tags if name in self.accounts else None
+
+
+class Box:
+    """Does what the caller asks for."""
+
+    def __init__(self):
+        self.items = {}
+
+    @command
+    def put(self, key, value):
+        self.items[key] = value
+        return value
+
+    @command
+    def fail(self, how):
+        self.items["before"] = how
+        print("failing:", how)
+        if how == "exit":
+            sys.exit(3)
+        if how == "recursion":
+            self.items["before"] = (lambda f: f(f))(lambda f: f(f))
+        if how == "result":
+            return object()
+        if how == "large":
+            return bytes(2 << 20)
+        raise {"own": Overdrawn("ann", 5), "interrupt": KeyboardInterrupt()}.get(how, KeyError(how))
+
+    @command
+    def keep_function(self):
+        self.items["function"] = len
+
+    @command
+    def pad(self, size):
+        self.items["pads"] = self.items.get("pads", 0) + 1
+        return bytes(size)
+
+    @query
+    def get(self, key):
+        return self.items.get(key)
+
+    @query
+    def take(self, key):
+        return self.items.pop(key)
+
+
+# --- planted faults ------------------------------------------------------------------------------
+
+
+class WithClock(Counter):
+    @command
+    def touch(self):
+        self.touched = time.time()
+
+
+class WithSetOrder:
+    def __init__(self):
+        self.waiting = set()
+
+    @command
+    def join(self, name, other):
+        self.waiting |= {name, other}
+
+    @command
+    def serve(self):
+        return self.waiting.pop()
+
+
+issued = 0
+
+
+class WithGlobal(Counter):
+    @command
+    def ticket(self):
+        global issued
+        issued += 1
+        return issued
