@@ -25,6 +25,7 @@ examples:
   engine chaos --dir again --plan run/plan.json
   engine chaos --dir broken --unsafe no-fsync --i-am-testing
   engine chaos --list
+  engine chaos app.py:Counter
   engine chaos -- python app.py
   engine chaos --sharded --only kill,move --seed 7 -- pytest tests/test_orders.py
 
@@ -32,6 +33,9 @@ DIR must be new, and on a disk. It keeps everything needed to examine a failure:
 history.jsonl (engine verify DIR/history.jsonl --model store), and the replicas' stderr in
 replicas/*.log. The exit code is 0 if the store kept its guarantees, 1 if it broke one, 5 if some
 of them could not be checked, 70 if the run itself failed; docs/chaos.md lists the guarantees.
+
+A CLASS runs on 3 replicas for 20 seconds by default, and without DIR only a failure leaves a
+folder; see docs/library.md.
 
 A COMMAND finds the store in $ENGINE_CLUSTER and $REDIS_URL. The store has 3 replicas by default,
 faults continue until the program ends, and DIR is optional: it gets the replicas' logs. The exit
@@ -56,6 +60,8 @@ def _run(argv: list[str]) -> int:
     parser = _parser()
     end = argv.index("--") if "--" in argv else len(argv)  # the rest is a command of the user
     flags = parser.parse_args(argv[:end])
+    if (flags.name and end < len(argv)) or (flags.calls and not flags.name):
+        parser.error("give either CLASS, which --calls needs, or -- COMMAND")
     if end < len(argv):
         from engine_cmd import chaos_command
 
@@ -65,6 +71,10 @@ def _run(argv: list[str]) -> int:
         parser.error("--fault-seconds is only valid with -- COMMAND")
     if flags.list:
         return _list(flags.json)
+    if flags.name:
+        from engine_cmd import chaos_class
+
+        return int(chaos_class.run(flags, _config))
     if not flags.dir:
         parser.error("give --dir DIR, a new folder")
     settings = _config(flags)
@@ -92,6 +102,10 @@ def _parser() -> Parser:
         "the end,\nrun any program against such a store.",
         epilog=EXAMPLES,
     )
+    help_text = "test this replicated class instead of the store: FILE.py:Class"
+    parser.add_argument("name", metavar="CLASS", nargs="?", help=help_text)
+    help_text = "with a CLASS: function of its file that makes a call from a `Random`"
+    parser.option("--calls", "FUNCTION", help_text, default="")
     parser.option("--dir", "DIR", "a new folder, on a disk", default="")
     help_text = "duration of the faults (default: 60)"
     parser.option("--seconds", "S", help_text, type=_seconds, default=0)
