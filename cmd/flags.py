@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable
 from itertools import takewhile
@@ -61,6 +62,7 @@ class Parser(argparse.ArgumentParser):
         super().__init__(**{**kept, **options})
 
     def error(self, message: str) -> NoReturn:
+        message = re.sub(r"://.*@", "://…@", message)  # a URL may have a password
         raise UsageError(f"{message} (see `{self.prog} --help`).")
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:

@@ -14,6 +14,7 @@ is in this folder, and a slow reference implementation in `tests/kernels/`.
   batches of requests, `resp` parses the Redis protocol
 * sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `plain_messages` encodes and
   decodes them, `accept` limits connections, `process` sets titles and the parent-death signal
+* benchmarks: `load` runs the clients of the load generator, and encodes their requests
 * checkers: `linearizability` searches for a legal order of a history, `history_parser` parses
   its lines, `histories` converts its operations for the search
 

@@ -133,7 +133,7 @@ def test_group_serves_without_the_controller_and_the_first_group(folder: str) ->
 def test_further_connections_of_a_client_need_not_reach_its_first_endpoints(folder: str) -> None:
     move_shard(folder, 0, 2)
     with Store(list(endpoints_of(folder).clients), timeout=SECONDS) as client:
-        eventually(lambda: client.put(KEYS[0], "") and client._configuration().owners[0] == 2)
+        eventually(lambda: client.put(KEYS[0], "") and client.configuration.owners[0] == 2)
         try:
             stop_cluster(folder)
             with client.watch(KEYS[0]) as watch:

@@ -81,7 +81,8 @@ class ClientCore:
         self._rng = rng
         self._replicated_time: Nanos | None = None
         """Last known replicated time; new session ids begin with it."""
-        self._idle_sessions: list[list[Any]] = []
+        self.idle_sessions: list[list[Any]] = []
+        """[session, last sequence] of the sessions that no pending write uses."""
         self.watch_registry = WatchRegistry(self.new_number)
         self._avoided_until: dict[str, Nanos] = {}
         self._unsent: list[PendingRequest] = []
@@ -198,7 +199,7 @@ class ClientCore:
         All idle sessions are as old and are dropped. A request that was sent only once was not
         carried out, and is sent again in a new session.
         """
-        self._idle_sessions.clear()
+        self.idle_sessions.clear()
         self._replicated_time = self._time_requested_at = None
         if request.send_count > 1:
             request.answer, request.session_key = answer, None
@@ -210,7 +211,7 @@ class ClientCore:
     def _finish(self, request: PendingRequest) -> None:
         request.done = True
         if request.session_key is not None and request.session_key[0]:
-            self._idle_sessions.append(request.session_key)
+            self.idle_sessions.append(request.session_key)
             request.session_key = None
 
     def _on_rejected(self, server: str, message: Rejected) -> None:
@@ -423,12 +424,13 @@ class ClientCore:
         if request.session_key is None:
             return bytes(msgpack.packb((b"", 1, *request.command)))
         if request.needs_session:
-            idle = self._idle_sessions
-            request.session_key = idle.pop() if idle else [self._new_session(), 0]
+            idle = self.idle_sessions
+            request.session_key = idle.pop() if idle else [self.new_session(), 0]
             request.session_key[1] += 1
         return bytes(msgpack.packb((*request.session_key, *request.command)))
 
-    def _new_session(self) -> bytes:
+    def new_session(self) -> bytes:
+        """Return the id of a new session; it is valid once a write has been answered."""
         return (self._replicated_time or 0).to_bytes(8, "big") + self._rng.randbytes(8)
 
     def _send_frame(self, server: str, requests: list[PendingRequest], packed: list[bytes]) -> None:

@@ -78,7 +78,7 @@ class Store(Closeable):
     @property
     def is_sharded(self) -> bool:
         """Return whether the store is known to be sharded, which the first response shows."""
-        return self._configuration() is not None
+        return self.configuration is not None
 
     def close(self) -> None:
         """Close the connections of this process. Pending requests and watches of other threads
@@ -345,17 +345,18 @@ class Store(Closeable):
         """Return the connections of this process, which a forked child opens at its first call."""
         process = process_identity()
         if process not in self._by_process:
-            opened = ProcessConnections(self._settings, self._configuration())
+            opened = ProcessConnections(self._settings, self.configuration)
             if self._by_process.setdefault(process, opened) is not opened or self._is_closed:
                 opened.close()
         return self._by_process[process]
 
-    def _configuration(self) -> ShardConfiguration | None:
+    @property
+    def configuration(self) -> ShardConfiguration | None:
         """Return the newest known shard configuration; a forked child begins with its parent's."""
         return [*self._by_process.values()][-1].configuration
 
     def _shard_count(self) -> int:
-        configuration = self._configuration()
+        configuration = self.configuration
         return 1 if configuration is None else len(configuration.owners)
 
 

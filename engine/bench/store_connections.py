@@ -1,0 +1,134 @@
+"""Connections of the load generator to a replica. They append the answer frames that they receive
+to a list, and raise OSError when they break or receive anything else."""
+
+from __future__ import annotations
+
+import os
+import socket
+from selectors import EVENT_READ, BaseSelector
+
+import zmq
+
+from engine.bench.store_sockets import Stream
+from engine.kernels.load import split_messages, wrap_request
+from engine.kernels.zmq_frames import FrameSocket
+from engine.kv.messages import CLIENT_REQUEST, ClientRequest, ClientResponse
+from engine.sansio import LinkChanged, Received
+from engine.wire import envelope
+from engine.wire.endpoint import ReconnectingDialer
+from engine.wire.frames import decode_body, encode_frame
+from engine.wire.handshake import Hello, KeepAlive, Welcome
+from engine.wire.token_auth import NONCE_BYTES
+
+GREETING = (b"\xff" + bytes(8) + b"\x7f\x03\x01NULL").ljust(64, b"\0")
+"""Start of a connection of ZMTP 3.1 without security: https://rfc.zeromq.org/spec/37."""
+READY, PING, PONG = b"\x05READY", b"\x04PING", b"\x04PONG"
+AS_DEALER = b"\x0bSocket-Type\0\0\0\x06DEALER"
+COMMAND = 4
+
+
+class LocalConnection(Stream):
+    """Connection to an ipc:// endpoint. It speaks ZeroMQ's protocol itself: the library's thread
+    would take much of the CPU that the store on the same machine needs."""
+
+    def __init__(self, address: str, selector: BaseSelector, answers: list[bytes]) -> None:
+        super().__init__(socket.socket(socket.AF_UNIX), selector)
+        self._answers = answers
+        self._is_greeted = False
+        self._header = b""
+        self._waiting: list[tuple[int, bytes]] = []
+        """Frames that wait for the handshake."""
+        try:
+            self._socket.connect(address.removeprefix("ipc://"))
+            self.write(GREETING)
+        except OSError:
+            self.close()
+            raise
+
+    def send(self, mode: int, frame: bytes) -> None:
+        if self._header:
+            self.write(wrap_request(self._header, mode, frame))
+        else:
+            self._waiting.append((mode, frame))
+
+    def parse(self, data: bytes | bytearray) -> int:
+        if not self._is_greeted:
+            if len(data) < len(GREETING):
+                return 0
+            self._is_greeted = True
+            self._write_short(COMMAND, READY + AS_DEALER)
+            return len(GREETING) + self.parse(data[len(GREETING) :])
+        others: list[tuple[bool, bytes]] = []
+        size = split_messages(data, self._answers, others)
+        for is_command, body in others:
+            if not is_command:
+                self._on_message(body)
+            elif body.startswith(READY):
+                hello = Hello("client", -1, 0, os.urandom(NONCE_BYTES))
+                self._write_short(0, encode_frame(hello, 0, 0))
+            elif body.startswith(PING):
+                self._write_short(COMMAND, PONG + body[len(PING) + 2 :][:16])
+        return size
+
+    def _on_message(self, frame: bytes) -> None:
+        kind, cluster, link, body = envelope.unpack(frame)
+        message = decode_body(kind, body)
+        if isinstance(message, Welcome):
+            self._header = envelope.pack_header(CLIENT_REQUEST, cluster, link, 0)[:-4]
+            while self._waiting:
+                self.send(*self._waiting.pop(0))
+        elif not isinstance(message, KeepAlive):
+            raise ConnectionError(type(message).__name__)
+
+    def _write_short(self, flags: int, body: bytes) -> None:
+        self.write(bytes([flags, len(body)]) + body)
+
+
+class RemoteConnection:
+    """Connection to a tcp:// endpoint, through ZeroMQ, which has the encryption."""
+
+    def __init__(
+        self, dialer: ReconnectingDialer, selector: BaseSelector, answers: list[bytes]
+    ) -> None:
+        self._dialer, self._selector, self._answers = dialer, selector, answers
+        self._waiting: list[ClientRequest] = []
+        self._descriptors = [
+            source.socket.getsockopt(zmq.FD) if isinstance(source, FrameSocket) else source
+            for source in dialer.pollables()
+        ]
+        for descriptor in self._descriptors:
+            selector.register(descriptor, EVENT_READ, self._on_ready)
+
+    def send(self, mode: int, frame: bytes) -> None:
+        self._waiting.append(ClientRequest(mode, frame))
+        self._on_ready(EVENT_READ)
+
+    def continue_opening(self) -> bool:
+        """Let the dialer try other keys and addresses; return whether it has yet to connect."""
+        self._on_ready(EVENT_READ)
+        return self._dialer.link is None
+
+    def _on_ready(self, events: int) -> None:
+        """Send and receive until nothing is left: ZeroMQ signals new input only once, and any use
+        of the socket takes that signal."""
+        dialer = self._dialer
+        while True:
+            while self._waiting and dialer.link is not None:
+                dialer.send(self._waiting.pop(0))
+            received = dialer.poll()
+            if dialer.last_error is not None:
+                raise ConnectionError(str(dialer.last_error))
+            for event in received:
+                if type(event) is Received and type(event.message) is ClientResponse:
+                    self._answers += event.message.frames
+                elif type(event) is Received and type(event.message) is not KeepAlive:
+                    raise ConnectionError(type(event.message).__name__)
+                elif type(event) is LinkChanged and not event.up:
+                    raise ConnectionError("it has closed the connection")
+            if not received and not dialer.frames.socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:
+                return
+
+    def close(self) -> None:
+        for descriptor in self._descriptors:
+            self._selector.unregister(descriptor)
+        self._dialer.close()

@@ -1,0 +1,201 @@
+"""A Redis server under load. It needs only the commands GET, SET and DEL."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import ssl
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from time import monotonic_ns
+from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
+
+from engine.bench.store_sockets import Stream, Target
+from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
+from engine.kernels.load import Clients, RedisCommands
+from engine.sansio import Nanos, to_nanos
+
+PORT = 6379
+PASSWORD_VARIABLE = "REDISCLI_AUTH"
+TLS_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+"""Options of a rediss:// URL, named as in redis-py."""
+INVALID_URL = (
+    "--redis takes redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS, with "
+    f"the options {', '.join(TLS_OPTIONS)}; write special characters of a password as %XX."
+)
+OTHER_NODE = (b"-MOVED", b"-ASK", b"-CLUSTERDOWN")
+DELETE_BATCH = 1000
+REPLY_BYTES_MAX = 4096
+
+
+def encode_command(*words: bytes) -> bytes:
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(one), one) for one in words)
+
+
+class RedisAddress:
+    """Parts of a URL. Raises UsageError, which never quotes it, since it may have a password."""
+
+    def __init__(self, url: str) -> None:
+        try:
+            parts = urlsplit(url)
+            self.host, self.port = parts.hostname or "", PORT if parts.port is None else parts.port
+            options = dict(parse_qsl(parts.query, keep_blank_values=True, strict_parsing=True))
+            self.host.encode("idna")
+        except ValueError:
+            raise UsageError(INVALID_URL) from None
+        known = {"redis": (), "rediss": TLS_OPTIONS}.get(parts.scheme)
+        is_plain = re.fullmatch(r"(/[0-9]{0,9})?", parts.path) and "@" not in parts.query
+        if (
+            known is None
+            or options.keys() - known
+            or parts.fragment
+            or not self.host
+            or not is_plain
+        ):
+            raise UsageError(INVALID_URL)
+        self.database = int(parts.path[1:] or 0)
+        self.name = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+        self.tls = _tls_context(options) if known else None
+        # As for redis-cli, a single word before the @ is a password.
+        words = [
+            unquote_to_bytes(os.fsencode(one)) for one in (parts.username, parts.password) if one
+        ]
+        if not words and (password := os.environ.get(PASSWORD_VARIABLE)):
+            words = [os.fsencode(password)]
+        self.credentials = words
+
+
+def _tls_context(options: dict[str, str]) -> ssl.SSLContext:
+    authorities, certificate, key = map(options.get, TLS_OPTIONS)
+    if key and not certificate:
+        raise UsageError("ssl_keyfile in the URL needs ssl_certfile too.")
+    try:
+        context = ssl.create_default_context(cafile=authorities)
+        if certificate:
+            context.load_cert_chain(certificate, key, password=b"")
+    except (OSError, ValueError) as error:
+        files = " and ".join(options.values())
+        raise UsageError(f"{files} cannot be loaded as PEM: {_reason(error)}.") from None
+    return context
+
+
+def _reason(error: Exception) -> str:
+    return str(getattr(error, "strerror", None) or error).rstrip(".")
+
+
+class _Connection(Stream):
+    def __init__(self, connected: socket.socket, target: RedisTarget, number: int) -> None:
+        super().__init__(connected, target.selector)
+        self._accept = partial(target.commands.accept, number)
+        self._done = target.done
+
+    def parse(self, data: bytes | bytearray) -> int:
+        return self._accept(data, self._done)
+
+
+class RedisTarget(Target):
+    """The server of a URL. With `replicas`, WAIT for so many follows each write. Raises EngineError
+    unless the server answers."""
+
+    def __init__(self, url: str, *, timeout: float = 10.0, replicas: int = 0) -> None:
+        self._address, self._timeout = RedisAddress(url), timeout
+        self._patience = to_nanos(timeout)
+        self._after_write = encode_command(b"WAIT", b"%d" % replicas, b"0") if replicas else b""
+        self.name = self._address.name
+        with self._translated_errors(), self._connect() as probe:
+            self._call(probe, [(b"DEL", b"engine-bench-%b" % os.urandom(8).hex().encode())])
+        super().__init__(self.name)
+        self.done: list[int] = []
+
+    @contextmanager
+    def connected(self, connections: int, value: bytes) -> Iterator[None]:
+        self.error, self._connections = None, []
+        self.commands = RedisCommands(value, connections, self._after_write)
+        with self._translated_errors(), ExitStack() as opened:
+            for number in range(connections):
+                self._connections.append(_Connection(self._connect(), self, number))
+                opened.callback(self._connections[-1].close)
+            self._progress_at = monotonic_ns()
+            yield
+
+    def exchange(
+        self, clients: Clients, due: list[int], now: Nanos, wake_at: Nanos | None
+    ) -> list[int]:
+        for number, data in self.commands.pack(clients, due):
+            self._connections[number].write(data)
+        self.done.clear()
+        self._handle_input(wake_at)
+        if self.done or clients.active == len(due):
+            self._progress_at = now
+        elif now - self._progress_at > self._patience:
+            raise TimeoutError("timed out")
+        if self.commands.refusal and not self.error:
+            self.error = self._refusal(self.commands.refusal)
+        return self.done
+
+    def remove(self, prefix: str, count: int) -> None:
+        with self._translated_errors(), self._connect() as connection:
+            for first in range(0, count, DELETE_BATCH):
+                numbers = range(first, min(first + DELETE_BATCH, count))
+                keys = (b"%b%012d" % (prefix.encode(), number) for number in numbers)
+                self._call(connection, [(b"DEL", key) for key in keys])
+
+    def _connect(self) -> socket.socket:
+        address = self._address
+        connection = socket.create_connection((address.host, address.port), self._timeout)
+        try:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if address.tls is not None:
+                connection = address.tls.wrap_socket(connection, server_hostname=address.host)
+            if address.credentials:
+                self._call(connection, [(b"AUTH", *address.credentials)])
+            if address.database:
+                self._call(connection, [(b"SELECT", b"%d" % address.database)])
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def _call(self, connection: socket.socket, commands: Sequence[Sequence[bytes]]) -> None:
+        """Run commands whose replies have one line."""
+        connection.sendall(b"".join(encode_command(*words) for words in commands))
+        with connection.makefile("rb") as replies:
+            for words in commands:
+                reply = replies.readline(REPLY_BYTES_MAX)
+                if reply.startswith(b"-") and words[0] == b"AUTH":  # the reply may quote it
+                    raise RefusedError(f"{self.name} does not accept this user and password.")
+                if reply.startswith(OTHER_NODE):  # that key was not written either
+                    continue
+                if reply.startswith(b"-"):
+                    raise self._refusal(reply)
+                if not reply:
+                    raise ConnectionError("it has closed the connection; does it need rediss://?")
+                if not reply.startswith((b"+", b":")):
+                    raise ValueError(reply)
+
+    def _refusal(self, reply: bytes) -> EngineError:
+        text = ascii(reply[1:200].decode(errors="replace").strip().rstrip("."))
+        if not reply.startswith(b"-"):
+            return RefusedError(f"{self.name} has lost a key of the load: does it evict keys?")
+        if reply.startswith(b"-NOAUTH"):
+            advice = f"give it in the URL, or in ${PASSWORD_VARIABLE}"
+            return RefusedError(f"{self.name} needs a password: {advice}.")
+        if reply.startswith(OTHER_NODE):
+            return RefusedError(f"{self.name} is a node of a Redis Cluster: give a single server.")
+        return RefusedError(f"{self.name} refuses a command: {text}.")
+
+    @contextmanager
+    def _translated_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except ssl.SSLCertVerificationError as error:
+            raise ConnectionFailed(
+                f"The certificate of {self.name} is not trusted ({error.verify_message}): name its "
+                "authority in the URL, with ?ssl_ca_certs=FILE."
+            ) from None
+        except OSError as error:
+            raise ConnectionFailed(f"No answer from {self.name}: {_reason(error)}.") from None
+        except ValueError:
+            raise ConnectionFailed(f"{self.name} does not speak the Redis protocol.") from None

@@ -1,0 +1,112 @@
+"""Inner loops of the load generator (`ext/load.pyx`): clients and their latencies, requests and
+responses. Nothing here does I/O or reads a clock; times are nanoseconds."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+class Clients:
+    """Clients, numbered from 0, each of which has at most one request outstanding.
+
+    A key is `prefix` and its number in 12 digits. Keys are equally likely, or follow `cumulative`,
+    an `array("d")` of cumulative weights; with `in_order` each key is used once. A share `reads` of
+    the operations are reads. The others are writes, with `read_first` after a read of their key.
+    """
+
+    active: int
+    """Number of operations that have started and not finished."""
+    started: int
+    finished: int
+    unsent: int
+    """Number of planned operations that `stop` has given up."""
+    slowest: int
+    lateness: int
+    """Sum of the times for which an operation was due while a client was idle."""
+    timeline: list[tuple[int, int]]
+    """Number of finished operations and their longest latency, for each `slot` since `begin`."""
+
+    def __init__(
+        self,
+        count: int,
+        prefix: bytes,
+        keys: int,
+        *,
+        reads: float = 0,
+        read_first: bool = False,
+        cumulative: Sequence[float] | None = None,
+        in_order: bool = False,
+        seed: int = 0,
+    ) -> None: ...
+    def schedule(self, begin: int, end: int, rate: float, slot: int) -> None:
+        """Plan operations from `begin` to before `end`: `rate` a second at equal intervals, or with
+        a rate of 0 whenever a client is idle. A latency counts from the planned start."""
+
+    def next_start(self, now: int) -> int | None:
+        """Return the start of the next operation; None if there is none, or no idle client."""
+
+    def due(self, now: int) -> list[int]:
+        """Start the operations that are due, and return the clients with a request to send."""
+
+    def request(self, client: int) -> tuple[int, bytes]:
+        """Return the mode (`WRITE` or `READ`) and the key of a client's request."""
+
+    def finish(self, done: list[int], now: int) -> None:
+        """Record that the requests of these clients were answered."""
+
+    def stop(self, now: int) -> None:
+        """Start no more operations. Those that are overdue count with the time they have waited."""
+
+    def percentile(self, share: float) -> int:
+        """Return the latency that this share of the operations did not exceed, rounded up by less
+        than 1 %; 0 without operations."""
+
+class StoreFrames:
+    """Request frames of the store. Client n uses connection n modulo `connections`, and a frame has
+    requests of one connection and route. `shards` is 0 unless the store is sharded. A write takes
+    a [session, sequence] from the `idle_sessions` of its shard, or calls `new_session(shard)`."""
+
+    routes: list[Sequence[Any] | None]
+    """Connections to the leader for each route, which is 2 * shard + mode; None if unknown."""
+    in_flight: dict[int, tuple[int, int, list[int], list[list[Any]]]]
+    """Time, route, clients and each write's [session, sequence] by frame number, oldest first."""
+
+    def __init__(
+        self,
+        value: bytes,
+        connections: int,
+        shards: int,
+        idle_sessions: list[list[list[Any]]],
+        new_session: Callable[[int], bytes],
+    ) -> None: ...
+    def pack(
+        self, clients: Clients, due: list[int], now: int
+    ) -> tuple[list[tuple[Any, int, bytes]], list[tuple[int, int]]]:
+        """Return (connection, mode, frame) for each frame, and (client, route) for each request
+        whose route is unknown."""
+
+    def accept(self, frames: list[bytes], done: list[int]) -> bool:
+        """Append the clients of answer frames to `done`. Returns False if a frame is malformed,
+        unknown or has an answer other than OK; its requests stay in flight."""
+
+def wrap_request(header: bytes, mode: int, frame: bytes) -> bytes:
+    """Return a `ClientRequest` as a message of ZMTP; `header` is its envelope before the length."""
+
+def split_messages(
+    data: bytes | bytearray, frames: list[bytes], others: list[tuple[bool, bytes]]
+) -> int:
+    """Parse the complete messages of a ZMTP stream, and return their size. The frames of a
+    `ClientResponse` are appended to `frames`, anything else to `others` as (is a command, body)."""
+
+class RedisCommands:
+    """GET and SET commands of Redis; client n uses connection n modulo `connections`. A write is
+    done when `after_write`, an encoded command, is answered too."""
+
+    refusal: bytes | None
+    """First reply that was an error or nil, without its line end."""
+
+    def __init__(self, value: bytes, connections: int, after_write: bytes = b"") -> None: ...
+    def pack(self, clients: Clients, due: list[int]) -> list[tuple[int, bytes]]:
+        """Return the bytes to send by connection."""
+
+    def accept(self, connection: int, data: bytes | bytearray, done: list[int]) -> int:
+        """Parse the complete replies, append their clients to `done`, and return their size. Raises
+        ValueError if they are malformed or more than the commands."""
