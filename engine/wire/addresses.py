@@ -61,7 +61,9 @@ def private_address(name: str = "s") -> str:
     """Return the ipc address of `name` in a new directory of mode 0700, short enough to bind."""
     for root in (os.environ.get("TMPDIR"), os.environ.get("XDG_RUNTIME_DIR"), "/tmp"):
         path = os.path.join(root or "", f"engine-{os.urandom(8).hex()}")
-        if root and is_valid_socket_path(f"{path}/{name}") and os.access(root, os.W_OK):
+        # Lists of addresses on a command line use these characters as separators.
+        is_usable = is_valid_socket_path(f"{path}/{name}") and not {",", "="} & set(path)
+        if root and is_usable and os.access(root, os.W_OK):
             os.mkdir(path, 0o700)
             return f"ipc://{path}/{name}"
     raise UsageError("No directory for a private socket: set TMPDIR to a short writable path.")
