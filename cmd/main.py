@@ -130,7 +130,8 @@ def run_guarded(call: Callable[[list[str]], int], argv: list[str]) -> int:
                 file=sys.stderr,
             )
             return 1
-        return report_failure(error, as_json="--json" in argv)
+        own_words = argv[: argv.index("--")] if "--" in argv else argv
+        return report_failure(error, as_json="--json" in own_words)
 
 
 def is_stdout_error(error: OSError) -> bool:
