@@ -20,6 +20,8 @@ imports run downwards only:
 8. `cmd/`, imported as `engine_cmd`: the command line, which `__main__` starts too
 
 `testing` has the simulator and the fault injection, and is never imported by production code.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if a program has imported engine before it.
 """
 
 import sys

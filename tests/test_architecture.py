@@ -58,6 +58,7 @@ INSTRUMENTS = (
     "engine_cmd.chaos",
     "engine_cmd.mr_chaos",
     "engine_cmd.playground",
+    "engine_cmd.pytest_plugin",
     "engine_cmd.sim",
 )
 """Prefixes of the modules that may import `engine.testing`."""

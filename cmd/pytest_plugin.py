@@ -1,0 +1,53 @@
+"""The pytest plugin: the fixture `engine_store`, and the seed and logs of a test that fails.
+
+pytest loads it in every project that has engine installed. So it is outside the package `engine`,
+and imports that only when a test uses the fixture.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from engine.testing import TemporaryStore
+
+MARKER = "engine_store(replicas=3, groups=0, redis=False, …): arguments for this fixture's store"
+
+
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Keep pytest from rewriting the assertions of engine, as it does in all packages that come
+    with a plugin: it would compile each module again. No public hook runs earlier."""
+    getattr(pluginmanager.rewrite_hook, "_must_rewrite", set()).discard("engine")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", MARKER)
+
+
+@pytest.fixture
+def engine_store(request: pytest.FixtureRequest) -> Iterator[TemporaryStore]:
+    """A new `engine.testing.TemporaryStore`, with the arguments of the marker `engine_store`."""
+    from engine.testing import TemporaryStore
+
+    marker = request.node.get_closest_marker("engine_store")
+    arguments, options = (marker.args, marker.kwargs) if marker else ((), {})
+    with TemporaryStore(*arguments, **options) as store:
+        request.node.funcargs["engine_store"] = store  # also for a fixture that fails after it
+        yield store
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Add the seed and the logs of each store among the fixtures to the report of a failure."""
+    outcome = yield
+    module = sys.modules.get("engine.testing.temporary_store")
+    if module is None or outcome.excinfo or not (report := outcome.get_result()).failed:
+        return
+    fixtures = getattr(item, "funcargs", None) or {}
+    for store in {one for one in fixtures.values() if isinstance(one, module.TemporaryStore)}:
+        title = f"temporary store: repeat its choices with {module.SEED_VARIABLE}={store.seed}"
+        report.sections.append((title, store.logs()))
