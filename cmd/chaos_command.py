@@ -36,6 +36,8 @@ def run(flags: Namespace, command: list[str]) -> int:
     stop, replicas = Event(), flags.replicas or REPLICAS[0]
     ended_by = stop_on_signals(stop.set)
     with TemporaryStore(replicas, groups=2 * sharded, redis=True, seed=seed) as store:
+        if ended_by:
+            raise StoppedBySignal(ended_by[0])
         _progress(f"seed {seed}, ENGINE_CLUSTER={store.cluster} REDIS_URL={store.redis_url}")
         program = ProgramRun(store, stop, _print_fault, _print_recovery)
         try:

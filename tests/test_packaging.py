@@ -152,6 +152,30 @@ def test_installed_program_counts_words(installed: Path, tmp_path: Path, on: str
     assert sorted(lines) == ["be 2", "not 2", "or 1", "to 3", "worry 1"]
 
 
+PLUGIN_USER = """
+def test_store(engine_store):
+    import engine.kv.client.store as module
+
+    engine_store.kill_leader()
+    assert engine_store.client(timeout=None).put("key", "value")
+    assert "@pytest_ar" not in vars(module), "pytest has rewritten the assertions of engine"
+"""
+
+
+def test_installed_kill_tests_need_no_compiler(installed: Path, tmp_path: Path) -> None:
+    options = {"cwd": tmp_path, "env": {**CLEAN, "PATH": str(installed)}, "seconds": 180}
+    (tmp_path / "test_user.py").write_text(PLUGIN_USER)
+    in_program = "import engine, pytest; raise SystemExit(pytest.main())"
+    ran = run(["python", "-c", in_program], **options)
+    assert (ran.code, "already imported" in ran.out) == (0, False), ran.out
+    assert run(["engine", "chaos", "--", "engine", "kv", "get", "none"], **options).code == 1
+    if platform.libc_ver()[0] == "glibc":
+        flags = "--dir", "run", "--replicas", "3", "--only", "power-loss", "--seconds", "1"
+        ran = run(["engine", "chaos", *flags, "--patience", "6"], **options)
+        assert ran.code in (0, 5), ran  # a busy machine does too little for a verdict
+        assert "power-loss" in ran.out
+
+
 def test_a_build_without_kernels_stops(tmp_path: Path) -> None:
     """A wheel without kernels would install successfully and then fail at its first import."""
     import_or_skip("Cython", "build")

@@ -1,7 +1,7 @@
 """Tools for testing: the simulator, the model checker, and faults for real processes.
 
-Production code never imports this package. Only the commands `engine sim`, `engine chaos` and
-`engine playground`, the tests and the benchmarks do; `tests/test_architecture.py` checks that.
+Production code never imports this package. Only tests, benchmarks, and the commands and the pytest
+plugin that run them do; `tests/test_architecture.py` checks that.
 
 * `simulator`: virtual time, a simulated network and simulated disks, all drawn from a seed.
 * `simulations`: one simulation per service, which runs the production code in the simulator, checks
@@ -10,10 +10,11 @@ Production code never imports this package. Only the commands `engine sim`, `eng
 * `chaos`: real processes with real disks and sockets, and the same kinds of faults.
 * `playground` and its parts `playground_*`: a store and a job with faults from a web page.
 * `TemporaryStore` (`temporary_store`, `store_group`, `new_store`): a real store with faults, for
-  the tests of a user's program.
+  the tests of a user's program; `program_run` runs any program against one.
 """
 
-TYPE_CHECKING = False  # every run of pytest imports this package, for `pytest_plugin`
+from typing import TYPE_CHECKING
+
 if TYPE_CHECKING:
     from engine.testing.temporary_store import TemporaryStore
 

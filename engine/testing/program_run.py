@@ -120,6 +120,7 @@ class ProgramRun:
         finally:
             self._stop_event.set()
             waiter.join()
+            self._store.keeper.check()  # a program that has died with the keeper is not to blame
 
     def interrupt(self, number: int) -> None:
         """Pass a signal on to the program and its children, and give it time to clean up."""

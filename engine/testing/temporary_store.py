@@ -89,6 +89,7 @@ class TemporaryStore(Closeable):
         self._sides: dict[int, int] = {}
         """Side of each replica that a partition has cut off; all others are on side 0."""
         self._events: list[str] = []
+        self._last_logs = ""
         self._resources = ExitStack()
         self._close = weakref.finalize(self, _close_in_owner, self._resources, self._owner)
         try:
@@ -140,7 +141,10 @@ class TemporaryStore(Closeable):
         a forked child."""
         if process_identity() == self._owner:
             with self._lock:
-                self._close()
+                try:
+                    self._last_logs = self.logs()
+                finally:
+                    self._close()
 
     def __exit__(self, *error: object) -> None:
         """Close the store. Raises EngineError if a replica has crashed, which the others may have
@@ -157,6 +161,7 @@ class TemporaryStore(Closeable):
         with self._lock:
             if not self._close.alive:
                 raise UsageError("This temporary store is closed: create a new one.")
+            self.keeper.check()
             yield
 
     # --- addresses and state ---------------------------------------------------------------------
@@ -220,8 +225,11 @@ class TemporaryStore(Closeable):
             )
 
     def logs(self) -> str:
-        """Return the faults so far, and the last lines that each replica has logged."""
-        with self._in_use():
+        """Return the faults so far, and the last lines that each replica has logged; also
+        after `close`."""
+        with self._lock:
+            if not self._close.alive:
+                return self._last_logs
             sections = {f"faults (seed {self.seed})": self._events or ["none"]}
             for number in self.replicas():
                 sections[f"replica {number}"] = self._processes.log_lines(str(number))[-LOG_LINES:]

@@ -9,6 +9,7 @@
 * `sharded_store`: makes the group the first of a sharded store; `shard_faults` has its faults.
 * `process_cluster`: `Cluster` starts any `engine` command as a child process, wrapped by
   `instrumented_process`, which can kill it at a named step (`failpoints`, `failpoint_hooks`).
+* `keeper`: starts processes by fork instead, and removes them and their files when the owner dies.
 * `proxy`: drops, delays and duplicates the messages between processes.
 * `lost_disk`: lets a replica that has lost its disk ask the others to replace it.
 * `power_loss`: discards what a killed process had not synced, and injects disk errors.

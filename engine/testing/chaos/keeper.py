@@ -101,6 +101,10 @@ class Keeper(Closeable):
         group. Raises UsageError if it cannot be started."""
         return KeptProcess(self, self._start(streams, "run_program", command, dict(environment)))
 
+    def check(self) -> None:
+        """Raise ConnectionFailed if the keeper has ended, and its children with it."""
+        self.request("reap")
+
     def _start(self, streams: Sequence[int | None], *request: Any) -> int:
         with open(os.devnull, "r+b", buffering=0) as null:
             descriptors = [null.fileno() if stream is None else stream for stream in streams]

@@ -153,6 +153,8 @@ def _become_child(keeper: int, streams: Sequence[int]) -> None:
 def _create_folders(parent: str, cleanup: ExitStack) -> tuple[str, str]:
     """Create the folders for data and for sockets. Raises UsageError."""
     try:
+        if os.environ.get("TMPDIR"):
+            os.environ["TMPDIR"] = os.path.abspath(os.environ["TMPDIR"])
         folder = os.path.abspath(tempfile.mkdtemp(prefix="engine-", dir=parent or None))
         cleanup.callback(shutil.rmtree, folder, ignore_errors=True)
         address = private_address(LONGEST_SOCKET)
