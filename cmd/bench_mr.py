@@ -24,7 +24,6 @@ examples:
   engine bench mr wordcount 'c4/*.json.gz' --field text
   engine bench mr my_job.py pages --set depth=3 --workers 2,8 --profile
 """
-WORD_COUNT_SIZE, OTHER_SIZE = "512M", "16M"
 WORKERS_MAX = 512
 
 
@@ -41,7 +40,7 @@ def add_arguments(parser: Parser) -> None:
     help_text = "runs for each number of workers (default: 5)"
     parser.option("--rounds", "N", help_text, type=int_between(1, 1000), default=5)
     parser.flag("--profile", "also show the job's own hottest functions")
-    help_text = f"of the text (default: {WORD_COUNT_SIZE} to count words, otherwise {OTHER_SIZE})"
+    help_text = "of the text (default: 256M to 1G to count words, by the cores; otherwise 16M)"
     parser.option("--size", "SIZE", help_text)
     parser.option("--books", "DIR", "make the text from copies of these Gutenberg books")
     help_text = "directory for the text, runs and outputs, which are deleted (default: $TMPDIR)"
@@ -111,12 +110,13 @@ def run(flags: Namespace) -> int:
     from engine.runtime.limits import usable_cores
     from engine.storage.files import remove_tree
 
-    size = _text_size(flags)
+    cores = min(usable_cores(), WORKERS_MAX)
+    size = _text_size(flags, cores)
     books = [] if flags.books is None else find_books(flags.books)
     check_repeatable(flags.inputs)
     if flags.scratch is not None and not os.path.isdir(flags.scratch):
         raise UsageError(f"--scratch {flags.scratch}: no such directory; make it first.")
-    counts = flags.workers or _worker_counts(str(min(usable_cores(), WORKERS_MAX)))
+    counts = flags.workers or _worker_counts(str(cores))
     text = f"copies of {flags.books}" if books else "a generated text"
     names = [public_name(name) for name in flags.inputs] or [text]
     busy, work = busy_warnings(), None
@@ -143,7 +143,7 @@ def run(flags: Namespace) -> int:
     return 1 if find_difference(runs) else 0
 
 
-def _text_size(flags: Namespace) -> int:
+def _text_size(flags: Namespace, cores: int) -> int:
     """Return the bytes of the text to write; 0 if the job has inputs of its own."""
     from engine.corpora.generate import parse_size
 
@@ -152,7 +152,7 @@ def _text_size(flags: Namespace) -> int:
             raise UsageError("--size and --books make a text for a job without INPUT: drop one.")
         return 0
     is_fast = flags.app == "wordcount" and not any("ngram" in one for one in flags.job_flags)
-    default = WORD_COUNT_SIZE if is_fast else OTHER_SIZE
+    default = f"{64 * min(max(cores, 4), 16)}M" if is_fast else "16M"
     if size := parse_size(default if flags.size is None else flags.size):
         return size
     raise UsageError(f"--size {flags.size} leaves nothing to measure: give a size such as 64M.")

@@ -274,3 +274,12 @@ def test_quick_run_measures_and_draws(bench, tmp_path):
     ]
     assert answers == ["equal", "equal"]
     assert ">engine<" in (tmp_path / "quick/figures.svg").read_text()
+
+
+def test_stopwatch_is_compared_with_hyperfine(tmp_path):
+    if filesystem(tmp_path) in IN_MEMORY or not shutil.which("hyperfine"):
+        pytest.skip("this needs a real disk and hyperfine")
+    command = [sys.executable, str(FOLDER / "against_hyperfine.py"), "--folder", str(tmp_path)]
+    ran = run([*command, "--size=1M", "--rounds=1", "--runs=2", "--workers=2"], seconds=120)
+    assert ran.code == 0, ran.err
+    assert "| --workers 2, difference from hyperfine (ratio " in ran.out

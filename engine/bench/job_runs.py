@@ -72,17 +72,17 @@ class JobRunner:
 
     def run_all(self, counts: Sequence[int], rounds: int, *, profile: bool) -> JobRuns:
         """Run the job with these numbers of workers. Raises the job's error if a run fails."""
-        warm_ups = [self._run("warm-up", workers) for workers in reversed(counts)]
+        warm_ups = [self.run("warm-up", workers) for workers in reversed(counts)]
         timed: dict[int, list[JobRun]] = {workers: [] for workers in counts}
         seconds = sum(run.measurement.wall for run in warm_ups)
         for turn in range(rounds):
             left = f", about {format_duration(seconds * (rounds - turn))} left"
             for workers in rotated(counts, turn):
-                timed[workers].append(self._run(f"round {turn + 1} of {rounds}", workers, left))
+                timed[workers].append(self.run(f"round {turn + 1} of {rounds}", workers, left))
             seconds = sum(runs[-1].measurement.wall for runs in timed.values())
         probed, tasks = self.time_stages(counts[-1])
         if profile:
-            self._run("profile", counts[-1], probe="profile")
+            self.run("profile", counts[-1], probe="profile")
         return JobRuns(
             warm_ups, timed, probed, tasks, read_profile(self._work) if profile else None
         )
@@ -91,9 +91,10 @@ class JobRunner:
         """Run the job once with a timer in each worker."""
         # Compiling the probes during their run would count as planning.
         measure([sys.executable, "-Pc", f"import {probes.__name__}"], self._work, self._environment)
-        return self._run("timing of the stages", workers, probe="stages"), read_tasks(self._work)
+        return self.run("timing of the stages", workers, probe="stages"), read_tasks(self._work)
 
-    def _run(self, purpose: str, workers: int, left: str = "", probe: str = "") -> JobRun:
+    def run(self, purpose: str, workers: int, left: str = "", probe: str = "") -> JobRun:
+        """Run the job once, and delete its output. `left` is added to the progress line."""
         name = f"{purpose} with {plural(workers, 'worker')}"
         self._progress(name + left)
         out = self._work / "out"

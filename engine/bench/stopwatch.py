@@ -31,7 +31,7 @@ FOREIGN_WALL_MIN = 0.25
 """Below this duration, the kernel's ticks of 10 ms are too coarse to measure other processes."""
 SAMPLE_SECONDS = 0.01
 SAMPLE_SHARE = 0.02
-"""Largest part of a core that sampling takes from the measured processes."""
+"""Part of a core that sampling may take from a timed run; five times that with states."""
 SAMPLES_PER_RUN = 200
 """A run is sampled less often the longer it lasts, but at least about this many times."""
 
@@ -89,7 +89,8 @@ class TreeSampler:
         self.samples.append(TreeSample(now, resident, frozenset(waiting)))
         cost, elapsed = time.thread_time() - cpu_before, now - self.samples[0].at
         share = 5 * SAMPLE_SHARE if self._states else SAMPLE_SHARE
-        return max(SAMPLE_SECONDS, cost / share, elapsed / SAMPLES_PER_RUN)
+        # The first samples are the most costly, and must not make a short run go unobserved.
+        return max(SAMPLE_SECONDS, min(cost / share, elapsed / 2), elapsed / SAMPLES_PER_RUN)
 
     def _descendants(self, pid: int) -> list[int]:
         found: list[int] = []

@@ -7,8 +7,6 @@ from typing import ClassVar
 
 from engine.mapreduce import Job, Pipeline
 
-LARGE = [[{"n": (n, str(n))}] for n in range(20_000)]
-
 
 def burn(seconds):
     """Use this much CPU time, so that a busy machine slows all parts alike."""
@@ -50,12 +48,13 @@ class SlowOperator(Lines):
     def map(self, document, line):
         for _ in range(300):
             yield line, 1
-        yield line, -1.5 in range(1_000_000)
+        yield line, -1.5 in range(4_000_000)
 
 
 class LargeValues(Lines):
     def map(self, document, line):
-        yield line, LARGE
+        large = [[{"n": (1, "text")}]] * 130_000
+        yield line, large
 
 
 class SlowReduce(Lines):

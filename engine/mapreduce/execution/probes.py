@@ -45,7 +45,10 @@ def attach_probe(executor: Executor, setting: str) -> None:
     """Attach the probe of a setting `stages:FOLDER` or `profile:FOLDER`."""
     kind, _, folder = setting.partition(":")
     path = os.path.join(folder, f"{os.getpid()}-{executor.config.job}.{kind}")
-    {"stages": StageTimer, "profile": JobProfiler}[kind](executor, path)
+    if kind == "stages":
+        StageTimer(executor, path)
+    elif not executor.job.native:
+        JobProfiler(executor, path)
 
 
 class StageTimer:
