@@ -129,7 +129,7 @@ def _parts_table(parts: dict[str, PartTime], workers: int) -> Table:
 
 
 def _profile_table(functions: list[FunctionTime]) -> Table:
-    rows = [["", "own s", "with callees s", "calls", ""]]
+    rows = [["", "own s", "with callees s", "calls and yields", ""]]
     for one in functions[:PROFILE_ROWS]:
         figures = (f"{one.own_seconds:.3f}", f"{one.total_seconds:.3f}", format_number(one.calls))
         rows.append([one.name, *figures, f"{os.path.basename(one.file)}:{one.line}"])

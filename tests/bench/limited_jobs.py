@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 from typing import ClassVar
 
-from engine.mapreduce import Job, Pipeline
+from engine.mapreduce import Job, JoinJob, Pipeline
 
 
 def burn(seconds):
@@ -110,6 +110,18 @@ class Summing(Lines):
 
     def reduce(self, key, values):
         yield key, sum(values)
+
+
+class Joining(JoinJob):
+    left_input = "more.txt"
+
+    def map_left(self, line):
+        yield line, 1
+
+    map_right = map_left
+
+    def join(self, line, left, right):
+        yield line, left + right
 
 
 class SlowStep(SlowReduce):

@@ -246,10 +246,12 @@ def test_planted_limit_is_found(folder, tmp_path, limit, arguments):
         ("grep", "--set=pattern=line 1"),
         ("stream", "--set=map=cut -c1-6", "--set=reduce=uniq -c"),
         ("jobs.py:Summing", "--format=csv", "--record-timeout=60", "--skip-bad=1"),
+        ("jobs.py:Joining", "more.txt"),
     ],
     ids=lambda arguments: arguments[0],
 )
 def test_probes_do_not_change_the_output_of_any_executor(tmp_path, arguments):
+    shutil.copy("lines.txt", "more.txt")
     runner = JobRunner([*arguments, "lines.txt"], tmp_path, lambda _: None)
     probed, tasks = runner.time_stages(1)
     assert {task.method for task in tasks} == {"scan", "commit", "reduce"}
