@@ -95,6 +95,18 @@ def test_wait_ends_when_sync_finishes(environment: DurableEnvironment) -> None:
     assert poll_until(environment, Synced) == [Synced(1)]
 
 
+def test_each_sync_is_counted_and_the_longest_is_kept(environment: DurableEnvironment) -> None:
+    for _ in range(3):
+        environment.write([Write(SnapshotMarker(1, 0, 0, b""))])
+        environment.send([])
+        poll_until(environment, Synced)
+    longest, _ = environment.take_fsync_durations()
+    histogram = environment.fsync_durations
+    assert sum(histogram.counts) == 3
+    assert longest < histogram.total <= 3 * longest
+    assert environment.take_fsync_durations() == (0, 0)
+
+
 def test_sends_leave_before_sync_starts(
     environment: DurableEnvironment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -108,6 +120,7 @@ def test_sends_leave_before_sync_starts(
     syncer = SimpleNamespace(
         submit=lambda *what: (done.append("begun"), submit(*what)),
         durable=environment._fsync_thread.durable, close=environment._fsync_thread.close,
+        take_durations=environment._fsync_thread.take_durations,
     )  # fmt: skip
     monkeypatch.setattr(environment, "_fsync_thread", syncer)
     assert environment.write([Write(SnapshotMarker(1, 0, 0, b""))]) == 1
