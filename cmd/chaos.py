@@ -120,10 +120,14 @@ def _parser() -> Parser:
     parser.option("--plan", "FILE", "replay the faults of another run", default="")
     parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
     parser.flag("--i-am-testing", "required with --unsafe")
-    parser.option("--patience", "X", "multiply all timeouts", type=_factor, default=1.0)
+    patience_flag(parser)
     parser.flag("--list", "print all faults and unsafe switches")
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
+
+
+def patience_flag(parser: Parser) -> None:
+    parser.option("--patience", "X", "multiply all timeouts", type=_factor, default=1.0)
 
 
 def _seconds(text: str) -> int:

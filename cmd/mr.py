@@ -29,6 +29,7 @@ examples:
   engine mr run my_job.py:Links pages/ --out links --set depth=3 --skip-bad 100
   engine mr run wordcount texts --out out --resume      after a crash
   engine mr run wordcount texts --out out --status      watch it in a browser
+  engine mr chaos my_job.py:Links pages/                test it with kills
 """
 
 
@@ -47,7 +48,7 @@ def verb_group() -> CommandGroup:
     """Return the verbs; their parsers import `argparse`."""
     from engine_cmd.flags import CommandGroup
 
-    return CommandGroup("mr", EXAMPLES, (run, sequential, coordinator, worker, apps))
+    return CommandGroup("mr", EXAMPLES, (run, sequential, coordinator, worker, chaos, apps))
 
 
 def _parser(verb: str, description: str) -> Parser:
@@ -150,6 +151,14 @@ def worker(argv: list[str]) -> int:
 
     join(flags.join, flags.token)
     return 0
+
+
+def chaos(argv: list[str]) -> int:
+    """kill a job's processes in every phase, and check that its output stays the same"""
+    from engine_cmd import mr_chaos
+
+    code: int = mr_chaos.main(argv)
+    return code
 
 
 def apps(argv: list[str]) -> int:

@@ -47,20 +47,29 @@ def run_arguments(parser: Parser | PlainParser, *, app: bool = True) -> None:
     )
 
 
-def job_arguments(parser: Parser | PlainParser, *, parallel: bool = True, app: bool = True) -> None:
-    """Add the flags of all verbs that run a job; some only apply to `parallel` ones."""
+def job_arguments(
+    parser: Parser | PlainParser, *, parallel: bool = True, app: bool = True, repeated: bool = False
+) -> None:
+    """Add the flags of all verbs that run a job; some only apply to `parallel` ones.
+
+    A verb whose job is `repeated` chooses the place of each output, and shows its own progress.
+    """
     if app:
         parser.positional("app", "APP", APP_HELP)
-    help_text = (
-        "files, directories, archives, globs such as 'logs/**/*.gz', - for standard input, "
-        "URLs such as s3://… or https://…, or kv://… for the keys of a store"
-    )
+    help_text = "files, directories, archives, globs such as 'logs/**/*.gz', "
+    if repeated:
+        help_text += "or URLs such as s3://… or https://…"
+    else:
+        help_text += (
+            "- for standard input, URLs such as s3://… or https://…, or kv://… for the keys of a "
+            "store"
+        )
     parser.positionals("inputs", "INPUT", help_text)
-    help_text = (
-        "directory or URL for mr-out-0 … and the manifest, or kv://… for a store; "
-        "may be left out with --top"
-    )
-    parser.option("--out", "OUT", help_text)
+    if repeated:
+        parser.hidden_option("--out")
+        parser.option("--scratch", "DIR", "directory for temporary files (default: $TMPDIR)")
+    else:
+        _output_arguments(parser)
     if parallel:
         help_text = "output files (default 10)"
         parser.option("--reducers", "R", help_text, type=_positive_int, default=10)
@@ -70,14 +79,9 @@ def job_arguments(parser: Parser | PlainParser, *, parallel: bool = True, app: b
     parser.flag("--spreadsheet", "write CSV for Excel and LibreOffice, in which text stays text")
     help_text = "hidden (Spark and pyarrow skip it), or beside OUT (also for Polars)"
     parser.option("--manifest", "WHERE", help_text, default="")
-    parser.option("--top", "K", "print the K largest values", type=_positive_int)
-    parser.option("--scratch", "DIR", "directory for temporary run files (default: in --out)")
     parser.option("--memory", "MB", "memory per worker: 512, 512M or 1G", type=_memory_bytes)
     help_text = "bad records and keys to skip"
     parser.option("--skip-bad", "N", help_text, type=non_negative_int, default=0)
-    parser.exclusive_flags(
-        {"--resume": "resume a killed job", "--force": "replace an earlier job's output"}
-    )
     _text_arguments(parser)
     parser.repeatable("--set", "NAME=VALUE", "option of the job", type=_name_and_value)
     parser.option("--encoding", "NAME", "encoding of inputs without a byte-order mark", default="")
@@ -87,7 +91,22 @@ def job_arguments(parser: Parser | PlainParser, *, parallel: bool = True, app: b
     parser.hidden_option("--isa")
     if parallel:
         parser.option("--record-timeout", "S", "time limit for one record", type=_positive_seconds)
-    _watch_arguments(parser)
+    if not repeated:
+        _watch_arguments(parser)
+
+
+def _output_arguments(parser: Parser | PlainParser) -> None:
+    """Add the flags that say where the files of a job go."""
+    help_text = (
+        "directory or URL for mr-out-0 … and the manifest, or kv://… for a store; "
+        "may be left out with --top"
+    )
+    parser.option("--out", "OUT", help_text)
+    parser.option("--top", "K", "print the K largest values", type=_positive_int)
+    parser.option("--scratch", "DIR", "directory for temporary run files (default: in --out)")
+    parser.exclusive_flags(
+        {"--resume": "resume a killed job", "--force": "replace an earlier job's output"}
+    )
 
 
 def _text_arguments(parser: Parser | PlainParser) -> None:
@@ -182,7 +201,7 @@ def make_request(flags: Namespace) -> Request:
 
     fields = {name: value for name, value in vars(flags).items() if name in Request._fields}
     fields["inputs"] = tuple(flags.inputs)
-    if flags.progress is None:
+    if getattr(flags, "progress", False) is None:
         fields["progress"] = sys.stderr.isatty()
     given = [(name, getattr(flags, name)) for name in OPTION_FLAGS]
     options = [

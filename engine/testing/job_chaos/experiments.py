@@ -1,0 +1,195 @@
+"""Experiments that show whether a job breaks a rule on which its output depends, and which one.
+
+A few kilobytes are one split, so no kill changes how their records meet in a worker; and all
+workers have one hash seed. Experiments change such things on purpose. The *control* run has one
+worker, fixed seeds and a virtual clock. Each other run differs from it in one condition, so another
+output has that condition as its cause. Only outputs count: a cache, or a set whose order is lost in
+the shuffle, is no finding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import zip_longest
+from typing import Any
+
+from engine.record import Record
+from engine.testing.job_chaos import variation
+from engine.testing.job_chaos.call_trace import CLOCK, HAS_COMBINE, STATE, Call, differing_calls
+from engine.testing.job_chaos.fault_plan import KILL, WORKER, Fault
+
+DAY_NS = 86_400 * 10**9
+CLOCK_SHIFT_DAYS = {"ahead": 400.5636, "behind": -9000.2718}
+"""Each changes every field of a date and its weekday; the second is before most records."""
+COMBINE_SHARES = (0.34, 0.5, 0.75, 0.1)
+"""Several groupings are tried, since a sum of floats may be equal in two of them."""
+SEEDS = 8
+"""Other seeds that are tried: each changes the order of a set of two with a chance of a half."""
+CONFIRMATIONS = 3
+"""Repetitions of an experiment that has found something, and of the control run."""
+RESTARTS_MAX = 8
+"""Workers that are replaced in each phase; a job fails after 20 deaths without a task."""
+
+
+class Cause(Record):
+    """A rule that a job breaks. In `claim`, {method} stands for the method."""
+
+    name: str
+    claim: str
+    advice: str
+    method: str = ""
+    """The method, if the experiment shows it; else the trace may."""
+
+
+NOT_DETERMINISTIC = Cause(
+    "not-deterministic",
+    "{method} is not deterministic",
+    "Look for random numbers, UUIDs, clocks, process IDs, addresses of objects and changing files.",
+)
+READS_CLOCK = Cause(
+    "clock",
+    "{method} is not deterministic: it depends on the clock",
+    "Take the time from the record, or pass it as an option with --set.",
+)
+RANDOM = Cause(
+    "random",
+    "{method} is not deterministic: it depends on random numbers",
+    "Seed a generator with the record or the key, as in random.Random(line).",
+)
+SET_ORDER = Cause(
+    "set-order",
+    "{method} is not deterministic: it depends on the order of a set, or on hash()",
+    "Use sorted() on the set, and zlib.crc32 for a hash.",
+)
+KEEPS_STATE = Cause(
+    "state",
+    "{method} keeps state between records",
+    "Workers share records differently in each run: count in reduce or with self.increment, or "
+    'read whole files with records = "files".',
+    "map",
+)
+REDUCE_KEEPS_STATE = Cause(
+    "state",
+    "{method} keeps state between keys",
+    "Workers share keys differently in each run: give values that belong together one key.",
+    "reduce",
+)
+KEEPS_STATE_OF_TASKS = Cause(
+    "state",
+    "{method} uses state that an earlier task has left in its worker",
+    "Load shared data in __init__ (see shipped_files), or use a JoinJob.",
+)
+NOT_ASSOCIATIVE = Cause(
+    "combine",
+    "{method} is not associative",
+    "For a mean, yield a sum and a count; for floats, leave combine out and use math.fsum.",
+    "combine",
+)
+NEEDS_COMBINE = Cause(
+    "combine",
+    "{method} changes the result: it is not associative, or reduce relies on it",
+    "It may run on any part of the values or not at all: yield values like those of map.",
+    "combine",
+)
+
+
+class Experiment(Record):
+    """A run that differs from the control run in one condition."""
+
+    name: str
+    condition: str
+    """The difference, as it continues "The output changes …"."""
+    cause: Cause
+    changes: dict[str, Any] = {}  # noqa: RUF012
+    """Fields of its `Variation`."""
+    faults: tuple[Fault, ...] = ()
+
+
+REPEAT = Experiment("repeat", "from one run to the next, with nothing changed", NOT_DETERMINISTIC)
+
+
+def experiments(
+    control: list[Call], clock_ns: int, steps: int, *, is_stream: bool
+) -> Iterator[Experiment]:
+    """Yield the experiments for a job with this trace.
+
+    Each assumes that those before it have found nothing.
+    """
+
+    def changing(change: str, condition: str, cause: Cause) -> Experiment:
+        return Experiment(change, condition, cause, {"change": change})
+
+    yield REPEAT
+    if is_stream:  # a command has a new process for each block, with its own seeds and clock
+        yield from (REPEAT._replace(name=f"repeat-{number}") for number in range(2, SEEDS + 1))
+        condition = "when the map command gets fewer lines at a time"
+        yield changing(variation.REORDER_MAP, condition, KEEPS_STATE)
+        return
+    if any(call.method == CLOCK for call in control):
+        for direction, days in CLOCK_SHIFT_DAYS.items():
+            shifted = {"clock_ns": clock_ns + int(days * DAY_NS), "tick_ns": 7_654_321}
+            condition = f"when the clock is {abs(int(days)):,} days {direction}"
+            yield Experiment(f"clock-{direction}", condition, READS_CLOCK, shifted)
+    for seed in range(1, SEEDS + 1):
+        seeds = {"hash_seed": seed, "random_seed": seed}
+        yield Experiment(f"seeds-{seed}", "with another seed of `random`", RANDOM, seeds)
+    condition = "when map is called twice for each record, from the last to the first"
+    yield changing(variation.REORDER_MAP, condition, KEEPS_STATE)
+    condition = "when reduce is called twice for each key"
+    yield changing(variation.REPEAT_REDUCE, condition, REDUCE_KEEPS_STATE)
+    if any(call.method == HAS_COMBINE for call in control):
+        condition = "when combine gets parts of the values, and then its own results"
+        for number, share in enumerate(COMBINE_SHARES, 1):
+            nested = {"change": variation.NEST_COMBINE, "share": share}
+            yield Experiment(f"nest-combine-{number}", condition, NOT_ASSOCIATIVE, nested)
+        yield changing(variation.SKIP_COMBINE, "when combine is not called", NEEDS_COMBINE)
+    restarts = tuple(
+        Fault(step, phase, point, first + 2 * number, WORKER, KILL)
+        for step in range(1, steps + 1)
+        for phase, point, first in (("map", "split received", 2), ("shuffle", "runs opened", 1))
+        for number in range(RESTARTS_MAX)
+    )
+    fresh = changing(
+        variation.COMMIT_SPLITS, "with a new worker for each task", KEEPS_STATE_OF_TASKS
+    )
+    yield fresh._replace(faults=restarts)
+
+
+def hash_seed_alone(experiment: Experiment) -> Experiment | None:
+    """Return the experiment that tells the two causes of one with other seeds apart."""
+    if (seed := experiment.changes.get("hash_seed")) is None:
+        return None
+    return Experiment("hash-seed", f"with PYTHONHASHSEED={seed}", SET_ORDER, {"hash_seed": seed})
+
+
+def explain(
+    experiment: Experiment, control: list[Call], varied: list[Call], steps: int, key: str
+) -> dict[str, Any]:
+    """Return the finding of an experiment whose output has differed, with details from traces.
+
+    `key` is that of the first row that differs, or "".
+    """
+    cause = experiment.cause
+    comparable = [call for call in control if cause.method in ("", call.method)]
+    calls = differing_calls(comparable, varied, key)
+    method = cause.method or (calls[0].method if calls else None)
+    evidence = [f"The output changes {experiment.condition}."]
+    if calls:
+        first, second = (call.shown for call in calls)
+        pairs = (two for two in zip_longest(first, second, fillvalue="nothing") if two[0] != two[1])
+        results = next((f"{one} in one run and {two} in the other" for one, two in pairs), None)
+        evidence.append(f"For {calls[0].subject}, {method} gave {results or 'different results'}.")
+    noticed = {CLOCK: "The job reads the clock in", STATE: "While it runs, the job changes"}
+    subjects = dict.fromkeys(call.subject for call in control if call.method == cause.name)
+    if subjects and cause.name in noticed:
+        evidence.append(f"{noticed[cause.name]} {' and '.join(list(subjects)[:3])}.")
+    step = calls[0].step if calls else 1 if steps == 1 else None
+    subject = f"{method} of step {step}" if method and step and steps > 1 else method or "the job"
+    return {
+        "name": cause.name,
+        "method": method,
+        "step": step,
+        "text": cause.claim.format(method=subject),
+        "evidence": evidence,
+        "advice": cause.advice,
+    }

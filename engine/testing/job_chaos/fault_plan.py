@@ -1,0 +1,75 @@
+"""Points of a job's progress, and the faults that a seed places at them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from random import Random
+
+from engine.record import Record
+
+WORKER, COORDINATOR = "worker", "coordinator"
+KILL, PAUSE = "kill", "pause"
+PAUSE_MS = {WORKER: (120, 250), COORDINATOR: (10, 60)}
+"""Range of a pause. The scheduler copies the task of a worker that is stopped for about 80 ms."""
+
+PUBLISH_POINTS = tuple(
+    f"publish {name}" for name in ("verified", "synced", "renamed", "placed", "complete")
+)
+"""The crash points of `OutputDirectory.publish_parts`."""
+POINTS = {
+    ("plan", WORKER): ("worker started",),
+    ("plan", COORDINATOR): ("plan journaled",),
+    ("map", WORKER): ("split received", "split read"),
+    ("map", COORDINATOR): ("split reported",),
+    ("commit", WORKER): ("run written",),
+    ("commit", COORDINATOR): ("run journaled",),
+    ("shuffle", WORKER): ("runs opened",),
+    ("shuffle", COORDINATOR): ("partition assigned",),
+    ("reduce", WORKER): ("part written",),
+    ("reduce", COORDINATOR): ("part journaled",),
+    ("publish", WORKER): PUBLISH_POINTS[:1],
+    ("publish", COORDINATOR): PUBLISH_POINTS[1:],
+}
+"""Points by phase and target. Each has one target, so two faults never compete for a point."""
+_UNITS = {"map": "splits", "commit": "splits", "shuffle": "partitions", "reduce": "partitions"}
+
+
+class Fault(Record):
+    """A signal for a process, which is due when a point has been passed `count` times."""
+
+    step: int
+    """Step of a pipeline, from 1."""
+    phase: str
+    point: str
+    count: int  # type: ignore[assignment]
+    target: str
+    kind: str
+    pause_ms: int = 0
+
+
+def plan_faults(seed: int, steps: Sequence[Mapping[str, int]]) -> tuple[list[Fault], list[Fault]]:
+    """Return the faults of two runs, which together kill and pause each target in each phase.
+
+    `steps` has the numbers of "splits" and "partitions" of each step.
+    """
+    rng = Random(seed)
+
+    def pairs() -> Iterator[list[Fault]]:
+        for step, sizes in enumerate(steps, 1):
+            for phase, target in POINTS:
+                total = sizes[_UNITS[phase]] if phase in _UNITS else 1
+                yield [
+                    Fault(
+                        step,
+                        phase,
+                        rng.choice(POINTS[phase, target]),
+                        1 + int(rng.random() * total),
+                        target,
+                        kind,
+                        rng.randint(*PAUSE_MS[target]) if kind == PAUSE else 0,
+                    )
+                    for kind in rng.sample((KILL, PAUSE), 2)
+                ]
+
+    first, second = zip(*pairs(), strict=True)
+    return list(first), list(second)

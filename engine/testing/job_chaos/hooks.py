@@ -1,0 +1,197 @@
+"""The processes of a run: the production coordinator and workers, which stop at each point.
+
+At a point, a process sends a packet to the command and waits for its answer, so a signal arrives at
+exactly that point, however short the job is. All processes of a run share one socket; the answer
+comes through a pipe that is sent with the packet.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache
+from typing import Any
+
+from engine.errors import EngineError
+from engine.kernels.checksum import crc32c
+from engine.mapreduce import client, messages, runners
+from engine.mapreduce.apps.stream import Stream
+from engine.mapreduce.environments import coordinator
+from engine.mapreduce.execution import worker
+from engine.mapreduce.execution.executor import Executor
+from engine.mapreduce.execution.python_executor import PythonExecutor
+from engine.mapreduce.execution.task_runner import make_executor
+from engine.mapreduce.inputs.input_files import is_local
+from engine.mapreduce.job import job_counters, restore_counters
+from engine.mapreduce.request import Request, Summary
+from engine.runtime import interpreter
+from engine.sansio import Event, Received, Send, Write
+from engine.testing.job_chaos.fault_plan import PUBLISH_POINTS
+from engine.testing.job_chaos.variation import Variation, VariedWorker
+
+SETTINGS = "_ENGINE_JOB_CHAOS"
+"""Variable through which the workers of a step get the settings of their run."""
+PACKET_BYTES_MAX = 1 << 17
+TEXT_MAX = 4000
+"""Characters of an error's message and of its traceback that are sent."""
+
+_run_local, _worker_main = runners.run_local, worker.main
+
+
+@cache
+def _channel(descriptor: int) -> socket.socket:
+    return socket.socket(fileno=descriptor)
+
+
+def _reach(point: str, amount: int = 1, **details: Any) -> None:
+    """Report that `amount` tasks have passed a point, and wait for the command's answer."""
+    settings = json.loads(os.environ[SETTINGS])
+    packet = {"point": point, "step": settings["step"], "pid": os.getpid(), "amount": amount}
+    answer, theirs = os.pipe()
+    socket.send_fds(
+        _channel(settings["channel"]), [json.dumps(packet | details).encode()], [theirs]
+    )
+    os.close(theirs)
+    os.read(answer, 1)
+    os.close(answer)
+
+
+# --- coordinator ---------------------------------------------------------------------------------
+
+
+def run_coordinator(request: Request, channel: int, variation: Variation | None) -> None:
+    """Run a job in this process, which ends afterwards; send its error, if any, to the command."""
+
+    def run_step(step: Request, *arguments: Any) -> Summary:
+        settings = {"channel": channel, "step": step.step[0], "variation": variation}
+        os.environ[SETTINGS] = json.dumps(settings)
+        return _run_local(step, *arguments)
+
+    os.set_inheritable(channel, True)
+    vars(runners)["run_local"] = run_step
+    vars(worker)["main"] = run_worker
+    vars(coordinator)["CoordinatorEnvironment"] = ReportingEnvironment
+    if variation is not None:
+        vars(runners)["HASH_SEED"] = variation.hash_seed
+        interpreter._seed = None  # forked workers would have the job's modules with the real clock
+    result: dict[str, Any] = {"error": None}
+    try:
+        client.run(request)
+    except EngineError as error:
+        detail = "\n".join(getattr(error, "__notes__", ()))[-TEXT_MAX:]
+        result = {"error": str(error)[:TEXT_MAX], "exit_code": error.exit_code, "detail": detail}
+    _channel(channel).send(json.dumps(result).encode())
+
+
+class ReportingEnvironment(coordinator.CoordinatorEnvironment):
+    """Environment of the coordinator, with its points."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        extra = dict(self.plan.planned.extra)
+        digest = crc32c(ascii((extra.get("source"), extra.get("modules"))).encode())
+        for entry in self.plan.inputs:
+            if is_local(entry.path) or not entry.is_stream:
+                digest = crc32c(ascii(entry[:2]).encode(), digest)
+        _reach("plan journaled", definition=digest, is_stream=isinstance(self.plan.job, Stream))
+
+    def poll(self, frames: int, size: int) -> list[Event]:
+        events = super().poll(frames, size)
+        reports = [event.message for event in events if isinstance(event, Received)]
+        if count := sum(isinstance(report, messages.Scanned) for report in reports):
+            _reach("split reported", count)
+        return events
+
+    def write(self, writes: Sequence[Write]) -> int:
+        ticket = super().write(writes)
+        records = [write.record for write in writes]
+        runs = [record for record in records if isinstance(record, messages.RunAccepted)]
+        if runs:
+            empty = sum(messages.Counters(*run.counters).empty_tasks for run in runs)
+            _reach("run journaled", sum(len(run.tasks) for run in runs) - empty)
+        if count := sum(isinstance(record, messages.OutputAccepted) for record in records):
+            _reach("part journaled", count)
+        return ticket
+
+    def send(self, sends: Iterable[Send]) -> None:
+        for send in sends:
+            super().send([send])
+            if isinstance(send.message, messages.Reduce):
+                _reach("partition assigned")
+
+    def crash_point(self, name: str) -> None:
+        if name in PUBLISH_POINTS:
+            _reach(name)
+
+
+# --- workers -------------------------------------------------------------------------------------
+
+
+def run_worker(node: int, address: str, arguments: tuple[Any, ...]) -> None:
+    """Run a worker with its points, and with the variation of its run."""
+    settings = json.loads(os.environ[SETTINGS])
+    os.set_inheritable(settings["channel"], False)
+    _reach("worker started", node=node)
+
+    def make(config: messages.JobConfig, page: memoryview) -> Executor:
+        if settings["variation"] is None:
+            executor = make_executor(config, page)
+        else:
+            variation = Variation(*settings["variation"])
+            executor = VariedWorker(variation, settings["step"], config, page).executor
+        _add_points(executor)
+        if isinstance(executor, PythonExecutor):
+            _ignore_counters_of_combine(executor)
+        return executor
+
+    vars(worker)["make_executor"] = make
+    _worker_main(node, address, arguments)
+
+
+def _add_points(executor: Executor) -> None:
+    scan, commit, reduce = executor.scan, executor.commit, executor.reduce
+    write_part = executor._write_part
+
+    def scan_at_points(task: messages.Map) -> messages.Scanned:
+        _reach("split received")
+        before = executor._bytes
+        report = scan(task)
+        # How many splits after the end of a stream are read depends on the timing.
+        is_surplus = task.chunk_bytes and task.start and executor._bytes == before
+        _reach("split read", split=None if is_surplus else task.task)
+        return report
+
+    def commit_at_point() -> messages.Committed | None:
+        if (report := commit()) is not None:
+            _reach("run written", len(report.attempts))
+        return report
+
+    def write_at_point(*arguments: Any) -> Any:
+        _reach("runs opened")
+        return write_part(*arguments)
+
+    def reduce_at_point(task: messages.Reduce) -> messages.Reduced:
+        report = reduce(task)
+        _reach("part written")
+        return report
+
+    vars(executor).update(
+        scan=scan_at_points,
+        commit=commit_at_point,
+        _write_part=write_at_point,
+        reduce=reduce_at_point,
+    )
+
+
+def _ignore_counters_of_combine(executor: PythonExecutor) -> None:
+    """Drop the increments of `combine`, which may be called any number of times."""
+    combine = executor._combine
+
+    def combine_uncounted(function: Callable[..., Any]) -> None:
+        before = job_counters(executor.job).copy()
+        combine(function)
+        restore_counters(executor.job, before)
+
+    vars(executor)["_combine"] = combine_uncounted

@@ -1,0 +1,275 @@
+"""One run of a job: starts its coordinator, sends the planned signals, and resumes it after a kill.
+
+The coordinator is forked from this process, which has one thread and never imports the job. It
+leads a process group, and only members of that group get signals. The group's ID cannot be reused
+before the coordinator is reaped.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import signal
+import socket
+import traceback
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from time import monotonic
+from typing import Any, NoReturn
+
+from engine.errors import EngineError
+from engine.mapreduce.outputs.output_committer import STEPS, OutputDirectory
+from engine.mapreduce.request import Request
+from engine.record import Record
+from engine.runtime.child_setup import become_child
+from engine.runtime.termination import flush_streams
+from engine.testing.job_chaos.fault_plan import COORDINATOR, KILL, Fault
+from engine.testing.job_chaos.hooks import PACKET_BYTES_MAX, TEXT_MAX, run_coordinator
+from engine.testing.job_chaos.variation import Variation
+
+EXIT_SECONDS = 10.0
+"""Time that the killed processes of a run have to exit."""
+WAIT_SECONDS_MAX = 60.0
+
+
+class Hit(Record):
+    """A fault whose signal was sent."""
+
+    fault: Fault
+    seconds: float
+    """Time since the start of its run."""
+    process: str
+    pid: int
+
+
+class RunTimedOut(Exception):
+    """A run has not ended within its time limit."""
+
+
+class JobRun:
+    """A run in a new folder, which gets its output `out` and the `log` of its processes."""
+
+    def __init__(
+        self,
+        request: Request,
+        folder: str,
+        faults: Iterable[Fault] = (),
+        variation: Variation | None = None,
+    ) -> None:
+        self.folder, self.variation = folder, variation
+        self.request = request._replace(out=os.path.join(folder, "out"))
+        self.pending = list(faults)
+        self.hits: list[Hit] = []
+        self.error: EngineError | None = None
+        """Error with which the job has ended."""
+        self.splits: defaultdict[int, set[int]] = defaultdict(set)
+        """The splits that were read, by step."""
+        self.definitions: set[int] = set()
+        """Digest of the job's code and inputs, as each coordinator has found them."""
+        self.steps = 1
+        self.has_only_commands = True
+        """All steps are of the type `Stream`."""
+        self.started_at = self.seconds = 0.0
+        self._passed: Counter[tuple[int, str]] = Counter()
+        self._pid = 0
+        self._workers: dict[int, tuple[int, int]] = {}
+        """(step, node) of the workers of this coordinator that were not killed, by pid."""
+        self._paused: dict[int, float] = {}
+        """End of the pause, by pid."""
+        self._held: tuple[Fault, int] | None = None
+        """A fault that waits for a worker to start, and the pipe of the process at its point."""
+
+    @property
+    def is_running(self) -> bool:
+        return self._pid != 0
+
+    def fileno(self) -> int:
+        return self._channel.fileno()
+
+    # --- processes ---
+
+    def start(self) -> None:
+        """Start the first coordinator."""
+        os.mkdir(self.folder)
+        self.started_at = monotonic()
+        self._start_coordinator(self.request)
+
+    def _start_coordinator(self, request: Request) -> None:
+        self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        parent = os.getpid()
+        flush_streams()
+        with _uninterrupted(), theirs:
+            if not (pid := os.fork()):
+                self._become_coordinator(request, parent, theirs.detach())
+            self._pid = pid
+            os.setpgid(pid, pid)
+
+    def _become_coordinator(self, request: Request, parent: int, channel: int) -> NoReturn:
+        try:
+            os.setpgid(0, 0)
+            become_child("engine: coordinator", parent, None)
+            flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+            log = os.open(os.path.join(self.folder, "log"), flags, 0o666)
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            os.dup2(log, 1)
+            os.dup2(log, 2)
+            run_coordinator(request, channel, self.variation)
+        except BaseException:
+            traceback.print_exc()
+        finally:
+            flush_streams()
+            os._exit(0)
+
+    def stop(self) -> None:
+        """Kill all processes of the run, and wait until they have exited."""
+        if not self._pid:
+            return
+        with _uninterrupted(), self._channel:
+            os.killpg(self._pid, signal.SIGKILL)
+            self._channel.settimeout(EXIT_SECONDS)
+            with suppress(TimeoutError):
+                while self._channel.recv(PACKET_BYTES_MAX):  # it ends with the last process
+                    pass
+            os.waitpid(self._pid, 0)
+            self._pid = 0
+        self._workers.clear()
+        self._paused.clear()
+        if self._held is not None:
+            os.close(self._held[1])
+            self._held = None
+        self.seconds = monotonic() - self.started_at
+
+    def abandon(self) -> None:
+        """Stop the run before its end. With a long path, its socket is outside of its folder."""
+        self.stop()
+        for step in ("", *(os.path.join(STEPS, str(n)) for n in range(1, self.steps + 2))):
+            OutputDirectory(os.path.join(self.request.out, step)).release()
+
+    def _send_signal(self, pid: int, number: int) -> bool:
+        """Send a signal if the process belongs to this run; return whether it does."""
+        with suppress(ProcessLookupError):
+            if os.getpgid(pid) == self._pid:
+                os.kill(pid, number)
+                return True
+        return False
+
+    def end_pauses(self, now: float) -> float:
+        """Continue the processes whose pause is over; return the end of the next pause."""
+        for pid in [pid for pid, end in self._paused.items() if end <= now]:
+            del self._paused[pid]
+            self._send_signal(pid, signal.SIGCONT)
+        return min(self._paused.values(), default=float("inf"))
+
+    # --- points ---
+
+    def receive(self) -> None:
+        """Handle one packet: a point, the result of the job, or the end of its processes."""
+        data, pipes, _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
+        packet = json.loads(data) if data else self._crash()
+        if "point" in packet:
+            self._on_point(packet, pipes[0])
+            return
+        self.stop()
+        if packet["error"] is not None:
+            self.error = EngineError(packet["error"])
+            self.error.exit_code = packet["exit_code"]
+            if packet["detail"]:
+                self.error.add_note(packet["detail"])
+
+    def _crash(self) -> dict[str, Any]:
+        with open(os.path.join(self.folder, "log"), "rb") as log:
+            log.seek(max(0, log.seek(0, os.SEEK_END) - TEXT_MAX))
+            detail = log.read().decode(errors="replace")
+        return {
+            "error": "The coordinator ended without a result.",
+            "exit_code": 1,
+            "detail": detail,
+        }
+
+    def _on_point(self, packet: dict[str, Any], pipe: int) -> None:
+        step, point, pid = packet["step"], packet["point"], packet["pid"]
+        if "node" in packet:
+            self._workers[pid] = step, packet["node"]
+        if packet.get("split") is not None:
+            self.splits[step].add(packet["split"])
+        if "definition" in packet:
+            self.steps = step
+            self.has_only_commands &= packet["is_stream"]
+            if step == 1:
+                self.definitions.add(packet["definition"])
+        self._passed[step, point] += packet["amount"]
+        passed = self._passed[step, point]
+        here = (one for one in self.pending if (one.step, one.point) == (step, point))
+        fault = next((one for one in here if one.count <= passed), None)
+        if fault is None:
+            _answer(pipe)
+        elif fault.target == COORDINATOR or pid != self._pid:
+            self._inject(fault, pid)
+            _answer(pipe)
+        else:
+            self._held = fault, pipe
+        if self._held is not None:
+            self._inject_held(*self._held)
+
+    def _inject_held(self, fault: Fault, pipe: int) -> None:
+        """Aim a fault at any worker, at a point of the coordinator; wait if none has started."""
+        workers = [pid for pid, (step, _) in self._workers.items() if step == fault.step]
+        if any(self._inject(fault, pid) for pid in reversed(workers)) or workers:
+            self._held = None
+            _answer(pipe)
+
+    def _inject(self, fault: Fault, pid: int) -> bool:
+        """Send the signal of a fault; return whether it has hit."""
+        number = signal.SIGKILL if fault.kind == KILL else signal.SIGSTOP
+        if pid not in (self._pid, *self._workers) or not self._send_signal(pid, number):
+            return False
+        name = COORDINATOR if pid == self._pid else f"worker {self._workers[pid][1]}"
+        self.pending.remove(fault)
+        self.hits.append(Hit(fault, round(monotonic() - self.started_at, 3), name, pid))
+        if fault.kind != KILL:
+            self._paused[pid] = monotonic() + fault.pause_ms / 1000
+        elif pid != self._pid:
+            del self._workers[pid]
+        else:
+            self.stop()
+            self._start_coordinator(self.request._replace(resume=True))
+        return True
+
+
+@contextmanager
+def _uninterrupted() -> Iterator[None]:
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _answer(pipe: int) -> None:
+    """Let a process go on. Closing is not enough, since a fork may have copied the pipe."""
+    with suppress(BrokenPipeError):
+        os.write(pipe, b"!")
+    os.close(pipe)
+
+
+def run_all(runs: list[JobRun], at_once: int = 1, timeout: float = float("inf")) -> None:
+    """Carry out runs to their ends. Raises RunTimedOut if one takes longer than `timeout`."""
+    waiting = runs[::-1]
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, coordinators are reaped at once
+    try:
+        while (running := [run for run in runs if run.is_running]) or waiting:
+            if waiting and len(running) < at_once:
+                waiting.pop().start()
+                continue
+            now, oldest = monotonic(), running[0]
+            if now >= oldest.started_at + timeout:
+                raise RunTimedOut(f"{os.path.basename(oldest.folder)} ran for over {timeout:.0f} s")
+            wake_at = min(oldest.started_at + timeout, *(run.end_pauses(now) for run in running))
+            for run in select.select(running, [], [], min(wake_at - now, WAIT_SECONDS_MAX))[0]:
+                run.receive()
+    finally:
+        for run in runs:
+            if run.is_running:
+                run.abandon()

@@ -1,0 +1,255 @@
+"""Kill test of a job: an undisturbed run, runs under faults, experiments, and the verdict."""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from engine.errors import JobFailed, RefusedError, UsageError
+from engine.mapreduce.apps import BUILT_IN
+from engine.mapreduce.inputs.input_files import public_name
+from engine.mapreduce.outputs.output_committer import read_manifest
+from engine.mapreduce.request import Request, default_memory
+from engine.mapreduce.store_url import is_store_url
+from engine.mapreduce.units import format_duration, plural
+from engine.runtime.limits import usable_cores
+from engine.storage.files import remove_tree
+from engine.testing.job_chaos import experiments
+from engine.testing.job_chaos.call_trace import Call, read_trace
+from engine.testing.job_chaos.differences import RunResult, first_difference, result_of
+from engine.testing.job_chaos.experiments import REPEAT, Experiment
+from engine.testing.job_chaos.fault_plan import Fault, plan_faults
+from engine.testing.job_chaos.job_run import JobRun, RunTimedOut, run_all
+from engine.testing.job_chaos.variation import Variation
+
+TIMEOUT_SECONDS, TIMEOUT_FACTOR = 120.0, 30
+"""Time limit of a run: this, plus so many times the undisturbed run on all of its workers."""
+UNEXPLAINED: dict[str, Any] = {
+    "name": "unknown",
+    "method": None,
+    "step": None,
+    "text": "no experiment on the job's methods explains this",
+    "evidence": [],
+    "advice": "Look for effects outside the job, such as files that a killed task leaves behind; "
+    "if it has none, this is a bug in engine: please report it.",
+}
+
+
+def check_request(request: Request, folder: str | None) -> None:
+    """Raise UsageError or RefusedError if a job cannot be tested, or not in this new folder."""
+    if sys.platform != "linux":
+        raise RefusedError("Kill tests of jobs need Linux.")
+    if request.out:
+        raise UsageError(
+            "A kill test writes only into a folder of its own, never to an output, a URL or a "
+            "store: leave out --out, or keep that folder with --dir."
+        )
+    for name in request.inputs:
+        if name in ("-", "/dev/stdin") or is_store_url(name):
+            raise UsageError(
+                f"The job runs many times, and {public_name(name)} would not give the same records "
+                "each time: save them in a file first."
+            )
+    if request.scratch is not None and not os.path.isdir(request.scratch):
+        raise UsageError(f"--scratch {request.scratch}: no such directory; make it first.")
+    if folder is None:
+        return
+    if os.path.lexists(folder):
+        raise RefusedError(f"--dir {folder} exists: name a new folder.")
+    for name in filter(os.path.isdir, request.inputs):
+        if os.path.realpath(folder).startswith(os.path.join(os.path.realpath(name), "")):
+            raise UsageError(f"--dir {folder} is inside the input {name}: name another folder.")
+
+
+class JobChaos:
+    """Tests a job in an empty folder. Runs with the expected result are deleted from it."""
+
+    def __init__(
+        self, request: Request, folder: str, patience: float, progress: Callable[[str], None]
+    ) -> None:
+        workers = request.workers or max(2, usable_cores())
+        memory = request.memory or default_memory(workers)
+        self._request = request._replace(on="local", workers=workers, memory=memory, scratch=None)
+        self._folder, self._workers = folder, workers
+        self._patience, self._progress = patience, progress
+        self._clock_ns = time.time_ns()
+        self._reference = JobRun(self._request, os.path.join(folder, "undisturbed"))
+        self._runs: list[dict[str, Any]] = []
+        self._experiments: list[dict[str, Any]] = []
+        self._undecided: list[str] = []
+        self._differing: tuple[JobRun, JobRun] | None = None
+        """Two runs with different results, of which the first has succeeded."""
+        self._finding: Experiment | None = None
+        """The experiment that explains their difference."""
+        self._control_calls: list[Call] = []
+
+    def run(self, seeds: Iterable[int], *, with_experiments: bool = True) -> dict[str, Any]:
+        """Return the report. Raises the job's own error if it fails without faults."""
+        reference = self._reference
+        run_all([reference])
+        if reference.error is not None:
+            raise reference.error
+        self._progress(f"undisturbed run: {format_duration(reference.seconds)}")
+        expected = result_of(reference)
+        manifest = read_manifest(reference.request.out) or {}
+        if not any(file["total"] for file in manifest["files"]) and "counters" not in manifest:
+            self._undecided.append("The job has no output and no counters: nothing was compared.")
+        try:
+            for seed in seeds:
+                if self._differing is None:
+                    self._inject_faults(seed, expected)
+            app = self._request.app
+            if with_experiments and (app == "stream" or app not in BUILT_IN):
+                self._run_experiments(expected)
+        except RunTimedOut as error:
+            self._undecided.append(f"{error}: the job hangs, or needs a higher --patience.")
+        return self._report(manifest)
+
+    def _run_all(self, runs: list[JobRun]) -> list[RunResult]:
+        """Return the results of runs. Raises an error if they say nothing about the job."""
+        timeout = TIMEOUT_SECONDS + TIMEOUT_FACTOR * self._workers * self._reference.seconds
+        run_all(runs, self._workers, self._patience * timeout)
+        for run in runs:
+            error = str(run.error or "").lower()
+            has_changed = "changed while the job ran" in error or "changed since" in error
+            if has_changed or run.definitions - self._reference.definitions:
+                raise JobFailed("There is no verdict: the job or an input changed during the test.")
+            if "no space left" in error:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), run.folder)
+        return [result_of(run) for run in runs]
+
+    # --- faults ---
+
+    def _inject_faults(self, seed: int, expected: RunResult) -> None:
+        splits = self._reference.splits
+        steps = [
+            {"splits": len(splits[step]), "partitions": self._request.reducers}
+            for step in range(1, self._reference.steps + 1)
+        ]
+        for number, faults in enumerate(plan_faults(seed, steps), 1):
+            name = f"seed-{seed}-{number}"
+            run = JobRun(self._request, os.path.join(self._folder, name), faults)
+            entry: dict[str, Any] = {"name": name, "seed": seed, "equal": None}
+            self._runs.append(entry)
+            try:
+                entry["equal"] = self._run_all([run]) == [expected]
+            finally:
+                entry["faults"] = _describe_faults(run)
+            self._progress(f"{name}: {plural(len(run.hits), 'fault')}, {_outcome(entry['equal'])}")
+            if not run.hits:
+                self._undecided.append(f"No fault hit the job in {name}.")
+            if not entry["equal"]:
+                self._differing = self._reference, run
+                return
+            remove_tree(run.folder)
+
+    # --- experiments ---
+
+    def _run_experiments(self, expected: RunResult) -> None:
+        control, result = self._try([REPEAT._replace(name="control")])[0]
+        if result.has_failed:
+            reason = f"the job fails with one worker and a virtual clock: {control.error}"
+            self._undecided.append(f"No experiment was possible, since {reason}")
+            return
+        calls = self._control_calls = read_trace(control.folder)
+        steps, is_stream = self._reference.steps, self._reference.has_only_commands
+        waiting = list(experiments.experiments(calls, self._clock_ns, steps, is_stream=is_stream))
+        while waiting:
+            batch, waiting = waiting[: self._workers], waiting[self._workers :]
+            for experiment, (run, found) in zip(batch, self._try(batch), strict=True):
+                self._experiments.append({"name": experiment.name, "equal": found == result})
+                self._progress(f"experiment {experiment.name}: {_outcome(found == result)}")
+                if found != result:
+                    self._finding, run = self._confirm(experiment, run, result)
+                    self._differing = control, run
+                    return
+                remove_tree(run.folder)
+        if result == expected:
+            remove_tree(control.folder)
+        elif self._differing is None:
+            self._differing = self._reference, control
+
+    def _confirm(
+        self, experiment: Experiment, run: JobRun, control: RunResult
+    ) -> tuple[Experiment, JobRun]:
+        """Return the experiment that explains why `run` differs, and its run.
+
+        A condition is the cause only if the results with and without it can be repeated.
+        """
+        if experiment.cause == REPEAT.cause:
+            return experiment, run
+        result = result_of(run)
+        alone = experiments.hash_seed_alone(experiment)
+        if alone and (narrowed := self._try([alone])[0])[1] != control:
+            experiment, (run, result) = alone, narrowed
+        again = [
+            one._replace(name=f"{one.name}-again-{number}")
+            for number in range(1, experiments.CONFIRMATIONS + 1)
+            for one in (REPEAT, experiment)
+        ]
+        for one, (_, found) in zip(again, tried := self._try(again), strict=True):
+            if found != (control if one.cause == REPEAT.cause else result):
+                return REPEAT, run
+        for repeated, _ in tried:
+            remove_tree(repeated.folder)
+        return experiment, run
+
+    def _try(self, batch: Sequence[Experiment]) -> list[tuple[JobRun, RunResult]]:
+        runs = []
+        for experiment in batch:
+            folder = os.path.join(self._folder, experiment.name)
+            variation = Variation(folder, self._clock_ns)._replace(**experiment.changes)
+            runs.append(
+                JobRun(self._request._replace(workers=1), folder, experiment.faults, variation)
+            )
+        return list(zip(runs, self._run_all(runs), strict=True))
+
+    # --- report ---
+
+    def _report(self, manifest: dict[str, Any]) -> dict[str, Any]:
+        difference = cause = None
+        if self._differing is not None:
+            first, second = self._differing
+            control, varied = (
+                self._control_calls,
+                read_trace(second.folder) if self._finding else [],
+            )
+            # Only now: reading Parquet starts threads, after which this process must not fork.
+            difference = first_difference(first, second, control + varied)
+            difference["runs"] = [os.path.basename(run.folder) for run in self._differing]
+            cause = UNEXPLAINED
+            if self._finding is not None:
+                steps, key = self._reference.steps, difference["key"] or ""
+                cause = experiments.explain(self._finding, control, varied, steps, key)
+        return {
+            "verdict": "failed" if difference else "undecided" if self._undecided else "ok",
+            "workers": self._workers,
+            "steps": self._reference.steps,
+            "bytes": manifest["bytes"],
+            "records": manifest["records"],
+            "keys": manifest["keys"],
+            "counters": manifest.get("counters", {}),
+            "runs": self._runs,
+            "experiments": self._experiments,
+            "difference": difference,
+            "cause": cause,
+            "undecided": self._undecided,
+        }
+
+
+def _outcome(is_equal: bool) -> str:
+    return "same result" if is_equal else "DIFFERENT result"
+
+
+def _describe_faults(run: JobRun) -> list[dict[str, Any]]:
+    """Return the faults of a run for the report: those that hit, in their order, then the rest."""
+
+    def describe(fault: Fault, seconds: Any = None, process: Any = None, pid: Any = None) -> Any:
+        hit = {"hit": pid is not None, "seconds": seconds, "process": process, "pid": pid}
+        return fault._asdict() | hit
+
+    return [*(describe(*hit) for hit in run.hits), *map(describe, run.pending)]

@@ -1,0 +1,208 @@
+"""Conditions of an experiment, and the worker that runs a job under them.
+
+No condition may change the output of a job whose methods depend only on their arguments.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Callable, Iterable
+from copy import deepcopy
+from functools import partial
+from itertools import pairwise
+from time import monotonic_ns
+from typing import Any
+
+from engine.kernels.shuffle import GroupTable
+from engine.mapreduce import progress
+from engine.mapreduce.apps.stream import Stream
+from engine.mapreduce.execution.python_executor import PythonExecutor
+from engine.mapreduce.execution.task_runner import make_executor
+from engine.mapreduce.inputs.blocks import Block
+from engine.mapreduce.job import Job, Pair, bind_input, job_counters, restore_counters
+from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS
+from engine.mapreduce.messages import JobConfig, Map
+from engine.record import Record
+from engine.testing.job_chaos.call_trace import (
+    CLOCK,
+    HAS_COMBINE,
+    METHODS,
+    STATE,
+    TraceWriter,
+    variables_of,
+)
+from engine.testing.job_chaos.virtual_clock import VirtualClock
+
+REORDER_MAP, REPEAT_REDUCE = "reorder-map", "repeat-reduce"
+SKIP_COMBINE, NEST_COMBINE, COMMIT_SPLITS = "skip-combine", "nest-combine", "new-workers"
+STREAM_PIECES = 7
+"""Commands that get the lines of one block, with `REORDER_MAP`."""
+_IMMUTABLE = {str, bytes, int, float, bool, type(None)}
+
+
+class Variation(Record):
+    """Conditions under which one worker at a time runs a job."""
+
+    folder: str
+    """Folder of the run, for its trace."""
+    clock_ns: int
+    tick_ns: int = 1_000_003
+    hash_seed: int = 0
+    random_seed: int = 0
+    change: str = ""
+    """One of the constants above: a change in how the methods are called."""
+    share: float = 0.0
+    """With `NEST_COMBINE`: the share of the values that is in the first of two parts."""
+
+
+class VariedWorker:
+    """Loads a job under the conditions of a variation; `executor` runs it."""
+
+    def __init__(
+        self, variation: Variation, step: int, config: JobConfig, page: memoryview
+    ) -> None:
+        trace = TraceWriter(os.path.join(variation.folder, "trace"), step)
+        VirtualClock(variation.clock_ns, variation.tick_ns, partial(trace.note, CLOCK)).install()
+        random.seed(variation.random_seed)
+        executor = self.executor = make_executor(config, page)
+        job = self._job = executor.job
+        # The real rule depends on the time that the splits have taken.
+        vars(executor)["should_commit"] = lambda: variation.change == COMMIT_SPLITS
+        if not isinstance(executor, PythonExecutor):
+            return
+        if isinstance(job, Stream):
+            if variation.change == REORDER_MAP:
+                vars(executor)["_map_records"] = partial(_map_in_pieces, executor._map_records)
+            return
+        if job.combine is not None:
+            trace.note(HAS_COMBINE, "")
+        has_map = getattr(job.map, "__func__", None) is not Job.map
+        if variation.change == REORDER_MAP and has_map:
+            self._reorder_map(executor)
+        elif variation.change == REPEAT_REDUCE:
+            vars(job)["reduce"] = partial(self._reduce_twice, job.reduce)
+        elif variation.change == SKIP_COMBINE:
+            job.combine = None
+        elif variation.change == NEST_COMBINE and job.combine is not None:
+            table = GroupTable(1, config.memory)
+            job.combine = partial(_combine_nested, job.combine, table, variation.share)
+        for method in METHODS:
+            if getattr(job, method) is not None and (has_map or method != "map"):
+                vars(job)[method] = trace.traced(job, method)
+        if not variation.change and not variation.hash_seed:
+            self._note_changed_variables(trace)
+
+    def _note_changed_variables(self, trace: TraceWriter) -> None:
+        before = variables_of(self._job)
+
+        def call_and_compare(function: Callable[..., Any], *arguments: Any) -> Any:
+            report = function(*arguments)
+            for name, text in variables_of(self._job).items():
+                if before.get(name) != text:
+                    trace.note(STATE, name)
+            return report
+
+        for name in ("commit", "reduce"):
+            vars(self.executor)[name] = partial(call_and_compare, getattr(self.executor, name))
+
+    def _restart_record_timeout(self) -> None:
+        self.executor.page[progress.RECORD_STARTED_AT] = monotonic_ns()
+
+    # --- map ---
+
+    def _reorder_map(self, executor: PythonExecutor) -> None:
+        """Call `map` twice for each record of a block, from the last to the first.
+
+        The executor then gets the pairs of the second calls, in the order of the input.
+        """
+        job, map_records, function = self._job, executor._map_records, self._job.map
+        results: list[list[Pair] | BaseException] = []
+
+        def map_backwards(
+            task: Map, block: Block, records: list[Any], start: int, end: int
+        ) -> None:
+            _, document = bind_input(job, *block.document[:3])
+            for index in reversed(range(start, end)):
+                executor.page[progress.RECORD] = executor._first_record + index + 1
+                arguments = records[index] if job.records == "pairs" else (document, records[index])
+                self._call(function, map(_copy, arguments), is_counted=False)
+                results.append(self._call(function, map(_copy, arguments), is_counted=True))
+            map_records(task, block, records, start, end)
+
+        def replay(*arguments: Any) -> list[Pair]:
+            if isinstance(result := results.pop(), BaseException):
+                raise result
+            return result
+
+        vars(job)["map"], vars(executor)["_map_records"] = replay, map_backwards
+
+    def _call(
+        self, function: Callable[..., Any], arguments: Iterable[Any], *, is_counted: bool
+    ) -> list[Pair] | BaseException:
+        """Return copies of the pairs of a call, or its exception."""
+        counters = job_counters(self._job).copy()
+        self._restart_record_timeout()
+        try:
+            result = list(map(_copy, function(*arguments)))
+        except JOB_EXCEPTIONS as error:
+            restore_counters(self._job, counters)
+            return error
+        if not is_counted:
+            restore_counters(self._job, counters)
+        return result
+
+    # --- reduce ---
+
+    def _reduce_twice(self, function: Callable[..., Any], key: Any, values: Any) -> Any:
+        counters = job_counters(self._job).copy()
+        copies = list(map(_copy, values)) if type(values) is list else values
+        for _ in function(_copy(key), copies):
+            pass
+        restore_counters(self._job, counters)
+        self._restart_record_timeout()
+        return function(key, values)
+
+
+def _copy(value: Any) -> Any:
+    """Return a value that later calls of the job cannot change."""
+    items = value if type(value) is tuple else (value,)
+    return value if _IMMUTABLE.issuperset(map(type, items)) else deepcopy(value)
+
+
+def _map_in_pieces(
+    map_records: Callable[..., None], task: Map, block: Block, lines: Any, start: int, end: int
+) -> None:
+    cuts = [start + (end - start) * piece // STREAM_PIECES for piece in range(STREAM_PIECES + 1)]
+    for first, last in pairwise(cuts):
+        map_records(task, block, lines, first, last)
+
+
+def _combine_nested(
+    combine: Callable[..., Any], table: GroupTable, share: float, key: Any, values: list[Any]
+) -> list[Pair]:
+    """Combine two parts of the values, each in the same way, and then their results."""
+    if len(values) > 2:
+        cut = max(1, int(len(values) * share))
+        nested = partial(_combine_nested, combine, table, share, key)
+        pairs = nested(values[:cut]) + nested(values[cut:])
+        values = _as_stored(table, [value for _, value in pairs])
+    if len(values) < 2:  # as in the engine
+        return [(key, value) for value in values]
+    return list(map(_copy, combine(key, values)))
+
+
+def _as_stored(table: GroupTable, values: list[Any]) -> list[Any]:
+    """Return values as `combine` gets them from the engine, with tuples for lists and so on."""
+    if _IMMUTABLE.issuperset(map(type, values)):
+        return values
+    found: list[Any] = []
+
+    def take(key: str, stored: list[Any]) -> list[Pair]:
+        found.extend(stored[1:])
+        return []
+
+    for value in (None, *values):  # a single value would not be combined
+        table.add("", value)
+    table.combine(take)
+    return found

@@ -1,0 +1,95 @@
+"""Virtual clock for the user's own code: the same readings in every run, or chosen other ones.
+
+Installed packages and the engine keep the real clock, since they sign requests and wait with it.
+The functions must be replaced before the job is imported.
+"""
+
+from __future__ import annotations
+
+import datetime
+import gc
+import sys
+import time
+from collections.abc import Callable
+from functools import cache
+from typing import Any
+
+from engine.mapreduce.loading.job_sources import is_user_file
+
+_SECONDS = ("time", "monotonic", "perf_counter", "process_time", "thread_time")
+_is_user_file = cache(is_user_file)
+
+
+class VirtualClock:
+    """A clock that begins at `start_ns`, and advances with each reading and each `sleep`."""
+
+    def __init__(self, start_ns: int, tick_ns: int, on_read: Callable[[str], None]) -> None:
+        """`on_read` gets the place of each reading."""
+        self._now, self._tick, self._on_read = start_ns, tick_ns, on_read
+
+    def install(self) -> None:
+        """Replace the functions of `time` and `datetime` that read a clock."""
+        for name in _SECONDS:
+            self._replace(name, 0, lambda real: self._read() / 1e9)
+            self._replace(f"{name}_ns", 0, lambda real: self._read())
+        for name in ("localtime", "gmtime", "ctime"):
+            self._replace(name, 0, lambda real: real(self._read() / 1e9))
+        self._replace("asctime", 0, lambda real: real(self._local_time()))
+        self._replace("strftime", 1, lambda real, text: real(text, self._local_time()))
+        self._replace("sleep", 1, self._sleep)
+        self._replace_method(datetime.date, "today", "fromtimestamp")
+        self._replace_method(datetime.datetime, "now", "fromtimestamp")
+        self._replace_method(datetime.datetime, "utcnow", "utcfromtimestamp")
+
+    def _read(self) -> int:
+        frame: Any = sys._getframe(1)
+        while not _is_user_file(frame.f_code.co_filename):
+            frame = frame.f_back
+        self._on_read(f"{frame.f_code.co_filename}, line {frame.f_lineno}")
+        self._now += self._tick
+        return self._now
+
+    def _local_time(self) -> time.struct_time:
+        return time.localtime(self._read() / 1e9)
+
+    def _sleep(self, real: Callable[[float], None], seconds: float) -> None:
+        real(seconds)
+        self._now += int(seconds * 1e9)
+
+    def _replace(self, name: str, count: int, virtual: Callable[..., Any]) -> None:
+        """Replace a function of `time` for the user's calls with `count` arguments."""
+        setattr(time, name, _Function(getattr(time, name), count, virtual))
+
+    def _replace_method(self, cls: type, name: str, constructor: str) -> None:
+        """Replace a method in the type itself: with a subclass, checks of types would fail."""
+        import ctypes
+
+        real = vars(cls)[name]
+
+        def method(owner: type, *arguments: Any, **named: Any) -> Any:
+            if _is_called_by_user():
+                return getattr(owner, constructor)(self._read() / 1e9, *arguments, **named)
+            return real(owner, *arguments, **named)
+
+        gc.get_referents(vars(cls))[0][name] = classmethod(method)
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))
+
+
+class _Function:
+    """Replacement of a built-in function, which as an attribute of a class is no method either."""
+
+    def __init__(self, real: Callable[..., Any], count: int, virtual: Callable[..., Any]) -> None:
+        self._real, self._count, self._virtual = real, count, virtual
+
+    def __call__(self, *arguments: Any) -> Any:
+        if len(arguments) == self._count and _is_called_by_user():
+            return self._virtual(self._real, *arguments)
+        return self._real(*arguments)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real, name)
+
+
+def _is_called_by_user() -> bool:
+    caller = sys._getframe(1).f_back
+    return caller is not None and _is_user_file(caller.f_code.co_filename)

@@ -1,0 +1,274 @@
+"""Jobs for `engine mr chaos`: correct ones that look suspicious, and ones with a planted fault."""
+
+import datetime
+import math
+import os
+import random
+import time
+import uuid
+from dataclasses import dataclass
+from functools import cache
+
+from engine.mapreduce import Job, JoinJob, Pipeline
+
+# --- correct -------------------------------------------------------------------------------------
+
+
+class Count(Job):
+    def map(self, document, line):
+        self.increment("lines")
+        for word in line.split():
+            yield word, 1
+
+    def combine(self, word, counts):
+        self.increment("calls of combine")
+        yield word, sum(counts)
+
+    def reduce(self, word, counts):
+        self.increment("words")
+        yield word, sum(counts)
+
+
+@cache
+def stem(word):
+    return word[:3]
+
+
+@dataclass
+class Place:
+    document: str
+    day: datetime.datetime
+
+
+class Suspicious(Job):
+    """Has caches, a set, a clock, random numbers and a reused list, none of which shows."""
+
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        self.calls, self.value = 0, []
+
+    def map(self, document, line):
+        self.calls += 1
+        print(datetime.datetime.now(), time.strftime("%X"), random.random(), self.calls)
+        place = Place(document, datetime.datetime(2020, 1, 1 + len(line) % 28))
+        for word in set(line.split()):
+            self.value[:] = [random.Random(line).randrange(9), place]
+            yield stem(word) + word, self.value
+
+    def combine(self, word, values):
+        assert all(type(value) is tuple for value in values)
+        yield from ((word, list(value)) for value in values)
+
+    def reduce(self, word, values):
+        """Depends on the order of the values, which is that of the input."""
+        yield word, " ".join(f"{number}{place.document}{place.day:%d}" for number, place in values)
+
+
+class Mean(Job):
+    def map(self, document, line):
+        for word in line.split():
+            yield word, (len(line), 1)
+
+    def combine(self, word, parts):
+        yield word, [sum(column) for column in zip(*parts, strict=True)]
+
+    def reduce(self, word, parts):
+        yield word, math.fsum(part[0] for part in parts) / sum(part[1] for part in parts)
+
+
+class ByCount(Job):
+    def map(self, word, count):
+        yield count, word
+
+    def reduce(self, count, words):
+        self.increment("counts")
+        yield count, " ".join(words)
+
+
+class Histogram(Pipeline):
+    steps = [Count, ByCount]
+    total_order = True
+
+
+class Shared(JoinJob):
+    left_input = 1
+
+    def map_left(self, line):
+        yield line.split()[0], len(line)
+
+    map_right = map_left
+
+
+class Fragile(Count):
+    """Needs --skip-bad: one record raises an exception, and another one ends its worker."""
+
+    def map(self, document, line):
+        yield from super().map(document, line)
+        if line.startswith("that"):
+            raise ValueError(line)
+        if line.startswith("whether"):
+            os.abort()
+
+
+# --- planted faults ------------------------------------------------------------------------------
+
+
+class Lines(Job):
+    """Each line with the result of `value`."""
+
+    def map(self, document, line):
+        yield line, self.value(line)
+
+    def reduce(self, line, values):
+        yield line, list(values)
+
+
+class Clock(Lines):
+    def value(self, line):
+        return time.time()
+
+
+class Year(Lines):
+    def value(self, line):
+        return datetime.datetime.now(datetime.UTC).year
+
+
+class Today(Lines):
+    def value(self, line):
+        return datetime.date.today()
+
+
+class Sample(Lines):
+    def value(self, line):
+        return random.random() < 0.2
+
+
+class Unique(Lines):
+    def value(self, line):
+        return uuid.uuid4()
+
+
+class SetOrder(Lines):
+    def value(self, line):
+        return next(iter({"left", "right"}))
+
+
+lines_seen = 0
+
+
+class GlobalCounter(Lines):
+    def value(self, line):
+        global lines_seen
+        lines_seen += 1
+        return lines_seen
+
+
+class OwnCounter(Lines):
+    number = 0
+
+    def value(self, line):
+        self.number += 1
+        return self.number
+
+
+class Heading(Lines):
+    """Keeps the last heading, which a second call for the same line does not change."""
+
+    heading = ""
+
+    def value(self, line):
+        if line.startswith("to be"):
+            self.heading = line
+        return self.heading
+
+
+class FirstDocument(Lines):
+    records = "files"
+
+    def value(self, text):
+        return vars(self).setdefault("first", self.input_name)
+
+
+class MeanOfMeans(Job):
+    def map(self, document, line):
+        for word in line.split():
+            yield "length", len(word)
+
+    def reduce(self, key, values):
+        yield key, sum(values) / len(values)
+
+    combine = reduce
+
+
+class FloatSum(MeanOfMeans):
+    def map(self, document, line):
+        for number, word in enumerate(line.split()):
+            yield word[0] < "n", len(line) / (number + 7)
+
+    def combine(self, key, values):
+        total = 0.0
+        for value in values:
+            total += value
+        yield key, total
+
+    reduce = combine
+
+
+class ReliesOnCombine(Count):
+    def reduce(self, word, counts):
+        yield word, counts[0]
+
+
+class RandomReduce(Mean):
+    def reduce(self, word, parts):
+        yield word, random.choice(range(1000))
+
+
+class SetInReduce(Job):
+    def map(self, document, line):
+        for word in set(line.split()):
+            yield len(word), word
+
+    def reduce(self, length, words):
+        yield length, " ".join(set(words))
+
+
+class Rank(Mean):
+    rank = 0
+
+    def reduce(self, word, parts):
+        self.rank += 1
+        yield word, self.rank
+
+
+class CountsItsStart(Count):
+    """Only a counter is wrong."""
+
+    has_begun = False
+
+    def map(self, document, line):
+        self.increment("starts", not self.has_begun)
+        self.has_begun = True
+        yield from super().map(document, line)
+
+
+class Stamp(ByCount):
+    def map(self, word, count):
+        yield count, f"{word}@{time.time()}"
+
+
+class LateFault(Pipeline):
+    steps = [Count, Stamp]
+
+
+class Claims(Count):
+    """Skips the lines that it has seen before, according to files outside the job."""
+
+    options = {"folder": ""}
+
+    def map(self, document, line):
+        out = os.readlink("/proc/self/fd/1").replace("/", "_")  # differs for each run
+        path = os.path.join(self.settings["folder"], f"{out[-60:]}{line}")
+        if not os.path.exists(path):
+            os.mkdir(path)
+            yield from super().map(document, line)

@@ -1,0 +1,328 @@
+"""`engine mr chaos` as a user runs it: correct jobs pass, and planted faults are explained."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import re
+import signal
+import sys
+from itertools import product
+
+import psutil
+import pytest
+from harness import APPS, programs, until, write_books
+from support import ci_or_full, engine, import_or_skip, is_running, run, status_after
+
+from engine.testing.job_chaos.fault_plan import POINTS, plan_faults
+
+JOBS = APPS / "chaos_jobs.py"
+TEXTS = {
+    "a.txt": "to be or not to be\nthat is the question\nwhether tis nobler in the mind\n",
+    "b.txt": "to morrow and to morrow\ncreeps in this petty pace\n",
+}
+PHASES = ("plan", "map", "commit", "shuffle", "reduce", "publish")
+MAIN = "import sys; from engine_cmd.main import main; sys.exit(main(sys.argv[1:]))"
+NO_FAULTS = (
+    "from engine.testing.job_chaos import runner\n"
+    "runner.JobChaos._inject_faults = lambda *arguments: None\n"
+)
+"""Leaves the finding to the experiments, and saves the time of the faults."""
+
+
+@pytest.fixture
+def texts(tmp_path, monkeypatch):
+    """Return the folder of the inputs. Temporary files go to `tmp`, where none may stay."""
+    for name in ("texts", "tmp"):
+        (tmp_path / name).mkdir()
+    for name, text in TEXTS.items():
+        (tmp_path / "texts" / name).write_text(text)
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
+    monkeypatch.chdir(tmp_path)
+    yield tmp_path / "texts"
+    assert not list((tmp_path / "tmp").iterdir())
+
+
+def chaos(app, *arguments, code=0, plant="", as_json=True):
+    """Return the report or the text of a test; `plant` is run in the command's process first."""
+    app = f"{JOBS}:{app}" if app[0].isupper() else app
+    words = ["mr", "chaos", app, "--workers", 2, "--reducers", 2, *arguments, *["--json"] * as_json]
+    done = run([sys.executable, "-c", plant + MAIN, *map(str, words)], seconds=600)
+    assert done.code == code, done.out + done.err
+    return json.loads(done.out) if as_json else done.out
+
+
+def check_passed(report):
+    """Check that all planned faults have hit, and that all results were equal."""
+    assert (report["verdict"], report["difference"], report["error"]) == ("ok", None, None)
+    assert all(one["equal"] for one in report["runs"] + report["experiments"])
+    steps = range(1, report["steps"] + 1)
+    wanted = sorted(product(steps, PHASES, ("worker", "coordinator"), ("kill", "pause")))
+    assert report["runs"]
+    for seed in {one["seed"] for one in report["runs"]}:
+        faults = [f for one in report["runs"] if one["seed"] == seed for f in one["faults"]]
+        hits = [(f["step"], f["phase"], f["target"], f["kind"]) for f in faults if f["hit"]]
+        assert sorted(hits) == wanted
+        assert not any(is_running(fault["pid"]) for fault in faults)
+
+
+# --- correct jobs --------------------------------------------------------------------------------
+
+
+def test_correct_job_passes_with_20_seeds(texts):
+    report = chaos("Count", texts, "--seed", 1, "--seeds", ci_or_full(20, 60))
+    check_passed(report)
+    assert {one["seed"] for one in report["runs"]} >= set(range(1, 21))
+    assert report["counters"] == {"lines": 5, "words": 19}
+    points = {fault["point"] for one in report["runs"] for fault in one["faults"]}
+    assert points == {point for some in POINTS.values() for point in some}
+
+
+def test_harmless_caches_sets_and_clocks_are_no_finding(texts):
+    report = chaos("Suspicious", texts, plant=NO_FAULTS)
+    names = {one["name"] for one in report["experiments"] if one["equal"]}
+    assert names >= {"clock-behind", "seeds-8", "reorder-map", "nest-combine-4", "new-workers"}
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("Histogram", "texts", "--format", "jsonl", *ci_or_full(["--no-experiments"], [])),
+        ("Shared", "texts/a.txt", "texts/b.txt", "--spreadsheet", "--manifest", "beside"),
+        ("index", "texts", "--format", "pairs", "--compress", "xz", "--workers", 1),
+        ("sort", "texts", "--format", "csv", "--compress", "gzip"),
+        ("stream", "texts", "--set", "map=tr ' ' '\\n'", "--set", "reduce=uniq -c"),
+        *ci_or_full([], [("Fragile", "texts", "--skip-bad", 2), ("Mean", "texts")]),
+    ],
+    ids=lambda arguments: arguments[0],
+)
+def test_jobs_of_each_kind_pass(texts, arguments):
+    check_passed(chaos(*arguments, "--seed", 3))
+
+
+def test_compressed_input_of_many_splits_passes(texts):
+    books = write_books(texts, 100_000)
+    (texts / "all.gz").write_bytes(gzip.compress(b"".join(book.read_bytes() for book in books)))
+    report = chaos("wordcount", texts / "all.gz", "--seed", 5, "--seeds", ci_or_full(1, 3))
+    check_passed(report)
+    assert max(f["count"] for one in report["runs"] for f in one["faults"]) > 2
+
+
+def test_seed_is_printed_and_repeats_the_plan(texts):
+    def plan(report):
+        fields = ("point", "count", "target", "kind", "pause_ms")
+        return [sorted([f[name] for name in fields] for f in r["faults"]) for r in report["runs"]]
+
+    first = engine("mr", "chaos", "wordcount", str(texts), "--json", seconds=600)
+    seed = first.err.splitlines()[0].removeprefix("seed ")
+    again = engine("mr", "chaos", "wordcount", str(texts), "--json", "--seed", seed, seconds=600)
+    assert plan(json.loads(first.out)) == plan(json.loads(again.out))
+    sizes = [{"splits": 9, "partitions": 9}]
+    assert plan_faults(1, sizes) != plan_faults(2, sizes)
+
+
+# --- planted faults in jobs ----------------------------------------------------------------------
+
+PLANTED = [
+    ("Year", "clock", "map", "chaos_jobs.py, line"),
+    ("Sample", "random", "map", "another seed of `random`"),
+    ("Unique", "not-deterministic", "map", "UUID("),
+    ("SetOrder", "set-order", "map", "PYTHONHASHSEED="),
+    ("GlobalCounter", "state", "map", "the global lines_seen"),
+    ("FirstDocument", "state", "map", "self.first"),
+    ("MeanOfMeans", "combine", "combine", "For 'length', combine gave"),
+    ("SetInReduce", "set-order", "reduce", "reduce gave"),
+]
+MORE_PLANTED = [
+    ("Clock", "clock", "map", "400 days ahead"),
+    ("Today", "clock", "map", "datetime.date("),
+    ("LateFault", "clock", "map", "map of step 2"),
+    ("OwnCounter", "state", "map", "self.number"),
+    ("Heading", "state", "map", "self.heading"),
+    ("CountsItsStart", "state", "map", "self.has_begun"),
+    ("FloatSum", "combine", "combine", "not associative"),
+    ("ReliesOnCombine", "combine", "combine", "not called"),
+    ("RandomReduce", "random", "reduce", "reduce gave"),
+    ("Rank", "state", "reduce", "self.rank"),
+]
+
+
+@pytest.mark.parametrize(
+    ("job", "cause", "method", "detail"), ci_or_full(PLANTED, PLANTED + MORE_PLANTED)
+)
+def test_planted_fault_is_found_and_explained(texts, job, cause, method, detail):
+    report = chaos(job, texts, code=1, plant=NO_FAULTS)
+    found, difference = report["cause"], report["difference"]
+    assert (report["verdict"], found["name"], found["method"]) == ("failed", cause, method)
+    assert detail in " ".join([report["error"], *found["evidence"]])
+    assert difference["key"] or difference["counter"]
+    assert difference["expected"] != difference["found"]
+
+
+def test_text_names_faults_first_key_and_cause(texts, tmp_path):
+    out = chaos("OwnCounter", texts, "--seed", 1, "--dir", "run", code=1, as_json=False)
+    assert " s  plan     coordinator killed " in out
+    key, row = re.search(
+        r"first at the key '(.*)' \(mr-out-0, row 1\):\n +control +(.*)", out
+    ).groups()
+    assert row == (tmp_path / "run/control/out/mr-out-0").read_text().splitlines()[0]
+    assert row.startswith(f"{key} [")
+    assert "likely cause: map keeps state between records" in out
+    assert "the job changes self.number" in out
+    for name in ("undisturbed", "control", "reorder-map"):
+        assert (tmp_path / "run" / name / "out" / "mr-out-1").exists()
+    assert {path.name: path.read_text() for path in texts.iterdir()} == TEXTS
+
+
+def test_first_key_of_a_parquet_output_is_named(texts):
+    import_or_skip("pyarrow", "parquet")
+    report = chaos("Clock", texts, "--format", "parquet", code=1, plant=NO_FAULTS)
+    assert report["difference"]["key"].strip("'") in "".join(TEXTS.values()).splitlines()
+    assert report["cause"]["name"] == "clock"
+
+
+def test_command_that_numbers_its_lines_is_found(texts):
+    report = chaos("stream", texts, "--set", "map=cat -n", code=1, plant=NO_FAULTS)
+    assert report["cause"]["name"] == "state"
+
+
+def test_kills_alone_find_an_effect_outside_the_job(texts, tmp_path):
+    (tmp_path / "claims").mkdir()
+    report = chaos("Claims", texts, "--set", "folder=claims", "--no-experiments", code=1)
+    assert report["difference"]["runs"] == ["undisturbed", report["runs"][-1]["name"]]
+    assert report["cause"]["name"] == "unknown"
+
+
+# --- planted bugs in the engine ------------------------------------------------------------------
+
+AFTER_RESUME = """
+from engine.mapreduce import messages
+from engine.mapreduce.scheduling.job_state import JobState
+def apply(self, record, apply=JobState.apply):
+    apply(self, record)
+    if isinstance(record, messages.JobResumed) and not self.publishing:
+        {}
+JobState.apply = apply
+"""
+
+
+def test_split_that_the_engine_counts_twice_is_found(texts):
+    plant = AFTER_RESUME.format("self.run_of, self.tasks_done = [0] * len(self.run_of), 0")
+    report = chaos("wordcount", texts, "--seed", 1, code=1, plant=plant)
+    difference = report["difference"]
+    (word, expected), (_, found) = difference["expected"].split(), difference["found"].split()
+    assert difference["key"] == repr(word)
+    assert int(found) > int(expected)
+    assert "bug in engine" in report["cause"]["advice"]
+
+
+def test_counters_that_the_engine_loses_are_found(texts):
+    plant = AFTER_RESUME.format("self._job_counters.clear()")
+    report = chaos("Count", texts, "--seed", 1, "--no-experiments", code=1, plant=plant)
+    assert report["difference"]["counter"] in ("lines", "words")
+
+
+# --- no verdict ----------------------------------------------------------------------------------
+
+
+def test_run_without_a_hit_is_no_pass(texts):
+    plant = (
+        "from engine.testing.job_chaos import fault_plan, runner\n"
+        "late = fault_plan.Fault(1, 'map', 'split read', 1000, 'worker', 'kill')\n"
+        "runner.plan_faults = lambda seed, steps: [[late]]\n"
+    )
+    report = chaos("wordcount", texts, code=5, plant=plant)
+    assert "No fault hit" in report["error"]
+    assert [fault["hit"] for fault in report["runs"][0]["faults"]] == [False]
+
+
+def test_job_without_output_is_no_pass(texts):
+    report = chaos("grep", texts, "--set", "pattern=absent", code=5, plant=NO_FAULTS)
+    assert "nothing was compared" in report["error"]
+
+
+def test_hanging_run_is_no_pass(texts):
+    plant = (
+        "from engine.testing.job_chaos import fault_plan, runner\n"
+        "runner.TIMEOUT_SECONDS, runner.TIMEOUT_FACTOR = 0.5, 0\n"
+        "fault_plan.PAUSE_MS['coordinator'] = (10**9, 10**9)\n"
+    )
+    assert "hangs" in chaos("wordcount", texts, "--seed", 1, code=5, plant=plant)["error"]
+
+
+def test_input_that_changes_gives_no_verdict(texts):
+    plant = (
+        "from engine.testing.job_chaos import runner\n"
+        "def plan(*arguments, plan=runner.plan_faults):\n"
+        "    open('texts/a.txt', 'w').close()\n"
+        "    return plan(*arguments)\n"
+        "runner.plan_faults = plan\n"
+    )
+    assert "changed during the test" in chaos("wordcount", texts, code=70, plant=plant)["error"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "words"),
+    [
+        (("wordcount", "-"), 2, "save them in a file"),
+        (("wordcount", "texts", "--out", "kv://store/counts/"), 2, "leave out --out"),
+        (("wordcount", "texts", "--dir", "texts"), 6, "name a new folder"),
+        (("wordcount", "texts", "--dir", "texts/run"), 2, "inside the input"),
+        (("wordcount", "texts", "--dir", "texts/a.txt/run"), 2, "--dir"),
+        (("wordcount", "texts", "--format", "xml", "--dir", "run"), 2, "--format xml"),
+        (("wordcount", "absent", "--dir", "run"), 3, "absent"),
+        (("Fragile", "texts"), 70, "ValueError: that is the question"),
+    ],
+)
+def test_wrong_argument_gets_one_sentence(texts, tmp_path, arguments, code, words):
+    before = sorted(tmp_path.rglob("*"))
+    error = chaos(*arguments, code=code)["error"]
+    assert words in error
+    assert "\n" not in error
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+# --- signals -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_end_of_the_command_leaves_no_paused_process(texts, tmp_path, number):
+    plant = (
+        "from engine.testing.job_chaos import fault_plan, runner\n"
+        "pause = fault_plan.Fault(1, '', 'part journaled', 1, 'coordinator', 'pause', 10**9)\n"
+        "runner.plan_faults = lambda seed, steps: [[pause]]\n"
+        "from engine_cmd.main import main; main()"
+    )
+
+    def is_paused(process):
+        try:
+            return process.status() == psutil.STATUS_STOPPED
+        except psutil.NoSuchProcess:
+            return False
+
+    flags = ["--dir", "run"] if number == signal.SIGKILL else []  # its folder stays
+    with programs(tmp_path) as start:
+        command = start("mr", "chaos", f"{JOBS}:Count", texts, *flags, code=plant)
+        until(lambda: any(map(is_paused, command.family())), description="a paused coordinator")
+        family = command.family()
+        command.process.send_signal(number)
+        assert command.wait() == (-number if number == signal.SIGKILL else status_after(number))
+        until(lambda: not any(map(is_running, family)), description="the end of its processes")
+
+
+def test_process_of_another_group_gets_no_signal(texts, tmp_path):
+    with programs(tmp_path) as start:
+        bystander = start(code="import signal; signal.pause()")
+        plant = (
+            "import os\n"
+            "from engine.testing.job_chaos.job_run import JobRun\n"
+            "def on_point(self, packet, pipe, on_point=JobRun._on_point):\n"
+            "    if packet['pid'] != self._pid:  # as if the pids of workers had been reused\n"
+            f"        packet['pid'] = {bystander.pid}\n"
+            "    on_point(self, packet, pipe)\n"
+            "JobRun._on_point = on_point\n"
+        )
+        report = chaos("wordcount", texts, "--seed", 1, plant=plant)
+        hit = {fault["target"] for one in report["runs"] for fault in one["faults"] if fault["hit"]}
+        assert hit == {"coordinator"}
+        assert bystander.running
