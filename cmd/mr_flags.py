@@ -66,7 +66,9 @@ def job_arguments(
         )
     parser.positionals("inputs", "INPUT", help_text)
     if repeated:
-        parser.hidden_option("--out")
+        from argparse import SUPPRESS
+
+        parser.option("--out", "OUT", SUPPRESS, default="")  # the verb refuses it, with a reason
         parser.option("--scratch", "DIR", "directory for temporary files (default: $TMPDIR)")
     else:
         _output_arguments(parser)

@@ -23,7 +23,12 @@ TEXTS = {
 }
 PHASES = ("plan", "map", "commit", "shuffle", "reduce", "publish")
 MAIN = "import sys; from engine_cmd.main import main; sys.exit(main(sys.argv[1:]))"
-NO_FAULTS = (
+FEWER_RUNS = ci_or_full(
+    "from engine.testing.job_chaos import experiments\n"
+    "experiments.SEEDS = experiments.CONFIRMATIONS = 1\n",
+    "",
+)
+NO_FAULTS = FEWER_RUNS + (
     "from engine.testing.job_chaos import runner\n"
     "runner.JobChaos._inject_faults = lambda *arguments: None\n"
 )
@@ -38,6 +43,8 @@ def texts(tmp_path, monkeypatch):
     for name, text in TEXTS.items():
         (tmp_path / "texts" / name).write_text(text)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
+    if ci_or_full(ci=True, full=False):
+        monkeypatch.setenv("PYTHONHASHSEED", "0")  # workers are forked, which is much faster
     monkeypatch.chdir(tmp_path)
     yield tmp_path / "texts"
     assert not list((tmp_path / "tmp").iterdir())
@@ -70,7 +77,7 @@ def check_passed(report):
 
 
 def test_correct_job_passes_with_20_seeds(texts):
-    report = chaos("Count", texts, "--seed", 1, "--seeds", ci_or_full(20, 60))
+    report = chaos("Count", texts, "--seed", 1, "--seeds", ci_or_full(20, 60), plant=FEWER_RUNS)
     check_passed(report)
     assert {one["seed"] for one in report["runs"]} >= set(range(1, 21))
     assert report["counters"] == {"lines": 5, "words": 19}
@@ -81,7 +88,7 @@ def test_correct_job_passes_with_20_seeds(texts):
 def test_harmless_caches_sets_and_clocks_are_no_finding(texts):
     report = chaos("Suspicious", texts, plant=NO_FAULTS)
     names = {one["name"] for one in report["experiments"] if one["equal"]}
-    assert names >= {"clock-behind", "seeds-8", "reorder-map", "nest-combine-4", "new-workers"}
+    assert names >= {"clock-behind", "seeds-1", "reorder-map", "nest-combine-4", "new-workers"}
 
 
 @pytest.mark.parametrize(
@@ -97,7 +104,7 @@ def test_harmless_caches_sets_and_clocks_are_no_finding(texts):
     ids=lambda arguments: arguments[0],
 )
 def test_jobs_of_each_kind_pass(texts, arguments):
-    check_passed(chaos(*arguments, "--seed", 3))
+    check_passed(chaos(*arguments, "--seed", 3, plant=FEWER_RUNS))
 
 
 def test_compressed_input_of_many_splits_passes(texts):
@@ -126,7 +133,7 @@ def test_seed_is_printed_and_repeats_the_plan(texts):
 PLANTED = [
     ("Year", "clock", "map", "chaos_jobs.py, line"),
     ("Sample", "random", "map", "another seed of `random`"),
-    ("Unique", "not-deterministic", "map", "UUID("),
+    ("RarelyDifferent", "not-deterministic", "map", "nothing changed"),
     ("SetOrder", "set-order", "map", "PYTHONHASHSEED="),
     ("GlobalCounter", "state", "map", "the global lines_seen"),
     ("FirstDocument", "state", "map", "self.first"),
@@ -134,6 +141,7 @@ PLANTED = [
     ("SetInReduce", "set-order", "reduce", "reduce gave"),
 ]
 MORE_PLANTED = [
+    ("Unique", "not-deterministic", "map", "UUID("),
     ("Clock", "clock", "map", "400 days ahead"),
     ("Today", "clock", "map", "datetime.date("),
     ("LateFault", "clock", "map", "map of step 2"),
@@ -151,7 +159,8 @@ MORE_PLANTED = [
     ("job", "cause", "method", "detail"), ci_or_full(PLANTED, PLANTED + MORE_PLANTED)
 )
 def test_planted_fault_is_found_and_explained(texts, job, cause, method, detail):
-    report = chaos(job, texts, code=1, plant=NO_FAULTS)
+    seeds = "from engine.testing.job_chaos import experiments; experiments.SEEDS = 8\n"
+    report = chaos(job, texts, code=1, plant=NO_FAULTS + seeds * (cause == "set-order"))
     found, difference = report["cause"], report["difference"]
     assert (report["verdict"], found["name"], found["method"]) == ("failed", cause, method)
     assert detail in " ".join([report["error"], *found["evidence"]])
@@ -159,7 +168,8 @@ def test_planted_fault_is_found_and_explained(texts, job, cause, method, detail)
     assert difference["expected"] != difference["found"]
 
 
-def test_text_names_faults_first_key_and_cause(texts, tmp_path):
+def test_text_names_faults_first_key_and_cause(texts, tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     out = chaos("OwnCounter", texts, "--seed", 1, "--dir", "run", code=1, as_json=False)
     assert " s  plan     coordinator killed " in out
     key, row = re.search(
@@ -176,9 +186,9 @@ def test_text_names_faults_first_key_and_cause(texts, tmp_path):
 
 def test_first_key_of_a_parquet_output_is_named(texts):
     import_or_skip("pyarrow", "parquet")
-    report = chaos("Clock", texts, "--format", "parquet", code=1, plant=NO_FAULTS)
+    report = chaos("Unique", texts, "--format", "parquet", "--workers", 1, code=1, plant=NO_FAULTS)
     assert report["difference"]["key"].strip("'") in "".join(TEXTS.values()).splitlines()
-    assert report["cause"]["name"] == "clock"
+    assert report["cause"]["name"] == "not-deterministic"
 
 
 def test_command_that_numbers_its_lines_is_found(texts):

@@ -148,6 +148,18 @@ class Unique(Lines):
         return uuid.uuid4()
 
 
+def run_folder():
+    """Return the folder of the current run, whose log is the standard output."""
+    return os.path.basename(os.path.dirname(os.readlink("/proc/self/fd/1")))
+
+
+class RarelyDifferent(Lines):
+    """Differs by chance in one experiment, whose condition is not the cause."""
+
+    def value(self, line):
+        return run_folder() == "seeds-1"
+
+
 class SetOrder(Lines):
     def value(self, line):
         return next(iter({"left", "right"}))
@@ -267,8 +279,7 @@ class Claims(Count):
     options = {"folder": ""}
 
     def map(self, document, line):
-        out = os.readlink("/proc/self/fd/1").replace("/", "_")  # differs for each run
-        path = os.path.join(self.settings["folder"], f"{out[-60:]}{line}")
+        path = os.path.join(self.settings["folder"], f"{run_folder()} {line}")
         if not os.path.exists(path):
             os.mkdir(path)
             yield from super().map(document, line)
