@@ -10,6 +10,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, RefusedError
+from engine.kernels.process import parent_death_signal
 from engine.kv.admin.cluster_control import get_statuses, is_listening
 from engine.kv.admin.startup_progress import ReplicaProgress, StartupProgress
 from engine.kv.cluster_config import ReplicaInfo
@@ -93,6 +94,7 @@ def run_until_signal(
                 running = sum(1 for child in supervisor.children.values() if child.pid)
                 health.report(True, f"{running} of {len(supervisor.children)} replicas run")
             supervisor.wait(seconds, signals.wakeup_fd)
+        parent_death_signal(0)  # a parent with threads sends it again, which would end the cleanup
         systemd.stopping()
         log_info("stopping: the supervisor has received a signal")
 
