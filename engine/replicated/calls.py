@@ -2,27 +2,30 @@ r"""Calls of a replicated class and their outcomes, as clients, replicas and the
 
 In the frames of `engine.kv.commands`, with values of `engine.replicated.values`::
 
-    command   = [session, sequence, 31, method, arguments]
+    commands  = [session, sequence, 31, [method, …], [arguments, …]]
     query     = [GET, "\0call\0" method "\0" arguments]     so keys that may only read can send it
     method    = Class.name, in UTF-8
     arguments = value of [keywords, argument, …]
-    answer    = [OK, revision, exception, result]
+    answer    = [OK, revision, [[exception, result], …]]
 
-`revision` is the number of commands so far. `exception` is "" or the name of an exception's class;
-then `result` is the value of [module, text, place, args, attributes], where the last two are nil if
-they cannot be encoded.
+The commands of one request are run in order, until their results reach the limit of a frame; the
+client sends the others again. `revision` is the number of commands so far. `exception` is "", or
+"?" for a method that the replicas lack, or the name of an exception's class; then `result` is the
+value of [module, text, place, args, attributes], with nil for the last two if they cannot be
+encoded.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from engine.errors import EngineError, UsageError
+from engine.errors import EngineError, RefusedError, UsageError
 from engine.replicated.definition import ReplicatedClass
 from engine.replicated.values import UnsupportedValue
 
 CALL = 31
 QUERY_PREFIX = b"\0call\0"
+NO_METHOD = "?", b"\xc0"
 TEXT_CHARS_MAX = 2000
 
 Outcome = tuple[str, bytes]
@@ -48,7 +51,7 @@ def run_method(definition: ReplicatedClass, instance: Any, method: str, data: by
     """Call a method with encoded arguments, and return the outcome. Never raises."""
     codec, part = definition.codec, "An argument"
     try:
-        keywords, *arguments = codec.unpack(data)
+        keywords, *arguments = codec.unpack_arguments(data)
         result = getattr(instance, method)(*arguments, **keywords)
         part = "The result"
         return "", codec.pack(result)
@@ -86,6 +89,11 @@ def result_of(definition: ReplicatedClass, method: str, outcome: Outcome) -> Any
         raise MethodFailed(f"The result of {definition.name}.{method} has {error}.") from None
     if not exception:
         return result
+    if outcome == NO_METHOD:
+        raise RefusedError(
+            f"Nothing was done: the replicas have no {definition.methods[method]} "
+            f"{definition.name}.{method}; they run another class, or an earlier version of it."
+        )
     raise _rebuild(definition, method, exception, *result)
 
 

@@ -20,23 +20,33 @@ Cluster = str | Sequence[str]
 _STORE_REFUSAL = commands.REFUSED, refusal(f"operation {CALL}")
 
 
+def wire_name(definition: ReplicatedClass, method: str) -> bytes:
+    return f"{definition.name}.{method}".encode()
+
+
+def prepare_commands(names: Sequence[bytes], arguments: Sequence[bytes]) -> PreparedRequest:
+    """Return the request of commands. Its result is the revision, and the outcomes of the first
+    commands; the others were not run."""
+    return PreparedRequest(WRITE, (CALL, names, arguments), True, _decode, None)
+
+
 def prepare_call(definition: ReplicatedClass, method: str, arguments: bytes) -> PreparedRequest:
-    """Return the request of a call. Its result is the revision and the `Outcome`."""
-    name = f"{definition.name}.{method}".encode()
+    """Return the request of one command or query, with a result as above."""
+    name = wire_name(definition, method)
     if definition.methods[method] == COMMAND:
-        return PreparedRequest(WRITE, (CALL, name, arguments), True, _decode, None)
+        return prepare_commands([name], [arguments])
     key = b"".join((QUERY_PREFIX, name, b"\0", arguments))
     return PreparedRequest(READ, commands.get(key), False, _decode, None)
 
 
-def _decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, Outcome]:
-    if answer[0] != commands.OK or len(answer) != 4:
+def _decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, Sequence[Outcome]]:
+    if answer[0] != commands.OK or len(answer) != 3:
         if answer[0] in (commands.OK, commands.NOT_FOUND) or answer == _STORE_REFUSAL:
             raise RefusedError(
                 "Nothing was done: this is a key/value store, not a replicated class."
             )
         unwrap(answer, attempts)
-    return answer[1], answer[2:]
+    return answer[1], answer[2]
 
 
 class Proxy:
@@ -86,6 +96,7 @@ def connect(
 
     def call(method: str, /, *arguments: Any, **keywords: Any) -> Any:
         data = pack_arguments(definition, method, arguments, keywords)
-        return result_of(definition, method, store.run(prepare_call(definition, method, data))[1])
+        _, (outcome,) = store.run(prepare_call(definition, method, data))
+        return result_of(definition, method, outcome)
 
     return Proxy(definition, call, store.close)

@@ -7,7 +7,6 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import redirect_stdout
-from functools import cache
 from importlib import import_module, util
 from types import FunctionType, ModuleType
 from typing import Any, TypeVar
@@ -22,7 +21,7 @@ _MARK = "_engine_replicated"
 _SUSPENDS = 0x20 | 0x80 | 0x200
 """Flags of the code of generators, coroutines and asynchronous generators."""
 
-importing: list[str] = []
+_importing: list[str] = []
 """Name of the class whose module is being imported, if there is one."""
 
 
@@ -110,9 +109,13 @@ class ReplicatedClass:
         return f"{os.path.abspath(path)}:{self.name}"
 
 
-@cache
 def definition_of(cls: type) -> ReplicatedClass:
-    """Return the checked class. Raises UsageError."""
+    """Return the checked class, for a program that uses its replicas. Raises UsageError."""
+    if _importing:
+        raise UsageError(
+            f"The file of {_importing[-1]} uses the replicas when it is imported, which each of "
+            'them does: put that code under `if __name__ == "__main__":`.'
+        )
     return ReplicatedClass(cls)
 
 
@@ -126,7 +129,7 @@ def load_class(name: str) -> ReplicatedClass:
     if is_file and not os.path.isfile(source):
         raise NotFoundError(f"{source}: no such file; name the class as FILE.py:Class.")
     module_name = _module_name(source) if is_file else source
-    importing.append(name)
+    _importing.append(name)
     try:
         with redirect_stdout(sys.stderr):
             module = _import_file(source, module_name) if is_file else import_module(source)
@@ -138,13 +141,13 @@ def load_class(name: str) -> ReplicatedClass:
             f"Importing {source} failed{place}: {type(error).__name__}: {error}."
         ) from None
     finally:
-        importing.pop()
+        _importing.pop()
     found: Any = module
     for part in path.split("."):
         found = getattr(found, part, None)
     if not isinstance(found, type):
         raise NotFoundError(f"{source} has no class {path}.")
-    return definition_of(found)
+    return ReplicatedClass(found)
 
 
 def _module_name(path: str) -> str:

@@ -137,7 +137,10 @@ class ReachedCode:
         nodes = [node for statement in statements for node in _walk(statement)]
         names = {node.id for node in nodes if isinstance(node, ast.Name)}
         attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
-        for name in attributes:
+        # `self.items.get` is no call of a query `get`, and `getattr` may find any helper.
+        own = {one.attr for one in nodes if isinstance(one, ast.Attribute) and _is_self(one.value)}
+        helpers = self._members.keys() - self._definition.methods.keys() - {*_FOR_PEOPLE}
+        for name in own | (helpers if "getattr" in names else helpers & attributes):
             yield from self._members.get(name, ())
         variables = vars(sys.modules[module])
         reached = [variables.get(name) for name in names]
@@ -182,12 +185,20 @@ def _by_name(body: list[ast.stmt]) -> dict[str, list[ast.AST]]:
     return found
 
 
+def _is_self(node: ast.expr) -> bool:
+    name = node.func if isinstance(node, ast.Call) else node
+    return isinstance(name, ast.Name) and name.id in ("self", "super")
+
+
 def _name_set_by(node: ast.AST) -> str:
+    """Return the name that a node sets or may change, as `TABLE.update(…)` does; or ""."""
     if isinstance(node, _DEFINITIONS):
         return node.name
     if isinstance(node, ast.alias):
         return node.asname or node.name.partition(".")[0]
-    if not isinstance(getattr(node, "ctx", None), ast.Store):
+    if isinstance(node, ast.Expr) and isinstance(getattr(node.value, "func", None), ast.Attribute):
+        node = vars(node.value)["func"]
+    elif not isinstance(getattr(node, "ctx", None), ast.Store):
         return ""
     while isinstance(node, ast.Subscript | ast.Attribute):
         node = node.value

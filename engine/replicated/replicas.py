@@ -13,7 +13,7 @@ from engine import errors
 from engine.errors import EngineError, UsageError
 from engine.kv.admin.supervisor import open_log, replica_environment
 from engine.kv.cluster_config import REPLICAS_MAX, create_directory, unusable_directory_error
-from engine.replicated.definition import definition_of, importing
+from engine.replicated.definition import definition_of
 from engine.runtime.forks import process_identity
 
 if TYPE_CHECKING:
@@ -33,11 +33,6 @@ class Replicas:
     def __init__(
         self, cls: type, folder: str | os.PathLike[str], replicas: int | None = None
     ) -> None:
-        if importing:
-            raise UsageError(
-                f"The file of {importing[-1]} starts replicas when it is imported, as every "
-                'replica does: put that code under `if __name__ == "__main__":`.'
-            )
         if replicas is not None and (
             type(replicas) is not int or not 1 <= replicas <= REPLICAS_MAX
         ):

@@ -38,8 +38,8 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import Answer, Arguments
 from engine.kv.validation import unpack_frame, well_formed_read, well_formed_write
 from engine.replica.state_machine import SnapshotPostponed
-from engine.replicated.calls import CALL, QUERY_PREFIX, Outcome, failure, run_method
-from engine.replicated.definition import COMMAND, QUERY, ReplicatedClass
+from engine.replicated.calls import CALL, NO_METHOD, QUERY_PREFIX, Outcome, failure, run_method
+from engine.replicated.definition import QUERY, ReplicatedClass
 from engine.replicated.fingerprint import Fingerprint, decode_fingerprint
 from engine.replicated.trail import ROWS_MAX, UNCHECKED, CheckSchedule, Row
 from engine.replicated.values import UnsupportedValue, attributes_of, set_attributes
@@ -103,7 +103,7 @@ class ClassStateMachine(KvStateMachine):
             if not wanted.changes_since(self.binding):  # otherwise its leader stops too
                 self._bind(wanted)
             if is_first:
-                self._record("__init__", UNCHECKED, 0, self._check_object())
+                self._record("__init__", UNCHECKED, self.digest, self._check_object())
         elif body.startswith(HALT_ENTRY):
             self.halt_reason = self.halt_reason or body[len(HALT_ENTRY) :].decode(errors="replace")
         else:
@@ -130,27 +130,32 @@ class ClassStateMachine(KvStateMachine):
             return super()._execute(op, arguments, budget, large)
         if op != CALL:
             return self._pack(self._no_keys())
-        method = self._commands.get(arguments[0])
-        if method is None or self.halt_reason:
-            return self._pack(self._refusal(COMMAND, arguments[0]))
-        outcome = self._run_command(method, arguments[1])
-        return self._pack((commands.OK, self.revision, *outcome))
+        if self.halt_reason:
+            return self._pack((commands.REFUSED, self.halt_reason))
+        outcomes, size, last = [], 0, len(arguments[0]) - 1
+        for position, (name, data) in enumerate(zip(*arguments, strict=True)):
+            method = self._commands.get(name)
+            outcome = self._run_command(method, data, position == last) if method else NO_METHOD
+            outcomes.append(outcome)
+            if (size := size + len(outcome[1])) > commands.READ_BYTES_MAX:
+                break
+        return self._pack((commands.OK, self.revision, outcomes))
 
-    def _run_command(self, method: str, arguments: bytes) -> Outcome:
+    def _run_command(self, method: str, arguments: bytes, is_last: bool) -> Outcome:
+        """Run a command. Unless it is singled out, only the last one of a request is checked."""
         checks, self._saved = self._command_checks, None
         is_singled_out = checks.add_call(method)
         before = self._check_object() if is_singled_out and not self._is_checked else UNCHECKED
         was_checked, self._is_checked = self._is_checked, False
         outcome = self._run(method, arguments)
-        state = self._check_object() if is_singled_out or checks.debt <= 0 else UNCHECKED
-        if was_checked and state != UNCHECKED and not self._is_checked:
+        is_due = is_singled_out or (is_last and checks.debt <= 0)
+        after = self._check_object() if is_due else UNCHECKED
+        if is_due and was_checked and not self._is_checked:
             problem = self.definition.state_problem(self.instance)
             text = f"{self.definition.name}.{method} was carried out, but now {problem}"
-            outcome = failure(
-                self.definition, f"{text}: no snapshot is taken until that is removed."
-            )
+            outcome = failure(self.definition, f"{text}: no snapshot is taken until it is removed.")
         # The text of an exception may have an address in it, and differs between Pythons.
-        self._record(method, before, crc32c(outcome[0].encode() or outcome[1]), state)
+        self._record(method, before, crc32c(outcome[0].encode() or outcome[1], self.digest), after)
         return outcome
 
     def _run(self, method: str, arguments: bytes) -> Outcome:
@@ -171,16 +176,11 @@ class ClassStateMachine(KvStateMachine):
         self._command_checks.debt, self._is_checked = len(data), True
         return crc32c(data)
 
-    def _record(self, method: str, before: int, outcome: int, state: int) -> None:
-        """Count a command, and add it to the digest and the trail."""
+    def _record(self, method: str, before: int, outcome: int, after: int) -> None:
+        """Count a command, and add it to the trail. `outcome` is the digest with its outcome."""
         self.revision += 1
-        self.digest = crc32c(b"%d %d %d" % (before, outcome, state), self.digest)
-        self.trail.append((self.digest, method, before, outcome, state))
-
-    def _refusal(self, kind: str, name: bytes) -> Answer:
-        method = name[:200].decode(errors="replace")
-        unknown = f"the replicas of {self.definition.name} have no {kind} {method}"
-        return commands.REFUSED, self.halt_reason or unknown
+        self.digest = outcome if after == UNCHECKED else crc32c(b"%d %d" % (before, after), outcome)
+        self.trail.append((self.digest, method, before, outcome, after))
 
     def _no_keys(self) -> Answer:
         return (
@@ -203,10 +203,10 @@ class ClassStateMachine(KvStateMachine):
         if op != commands.GET or not arguments[0].startswith(QUERY_PREFIX):
             return self._no_keys()
         name, _, data = arguments[0].removeprefix(QUERY_PREFIX).partition(b"\0")
+        if self.halt_reason:
+            return commands.REFUSED, self.halt_reason
         method = self._queries.get(name)
-        if method is None or self.halt_reason:
-            return self._refusal(QUERY, name)
-        return commands.OK, self.revision, *self._run_query(method, data)
+        return commands.OK, self.revision, [self._run_query(method, data) if method else NO_METHOD]
 
     def _run_query(self, method: str, arguments: bytes) -> Outcome:
         """Run a query, and if it is checked, undo its changes."""
@@ -298,15 +298,17 @@ class ClassStateMachine(KvStateMachine):
 
 
 def _is_frame_of_commands(message: Any) -> bool:
-    """Return whether a decoded message is [number, command, …]."""
+    """Return whether a decoded message is [number, commands, …]."""
     if type(message) is not tuple or not 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1:
         return False
     return type(message[0]) is int and all(
         type(request) is tuple
-        and tuple(map(type, request)) == (bytes, int, int, bytes, bytes)
+        and tuple(map(type, request)) == (bytes, int, int, tuple, tuple)
         and len(request[0]) in (0, commands.SESSION_BYTES)
         and 0 < request[1] <= commands.INTEGER_MAX
         and request[2] == CALL
+        and len(request[3]) == len(request[4])
+        and set(map(type, request[3] + request[4])) == {bytes}
         for request in message[1:]
     )
 

@@ -55,11 +55,11 @@ _LIBRARY_TAG, _OBJECT, _MEMBER, _NAMED, _TUPLE, _NUMBERED, _SAME = [
     msgpack.ExtType(tag, b"") for tag in _ArrayTag
 ]
 _TAGS = {tag.value: tag for tag in _ArrayTag}
+_KEPT_BUFFER_BYTES = 1 << 16
 _ATOMS = {type(None), bool, int, float, str, bytes, msgpack.ExtType}
 _EXTENSION_MODULES = ("datetime", "decimal", "uuid")
 _EXTENSIONS = {shuffle_values.INTEGER, *range(shuffle_values.DATE, shuffle_values.UUID + 1)}
 _PLAIN_BASES = ("builtins.object", "typing.Generic", "typing.Protocol", "abc.ABC")
-_FACTORIES = ("builtins.int", "builtins.float", "builtins.str", "builtins.list", "builtins.bool")
 
 
 def _flat(mapping: Any) -> Iterable[Any]:
@@ -96,6 +96,11 @@ _LIBRARY: dict[str, tuple[Callable[[Any], Iterable[Any]], Callable[[Any, list[An
     "random.Random": (lambda generator: generator.getstate(), _random),
 }
 """Functions that take a value of the standard library apart, and put it together."""
+_FACTORIES = {
+    *_LIBRARY,
+    "decimal.Decimal",
+    *[f"builtins.{n}" for n in ("int", "float", "str", "list", "bool")],
+}
 
 
 def _full_name(kind: Any) -> str:
@@ -144,28 +149,32 @@ class ValueCodec:
         self._home = home
         self._names: dict[Any, tuple[str, str]] = {}
         self._object_types: set[type] = set()
+        self._idle_packers: list[Any] = []
+        """A packer serves one call at a time, and creating one costs more than a small value."""
 
     # --- encoding ---------------------------------------------------------------------------------
 
     def pack(self, value: Any) -> bytes:
         """Encode a value. An object that occurs twice is decoded as two."""
         try:
-            data: bytes = msgpack.Packer(
-                default=self._convert,
-                strict_types=True,
-                unicode_errors="surrogatepass",
-                buf_size=256,
-            ).pack(value)
-        except (ValueError, RecursionError):
-            raise _too_deep() from None
+            packer = self._idle_packers.pop()
+        except IndexError:
+            options = {"strict_types": True, "unicode_errors": "surrogatepass", "buf_size": 256}
+            packer = msgpack.Packer(default=self._convert, **options)
+        try:
+            data: bytes = packer.pack(value)
+        except Exception as error:
+            raise _unsupported(error) from None
+        if len(data) < _KEPT_BUFFER_BYTES:
+            self._idle_packers.append(packer)
         return data
 
     def save(self, value: Any) -> bytes:
         """Encode a value for `load`, which keeps objects that occur twice as one."""
         try:
             return self.pack(self._numbered(value, {}))
-        except RecursionError:
-            raise _too_deep() from None
+        except Exception as error:
+            raise _unsupported(error) from None
 
     def _numbered(self, value: Any, seen: dict[int, tuple[int, Any]]) -> Any:
         kind = type(value)
@@ -229,9 +238,7 @@ class ValueCodec:
         return is_plain
 
     def _is_factory(self, value: Any) -> bool:
-        name = _full_name(value)
-        is_library = name in _FACTORIES or name in _LIBRARY or name == "decimal.Decimal"
-        return is_library or is_own_module(value.__module__, self._home)
+        return _full_name(value) in _FACTORIES or is_own_module(value.__module__, self._home)
 
     def name_of(self, named: Any) -> tuple[str, str]:
         """Return the module and the name by which `find` finds a class or a function."""
@@ -255,6 +262,10 @@ class ValueCodec:
         """Decode the result of `pack`."""
         return self._decode(data, self._from_array)
 
+    def unpack_arguments(self, data: bytes) -> Any:
+        """Decode the result of `pack` in a client, which must not name a function to call."""
+        return self._decode(data, self._from_client_array)
+
     def load(self, data: bytes) -> Any:
         """Decode the result of `save`."""
         return self._decode(data, partial(self._from_saved_array, []))
@@ -272,6 +283,13 @@ class ValueCodec:
             raise
         except Exception as error:  # the `__hash__` of a key may raise anything
             raise UnsupportedValue(f"a value that cannot be decoded ({error!r})") from None
+
+    def _from_client_array(self, items: list[Any]) -> Any:
+        if not items or type(items[0]) is not _ArrayTag:
+            return items
+        if items[0] is _ArrayTag.NAMED and ".".join(items[1:]) not in _FACTORIES:
+            raise UnsupportedValue(f"the function or class {items[-1]}, which is not supported")
+        return self._from_array(items)
 
     def _from_saved_array(self, numbered: list[Any], items: list[Any]) -> Any:
         tag = items[0] if items else None
@@ -313,5 +331,10 @@ def _from_extension(code: int, data: bytes) -> Any:
     return shuffle_values.from_extension(code, data) if code in _EXTENSIONS else _TAGS[code]
 
 
-def _too_deep() -> UnsupportedValue:
-    return UnsupportedValue("a value that contains itself, or is nested too deeply")
+def _unsupported(error: Exception) -> UnsupportedValue:
+    """Return the error for any exception of encoding, in which the user's code may take part."""
+    if isinstance(error, UnsupportedValue):
+        return error
+    if "recursion" in str(error):  # of Python or of msgpack
+        return UnsupportedValue("a value that contains itself, or is nested too deeply")
+    return UnsupportedValue(f"a value that cannot be encoded ({type(error).__name__})")

@@ -12,16 +12,16 @@ from collections import Counter
 from functools import partial
 from pathlib import Path
 from random import Random
-from threading import Thread
+from threading import Event, Thread
 from time import monotonic, monotonic_ns
 from typing import IO, Any
 
-from engine.errors import EngineError, OutcomeUnknown, RefusedError
+from engine.errors import EngineError, OutcomeUnknown
 from engine.kv.client.store import Store
 from engine.kv.commands import REVISION_MAX
 from engine.replica.client_messages import Status
 from engine.replicated.calls import MethodFailed, Outcome
-from engine.replicated.client import prepare_call
+from engine.replicated.client import prepare_call, prepare_commands
 from engine.replicated.definition import QUERY, ReplicatedClass
 from engine.replicated.model import ClassModel, history_row
 from engine.replicated.request_handler import HALT_ADVICE
@@ -38,6 +38,11 @@ CLIENTS = 4
 FURTHER_CALLS = 300
 """Number of calls that replays add to the history, which is short if the group halts at once."""
 REPLAY_SECONDS = 120.0
+
+
+def _raise_if_halted(error: EngineError) -> None:
+    if HALT_ADVICE in str(error):
+        raise WrongData(str(error).partition(": ")[2].replace(HALT_ADVICE, "")) from None
 
 
 class ClassChaosRun(ChaosRun):
@@ -115,15 +120,13 @@ class ClassChaosRun(ChaosRun):
             operation = Operation(name, method, definition.name, arguments, monotonic_ns())
             revision, counter = None, shared.unknown
             try:
-                revision, outcome = store.run(prepare_call(definition, method, arguments))
+                revision, (outcome,) = store.run(prepare_call(definition, method, arguments))
                 operation = operation._replace(returned=monotonic_ns(), result=outcome)
                 counter = shared.acknowledged
             except OutcomeUnknown:
                 pass
             except EngineError as error:
-                if isinstance(error, RefusedError) and HALT_ADVICE in str(error):
-                    reason = str(error).partition(": ")[2].replace(HALT_ADVICE, "")
-                    raise WrongData(reason) from None
+                _raise_if_halted(error)
                 counter = shared.refused
             with shared.lock:
                 counter[method] += 1
@@ -163,10 +166,20 @@ class ClassChaosRun(ChaosRun):
         try:
             return super()._compare_replicas()
         except WrongData:
-            self.stop_event.wait(self._recovery_timeout())  # a client gets the command's name
-            if self.shared.violations:
-                return {}
+            self._await_halt()
             raise
+
+    def _await_halt(self) -> None:
+        """Raise WrongData with the command's name once the group halts, if it does so in time."""
+        timeout = self._recovery_timeout()
+        deadline, request = monotonic() + timeout, prepare_commands([b""], [b""])
+        with Store([*map(self.group.client_address, self.group.names)], timeout=timeout) as store:
+            while monotonic() < deadline and not self.stopped:
+                try:
+                    store.run(request)
+                except EngineError as error:
+                    _raise_if_halted(error)
+                Event().wait(POLL_SECONDS)
 
     def _check_traffic(self) -> None:
         """Raise Undecided if the calls or the faults have tested nothing."""

@@ -26,6 +26,19 @@ class Counter:
         return self.value
 
 
+def add_text(rng):
+    return "add", rng.choice("ab")
+
+
+class Untyped:
+    def __init__(self):
+        self.stock = {}
+
+    @command
+    def deliver(self, item, count):
+        self.stock[item] = self.stock.get(item, 0) + count
+
+
 class Overdrawn(Exception):
     def __init__(self, name, missing):
         super().__init__(f"{name} lacks {missing}")

@@ -1,0 +1,124 @@
+"""`engine chaos CLASS` and `engine verify --model CLASS`."""
+
+import json
+import os
+from pathlib import Path
+from random import Random
+
+import pytest
+from support import TIME_FACTOR, ci_or_full, engine
+
+from engine.errors import UsageError
+from engine.replicated.definition import load_class
+from engine.testing.class_calls import calls_of_function, generated_calls
+
+CLASSES = Path(__file__).with_name("example_classes.py")
+
+
+def chaos(folder, name, *flags, **options):
+    patience = str(min(100, 6 * TIME_FACTOR))
+    arguments = "chaos", f"{CLASSES}:{name}", "--patience", patience, "--json", *flags
+    ran = engine(*arguments, seconds=400, cwd=folder, **options)
+    return ran.code, json.loads(ran.out)
+
+
+def plan(folder, *kinds, seconds=0.1):
+    faults = [{"kind": kind, "seconds": seconds, "seed": n} for n, kind in enumerate(kinds)]
+    text = json.dumps({"version": 1, "seed": 1, "replicas": 3, "accidents": faults})
+    (folder / "plan.json").write_text(text)
+    return "--plan", "plan.json"
+
+
+@pytest.mark.parametrize("seed", ci_or_full([1], range(1, 21)))
+def test_correct_class_passes_and_its_history_is_linearizable(tmp_path, seed):
+    code, report = chaos(tmp_path, "Bank", "--seed", str(seed), "--seconds", "4", "--dir", "run")
+    assert (code, report["verdict"], report["warnings"]) == (0, "ok", []), report
+    assert report["faults"]["snapshot"]
+    assert report["calls"].keys() == {"deposit", "withdraw", "reward", "tags"}
+    ran = engine("verify", "run/history.jsonl", "--model", f"{CLASSES}:Bank", cwd=tmp_path)
+    assert ran.out.startswith(f"linearizable: {sum(report['calls'].values())} operations")
+
+
+@pytest.mark.parametrize(
+    ("name", "method", "cause"),
+    [
+        ("WithClock", "touch", "touch reads the clock with time.time() at example_classes.py:"),
+        ("WithSetOrder", "serve", "with another hash seed: it depends on the order of a set"),
+        ("WithGlobal", "ticket", "ticket changes the global variable issued"),
+    ],
+)
+def test_planted_fault_is_found_and_explained(tmp_path, name, method, cause):
+    faults = plan(tmp_path, "snapshot:all", "kill:leader", "quiet", "quiet")
+    code, report = chaos(tmp_path, name, *faults, env={**os.environ, "PYTHONHASHSEED": "0"})
+    assert (code, report["verdict"]) == (1, "failed")
+    assert f"its group has halted: {method} (command " in report["violations"][0]
+    assert report["cause"].startswith(method)
+    assert cause in report["cause"]
+    assert (Path(report["dir"]) / "history.jsonl").exists()
+
+
+def test_command_that_is_carried_out_twice_is_found(tmp_path):
+    faults = plan(tmp_path, *["weather"] * 3, seconds=1.5)
+    code, report = chaos(tmp_path, "Counter", *faults, "--unsafe", "no-dedupe", "--i-am-testing")
+    assert code == 1
+    assert "not those of a single object" in report["violations"][0]
+
+
+def test_run_in_which_every_command_raises_is_no_pass(tmp_path):
+    code, report = chaos(tmp_path, "Counter", *plan(tmp_path, "lead"), "--calls", "add_text")
+    assert (code, report["error"][:38]) == (5, "Every command has raised an exception:")
+
+
+def test_calls_fit_parameters_without_annotations():
+    for name, expected in (("Untyped", (str, int)), ("WithSetOrder", (str, str))):
+        definition = load_class(f"{CLASSES}:{name}")
+        draw, rng = generated_calls(definition), Random(1)
+        calls = [definition.codec.unpack(draw(rng)[1])[1:] for _ in range(20)]
+        assert {tuple(map(type, call)) for call in calls if call} == {expected}
+    for function in ("missing", "Counter"):
+        with pytest.raises(UsageError, match=function):
+            calls_of_function(definition, function)
+
+
+def verify(tmp_path, *operations, flags=()):
+    fields = "op", "args", "call", "return", "result", "revision"
+    rows = [dict(zip(fields, operation, strict=False)) for operation in operations]
+    lines = [
+        {"client": n, "key": "c", "outcome": "ok" if row["return"] else "unknown", **row}
+        for n, row in enumerate(rows)
+    ]
+    (tmp_path / "history").write_text("\n".join(map(json.dumps, lines)))
+    return engine("verify", "history", "--model", f"{CLASSES}:Counter", *flags, cwd=tmp_path)
+
+
+def test_history_without_revisions_is_searched(tmp_path):
+    ran = verify(
+        tmp_path,
+        ("add", [1], 1, 9, 3.5),
+        ("add", [{"$keywords": {"amount": 2.5}}], 2, 8, 2.5),
+        ("add", ["x"], 3, 4, {"$raised": "TypeError"}),
+        ("add", [10], 3, None, None),
+        ("get", [], 10, 11, 13.5),
+    )
+    assert ran == (0, "linearizable: 5 operations on 1 keys\n", "")
+
+
+def test_stale_query_is_found_whatever_its_revision_claims(tmp_path):
+    ran = verify(tmp_path, ("add", [1], 1, 2, 1, 2), ("get", [], 3, 4, 0, 1), flags=("--html", "p"))
+    assert ran.code == 1
+    assert "this cannot come: client 1 get () → 0" in ran.out
+    assert "{'value': 1}" in (tmp_path / "p").read_text()
+
+
+@pytest.mark.parametrize(
+    ("operation", "text"),
+    [
+        (("sub", [], 1, 2, 0), "Counter has no 'sub'; it has add, get"),
+        (("add", [{"$base64": "!"}], 1, 2, 0), "line 1 has an invalid value"),
+        (("add", 5, 1, 2, 0), "args is 5"),
+    ],
+)
+def test_invalid_line_gets_one_sentence(tmp_path, operation, text):
+    ran = verify(tmp_path, operation)
+    assert (ran.code, ran.err.count("\n")) == (2, 1)
+    assert text in ran.err

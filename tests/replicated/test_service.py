@@ -1,0 +1,295 @@
+"""Replicated classes on real processes, from Python and from the shell."""
+
+import asyncio
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from decimal import Decimal
+from pathlib import Path
+
+import psutil
+import pytest
+from code_rules import ROOT
+from documented_examples import blocks_of, matches, printed
+from support import engine, eventually, is_running, run, scaled_timeout
+
+from engine.errors import ConnectionFailed, RefusedError, UsageError
+from engine.kv.admin.cluster_control import current_leader, get_statuses
+from engine.kv.client import Store
+from engine.kv.cluster_config import load_cluster
+from engine.replicated import MethodFailed, Replicas, command, connect, connect_async
+from engine.replicated.definition import load_class
+
+CLASSES = Path(__file__).with_name("example_classes.py")
+examples = sys.modules[load_class(f"{CLASSES}:Box").cls.__module__]
+TIMEOUT = scaled_timeout(60)
+
+
+def statuses(folder):
+    return get_statuses(load_cluster(str(folder)))
+
+
+def kill_leader(folder):
+    def leader():
+        found = statuses(folder)
+        return len(found) == 3 and found.get(current_leader(found))
+
+    os.kill(eventually(leader).pid, signal.SIGKILL)
+
+
+@pytest.fixture(scope="module")
+def box_folder(tmp_path_factory):
+    """Start replicas in a thread that ends at once; none of them may exit during the tests."""
+    folder = tmp_path_factory.mktemp("box")
+    with ThreadPoolExecutor(1) as pool:
+        replicas = pool.submit(Replicas(examples.Box, folder).start).result()
+    try:
+        yield str(folder)
+        assert "ended with" not in (folder / "up.log").read_text()
+    finally:
+        replicas.close()
+
+
+@pytest.fixture
+def box(box_folder):
+    with connect(examples.Box, box_folder, timeout=TIMEOUT) as client:
+        yield client
+
+
+def test_values_arrive_with_their_types(box):
+    value = {(1, 2): [{3}, 1 << 70, Decimal("0.10"), datetime(2030, 1, 1), examples.Point(1, 2)]}
+    assert repr(box.put(frozenset("a"), value=value)) == repr(value)
+    assert repr(box.get(frozenset("a"))) == repr(value)
+    with pytest.raises(UsageError, match=r"^An argument of Box\.put has a value of type object"):
+        box.put("a", object())
+    with pytest.raises(RefusedError, match="request is too large"):
+        box.put("a", bytes(2 << 20))
+    with pytest.raises(AttributeError, match="Box has no command or query 'items'"):
+        box.items()
+
+
+@pytest.mark.parametrize(
+    ("how", "kind", "text"),
+    [
+        ("key", KeyError, r"'key'\nraised by Box.fail at example_classes.py:\d+"),
+        ("own", examples.Overdrawn, "ann lacks 5"),
+        ("exit", MethodFailed, r"Box.fail raised SystemExit\('3'\)"),
+        ("interrupt", MethodFailed, "KeyboardInterrupt"),
+        ("recursion", RecursionError, "recursion"),
+        ("result", MethodFailed, "The result of Box.fail has a value of type object"),
+        ("large", MethodFailed, "The result of Box.fail is too large"),
+    ],
+)
+def test_exception_is_the_result_and_earlier_changes_stay(box, box_folder, how, kind, text):
+    with pytest.raises(kind, match=text) as caught:
+        box.fail(how)
+    assert how != "own" or caught.value.missing == 5
+    assert box.get("before") == how
+    assert any(f"failing: {how}\n" in log.read_text() for log in Path(box_folder).glob("?.log"))
+
+
+def test_batch_keeps_its_order_with_errors_large_results_and_a_cancelled_task(box_folder):
+    async def calls():
+        async with connect_async(examples.Box, box_folder, timeout=TIMEOUT) as box:
+            cancelled = asyncio.ensure_future(box.put("other", 0))
+            asyncio.get_running_loop().call_soon(cancelled.cancel)
+            large = [box.pad(700_000) for _ in range(20)]
+            batch = box.put("order", 1), box.fail("key"), *large, box.put("order", 2)
+            results = await asyncio.gather(*batch, return_exceptions=True)
+            return results, await asyncio.gather(box.get("order"), box.get("pads"))
+
+    (first, error, *pads, last), state = asyncio.run(calls())
+    assert (first, type(error), last, state) == (1, KeyError, 2, [2, 20])
+    assert pads == [bytes(700_000)] * 20
+
+
+def test_clients_of_a_store_or_of_another_class_are_refused(box_folder):
+    with Store(box_folder, timeout=TIMEOUT) as store:
+        for request in (lambda: store.put("a", "b"), lambda: store.get("a")):
+            with pytest.raises(RefusedError, match="the replicated class Box, which has no keys"):
+                request()
+    with connect(examples.Counter, box_folder, timeout=TIMEOUT) as counter:
+        for request in (counter.add, counter.get):
+            with pytest.raises(RefusedError, match=r"replicas have no \w+ Counter\."):
+                request()
+
+
+def test_shell_calls_take_literals_and_keywords(box_folder):
+    def call(*words):
+        return engine("raft", "call", f"{CLASSES}:Box", *words, "--cluster", box_folder)
+
+    assert call("put", "a=b", "value=(1, {2})") == (0, "(1, {2})\n", "")
+    assert json.loads(call("get", "a=b", "--json").out)["result"]["$python"] == "(1, {2})"
+    for words, code, text in (
+        (["fail", "key"], 1, "KeyError('key') was raised by Box.fail"),
+        (["put", "a"], 2, "missing a required argument"),
+        (["putt"], 2, "has no command or query 'putt'"),
+    ):
+        ran = call(*words)
+        assert (ran.code, ran.out, ran.err.count("\n")) == (code, "", 1)
+        assert text in ran.err
+
+
+def test_commands_take_effect_once_while_leaders_are_killed(tmp_path):
+    results, is_done = [], False
+
+    async def add(counter):
+        while not is_done:
+            results.append(total := await counter.add(1))
+            assert await counter.get() >= total
+
+    def add_in_thread():
+        with connect(examples.Counter, str(tmp_path), timeout=TIMEOUT) as counter:
+            while not is_done:
+                results.append(counter.add(1))
+
+    def kill_leaders():
+        nonlocal is_done
+        try:
+            for kills in (1, 1, 0):
+                wanted = len(results) + 100
+                eventually(lambda wanted=wanted: len(results) > wanted)
+                if kills:
+                    kill_leader(tmp_path)
+        finally:
+            is_done = True
+
+    async def main():
+        async with (
+            Replicas(examples.Counter, tmp_path),
+            connect_async(examples.Counter, str(tmp_path), timeout=TIMEOUT) as counter,
+        ):
+            threads = map(asyncio.to_thread, (add_in_thread, kill_leaders))
+            await asyncio.gather(*threads, *[add(counter) for _ in range(16)])
+            return await counter.get()
+
+    total = asyncio.run(main())
+    assert sorted(results) == list(range(1, total + 1))
+
+    async def without_replicas():
+        async with connect_async(examples.Counter, str(tmp_path), timeout=0.05) as counter:
+            return await asyncio.gather(counter.add(), counter.add(), return_exceptions=True)
+
+    assert [type(error) for error in asyncio.run(without_replicas())] == [ConnectionFailed] * 2
+
+
+def test_clock_halts_the_group_for_good_and_is_named(tmp_path):
+    def refusal():
+        with connect(examples.WithClock, str(tmp_path), timeout=TIMEOUT) as client:
+            try:
+                client.get()
+            except RefusedError as error:
+                return str(error)
+
+    with Replicas(examples.WithClock, tmp_path):
+        with connect(examples.WithClock, str(tmp_path), timeout=TIMEOUT) as client:
+            client.add()
+            client.touch()
+        assert "halted: touch (command 3) left different objects" in eventually(refusal)
+    with Replicas(examples.WithClock, tmp_path):
+        assert "touch (command 3)" in refusal()
+
+
+def test_snapshots_are_automatic_and_a_changed_class_needs_a_new_folder(tmp_path):
+    app, source = tmp_path / "app.py", CLASSES.read_text()
+
+    def shell(line):
+        return engine(*line.split(), cwd=tmp_path)
+
+    def serve(folder, *lines):
+        started = shell(
+            f"raft up app:Counter --dir {folder} --replicas 1 --snapshot-bytes 1 --detach"
+        )
+        assert started.code == 0, started.err
+        try:
+            outputs = [
+                shell(f"{line} --cluster {folder} --timeout {TIMEOUT}").out for line in lines
+            ]
+            eventually(lambda: statuses(tmp_path / folder)[1].snapshot)
+            return outputs
+        finally:
+            assert shell(f"raft down --dir {folder}").code == 0
+
+    app.write_text(source)
+    assert serve("old", "raft call app:Counter add 5") == ["5\n"]
+    doubling = "    @command\n    def double(self):\n        self.value *= 2\n\n    @query\n"
+    app.write_text(source.replace("    @query\n", doubling, 1))
+    lines = "raft call app:Counter double", "raft call app:Counter get", "kv snapshot backup"
+    assert serve("old", *lines)[1] == "10\n"
+    changed = source.replace("+= amount\n", "+= amount * self.factor\n", 1)
+    app.write_text(changed.replace("self.value = 0", "self.value, self.factor = 0, 100"))
+    refused = shell("raft up app.py:Counter --dir old")
+    assert (refused.code, refused.err.count("\n")) == (6, 1)
+    assert "Counter.__init__, Counter.add, Counter.double is not the one" in refused.err
+    (tmp_path / "old/1/class").unlink()  # the snapshot names the code too
+    refused = shell("kv serve --dir old/1 --class app.py:Counter")
+    assert (refused.code, "Counter.add" in refused.err) == (6, True)
+    assert (
+        shell("kv restore backup --dir new --replicas 1").out == "engine raft up CLASS --dir new\n"
+    )
+    assert serve("new", "raft call app:Counter add 1") == ["110\n"]
+
+
+def test_store_and_class_refuse_each_others_folder(tmp_path, box_folder):
+    for verb in (["kv", "up"], ["shards", "up", "--yes"]):
+        ran = engine(*verb, "--dir", box_folder)
+        assert (ran.code, ran.err.count("\n")) == (6, 1)
+        assert "holds a replicated class" in ran.err
+    assert engine("kv", "up", "--dir", str(tmp_path), "--replicas", "1", "--detach").code == 0
+    try:
+        with connect(examples.Counter, str(tmp_path), timeout=TIMEOUT) as counter:
+            for request in (counter.add, counter.get):
+                with pytest.raises(RefusedError, match="this is a key/value store"):
+                    request()
+    finally:
+        assert engine("kv", "down", "--dir", str(tmp_path)).code == 0
+    with pytest.raises(RefusedError, match="holds a key/value store"):
+        Replicas(examples.Counter, tmp_path).start()
+
+
+def test_class_that_replicas_cannot_import_is_refused(tmp_path):
+    class Local:
+        @command
+        def add(self): ...
+
+    with pytest.raises(UsageError, match="top level of a Python file"):
+        Replicas(Local, tmp_path / "data")
+    assert not os.listdir(tmp_path)
+    (tmp_path / "app.py").write_text(EXAMPLE.replace('__name__ == "__main__"', "True"))
+    ran = run([sys.executable, "app.py"], cwd=tmp_path)
+    assert 'put that code under `if __name__ == "__main__":`' in ran.err.splitlines()[-1]
+
+
+def test_replicas_end_with_a_killed_program(tmp_path):
+    (tmp_path / "app.py").write_text(EXAMPLE.replace("counter.get())", "flush=True); input()"))
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "app.py"], cwd=tmp_path, **pipes) as program:
+        try:
+            assert program.stdout.readline() == b"5\n"
+            children = psutil.Process(program.pid).children(recursive=True)
+        finally:
+            program.kill()
+    assert len(children) == 4
+    eventually(lambda: not any(map(is_running, children)))
+
+
+BLOCKS = blocks_of(ROOT / "docs/library.md")
+EXAMPLE = BLOCKS[0][1]
+
+
+def test_example_of_the_manual_prints_the_documented_output(tmp_path, monkeypatch, capsys):
+    assert len(EXAMPLE.splitlines()) <= 20
+    monkeypatch.chdir(tmp_path)
+    Path("app.py").write_text(EXAMPLE)
+    try:
+        for line, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", BLOCKS[1][1], re.MULTILINE):
+            lines = printed(f"true; {line} 2>/dev/null", capsys)  # in a process of its own
+            assert len(lines) == shown.count("\n"), (line, lines)
+            assert all(map(matches, lines, shown.splitlines())), (line, lines)
+    finally:
+        engine("raft", "down", "--dir", "data")

@@ -1,0 +1,180 @@
+"""The state machine of a class, without processes: sessions, checks, snapshots and bad frames."""
+
+from pathlib import Path
+
+import pytest
+
+from engine.errors import RefusedError
+from engine.kv import commands
+from engine.kv.class_data import CLASS_ENTRY
+from engine.kv.state.state_machine import KvStateMachine
+from engine.replica.state_machine import SnapshotPostponed
+from engine.replicated import MethodFailed
+from engine.replicated.calls import CALL, pack_arguments, result_of
+from engine.replicated.client import prepare_call
+from engine.replicated.definition import COMMAND, load_class
+from engine.replicated.fingerprint import ReachedCode
+from engine.replicated.state_machine import ClassStateMachine
+from engine.replicated.trail import describe_difference
+from engine.shards.group_snapshot import read_snapshot
+
+CLASSES = Path(__file__).with_name("example_classes.py")
+SESSION = bytes(16)
+
+
+class Replica:
+    def __init__(self, name):
+        self.definition = load_class(f"{CLASSES}:{name}")
+        self.machine = self.new_machine()
+        self.binding = CLASS_ENTRY + ReachedCode(self.definition).fingerprint().encode()
+        self.machine.apply(self.binding)
+
+    def new_machine(self):
+        return ClassStateMachine(1, self.definition, self.definition.create(), lambda _: None)
+
+    def write(self, *requests):
+        entry = commands.pack_entry(1, 0, [(0, commands.pack_frame(1, *requests))])
+        (frame,) = self.machine.apply(entry)
+        return commands.unpack_answers(frame)[1] if frame else None
+
+    def call(self, method, *arguments, session=b""):
+        data = pack_arguments(self.definition, method, arguments, {})
+        request = prepare_call(self.definition, method, data)
+        if self.definition.methods[method] == COMMAND:
+            (answer,) = self.write((session, 1, *request.command))
+        else:
+            frame = self.machine.read(commands.pack_frame(1, request.command))
+            (answer,) = commands.unpack_answers(frame)[1]
+        return result_of(self.definition, method, request.decode(answer, 1)[1][0])
+
+    def restart(self):
+        chunks, self.machine = list(self.machine.snapshot_chunks()), self.new_machine()
+        self.machine.restore(filter(None, chunks))
+
+    def rows(self):
+        trail = self.machine.trail
+        return dict(enumerate(trail, self.machine.revision - len(trail) + 1))
+
+    def difference(self, other):
+        assert self.machine.digest != other.machine.digest
+        return describe_difference(
+            self.rows().items(), other.rows(), self.machine.unchecked_queries
+        )
+
+
+def test_repeated_command_takes_effect_once_also_after_a_snapshot():
+    replica = Replica("Counter")
+    assert [replica.call("add", 5, session=SESSION) for _ in range(2)] == [5, 5]
+    replica.restart()
+    assert (replica.call("add", 5, session=SESSION), replica.call("get")) == (5, 5)
+
+
+def test_restarted_replica_keeps_the_digest_of_one_that_runs():
+    steady, restarted = Replica("Box"), Replica("Box")
+    for number in range(150):
+        for replica in (steady, restarted):
+            replica.call("put", number % 40, {f"member {n}" * 9 for n in range(number % 7)})
+        steady.call("get", 0)
+        if number % 11 == 0:
+            restarted.restart()
+        assert steady.machine.digest == restarted.machine.digest
+
+
+def test_clock_is_named_in_a_large_object():
+    replicas = Replica("WithClock"), Replica("WithClock")
+    for replica in replicas:
+        replica.machine.instance.ballast = bytes(1 << 20)
+        for method in ["add"] * 20 + ["touch"] + ["add"] * 3:
+            replica.call(method)
+    assert replicas[0].difference(replicas[1]) == (
+        "touch (command 22) left different objects on two replicas"
+    )
+
+
+def test_change_between_two_checks_names_the_commands_since():
+    replicas = Replica("Box"), Replica("Box")
+    for number, replica in enumerate(replicas):
+        replica.call("put", "ballast", bytes(1 << 19))
+        for step in range(16):
+            replica.call("put", 1, 1)
+            replica.call("pad", 0)
+            if step == 11:
+                replica.machine.instance.items["stray"] = number
+    assert replicas[0].difference(replicas[1]).startswith("put or pad (before command ")
+
+
+def test_query_that_changes_the_object_fails_and_is_undone():
+    replica = Replica("Box")
+    replica.call("put", "a", 1)
+    for _ in range(3):
+        with pytest.raises(MethodFailed, match=r"query Box\.take has changed the object"):
+            replica.call("take", "a")
+    assert replica.call("get", "a") == 1
+
+
+def test_unchecked_query_is_found_by_a_later_query_or_by_the_digest():
+    leader, follower = Replica("Box"), Replica("Box")
+    for replica in (leader, follower):
+        replica.call("put", "a", bytes(1 << 19))
+    for _ in range(2):
+        with pytest.raises(KeyError):
+            leader.call("take", "missing")
+    assert leader.call("take", "a")
+    with pytest.raises(MethodFailed, match="get or take has changed"):
+        leader.call("get", "a")
+    with pytest.raises(KeyError):
+        leader.call("take", "missing")
+    assert leader.call("take", "a")
+    for replica in (leader, follower):
+        replica.call("put", "b", 1)
+    assert leader.difference(follower).endswith("or the query take has changed the object")
+
+
+def test_unsupported_attribute_postpones_snapshots_until_it_is_removed():
+    replica = Replica("Box")
+    with pytest.raises(MethodFailed, match=r"was carried out, but now self\.items has a value"):
+        replica.call("keep_function")
+    with pytest.raises(SnapshotPostponed, match=r"self\.items"):
+        replica.machine.snapshot_chunks()
+    assert replica.call("put", "function", 1) == 1
+    replica.restart()
+    assert replica.call("get", "function") == 1
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        (b"", 1, CALL, (), ()),
+        (b"", 1, CALL, (b"Counter.add",), ()),
+        (b"", 1, CALL, ("Counter.add",), (b"",)),
+        (b"short", 1, CALL, (b"Counter.add",), (b"\x91\x80",)),
+        (SESSION, 1 << 63, CALL, (b"Counter.add",), (b"\x91\x80",)),
+        (b"", 1, CALL),
+        7,
+    ],
+)
+def test_malformed_frame_is_dropped(request_):
+    assert Replica("Counter").write(request_) is None
+
+
+@pytest.mark.parametrize("name", [b"Counter.add", b"Counter.get", b"Counter.__init__", b"\xff"])
+@pytest.mark.parametrize("data", [b"", b"\xc1", b"\x90", b"\x91\x01", b"\x92\x80\xd4\x6e\x00"])
+def test_invalid_call_is_an_outcome(name, data):
+    replica = Replica("Counter")
+    ((code, _, ((exception, _),)),) = replica.write((b"", 1, CALL, (name,), (data,)))
+    assert (code, bool(exception), replica.call("get")) == (commands.OK, True, 0)
+
+
+def test_store_and_class_refuse_each_others_log_and_snapshot():
+    replica, store = Replica("Counter"), KvStateMachine()
+    put = commands.pack_entry(
+        1, 0, [(0, commands.pack_frame(1, (b"", 1, *commands.put(b"k", b""))))]
+    )
+    with pytest.raises(RefusedError, match="holds a replicated class"):
+        store.apply(replica.binding)
+    with pytest.raises(RefusedError, match="holds a replicated class"):
+        read_snapshot(1, replica.machine.snapshot_chunks())
+    with pytest.raises(RefusedError, match="holds a key/value store"):
+        replica.new_machine().apply(put)
+    with pytest.raises(RefusedError, match="holds a key/value store"):
+        replica.new_machine().restore(store.snapshot_chunks())

@@ -1,0 +1,121 @@
+"""Values keep their types through calls and snapshots; others get one sentence."""
+
+import collections
+import random
+import sys
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from fractions import Fraction
+from pathlib import Path
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from support import run
+
+from engine.replicated.definition import load_class
+from engine.replicated.json_values import from_json, to_json
+from engine.replicated.values import UnsupportedValue
+
+CLASSES = Path(__file__).with_name("example_classes.py")
+BOX = load_class(f"{CLASSES}:Box")
+codec, examples = BOX.codec, sys.modules[BOX.cls.__module__]
+
+VALUES = [
+    *(None, True, -0.0, float("inf"), 1 << 200, -(1 << 64), 2j, "\udc80é", b"\xc7\x00"),
+    *((), (1, [2, (3,)]), {1}, frozenset({(1, "a")}), {(1, 2): {None: 1.5}}, {"$base64": 1}),
+    *(Decimal("1.10"), Fraction(1, 3), UUID(int=5), date(2030, 1, 2), time(3, 4), timedelta(1, 2)),
+    *(datetime(2030, 1, 1, tzinfo=UTC), datetime(2030, 10, 27, 2, 30, fold=1)),
+    datetime(2030, 6, 1, tzinfo=ZoneInfo("Europe/Berlin")),
+    *(collections.deque([1, 2], 5), collections.Counter("abb"), collections.OrderedDict(b=1, a=2)),
+    collections.defaultdict(list, {1: [2]}),
+    *(examples.Point(1, 2), examples.Priority.HIGH, examples.Account(Decimal(1), {"a"})),
+]
+
+
+@pytest.mark.parametrize("value", VALUES, ids=ascii)
+def test_value_keeps_its_type(value):
+    packed = codec.pack(value)
+    for copy in (
+        codec.unpack(packed),
+        codec.unpack_arguments(packed),
+        codec.load(codec.save(value)),
+        from_json(codec, to_json(codec, value)),
+    ):
+        assert (type(copy), repr(copy)) == (type(value), repr(value))
+
+
+KEYS = st.recursive(
+    st.none() | st.integers() | st.text(max_size=3) | st.binary(max_size=3),
+    lambda inner: st.tuples(inner, inner) | st.frozensets(inner, max_size=3),
+    max_leaves=4,
+)
+NESTED = st.recursive(
+    KEYS | st.sets(KEYS, max_size=3),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(KEYS, inner, max_size=3),
+    max_leaves=8,
+)
+
+
+@given(NESTED)
+def test_saved_value_has_the_same_bytes(value):
+    copy = codec.load(codec.save([value, value]))
+    assert copy == [value, value]
+    assert codec.pack(copy[1]) == codec.pack(value)
+
+
+def test_worked_example():
+    assert codec.pack((1, "a")).hex(" ") == "93 c7 00 05 01 a1 61"
+
+
+def test_snapshot_keeps_shared_objects_generators_and_factories():
+    account, generator = examples.Account(), random.Random(3)
+    accounts = collections.defaultdict(examples.Account, a=account)
+    state = [accounts, (account.tags,), [account], bytearray(b"x"), generator]
+    accounts, (tags,), (same,), data, copy = codec.load(codec.save(state))
+    assert same is accounts["a"]
+    assert tags is same.tags
+    assert accounts["new"] == examples.Account()
+    assert type(data) is bytearray
+    assert copy.random() == generator.random()
+
+
+def test_sets_have_the_same_bytes_with_any_hash_seed():
+    code = "from engine.replicated.values import ValueCodec as C; s = set('abcdefg')\n"
+    code += "print(C('x').pack([s, {(x, 1) for x in s}]), C('x').save(s))"
+    outputs = {run(["env", f"PYTHONHASHSEED={n}", sys.executable, "-c", code]) for n in (1, 2)}
+    assert [output.code for output in outputs] == [0]
+
+
+def cycle():
+    items = []
+    items.append(items)
+    return items
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (object(), "a value of type object, which is not supported"),
+        (Path("a"), "PosixPath, which is not supported"),
+        (len, "builtin_function_or_method"),
+        (type("Items", (list,), {})(), "Items, which is not supported"),
+        (collections.defaultdict(lambda: 0), "<lambda>, which is not defined at the top"),
+        (cycle(), "contains itself"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_unsupported_value_is_named(value, text):
+    for encode in (codec.pack, codec.save):
+        with pytest.raises(UnsupportedValue, match=text):
+            encode([value])
+
+
+def test_arguments_cannot_name_code():
+    with pytest.raises(UnsupportedValue, match="Account"):
+        codec.unpack_arguments(codec.pack(collections.defaultdict(examples.Account)))
+    for tag in b"\x02\x03\x04":
+        with pytest.raises(UnsupportedValue):
+            codec.unpack(b"\x93\xc7\x00%c\xaasubprocess\xa5Popen" % tag)
