@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 REPLICAS_MAX, GROUPS_MAX = 9, 16
 SEED_VARIABLE = "ENGINE_SEED"
-SEGMENT_BYTES = 4 << 20
+SEGMENT_BYTES = 1 << 20
 """Size of a log segment. Each replica fills one in advance, and the default takes too long."""
 LEADER_SECONDS = 60.0
 POLL_SECONDS = 0.01
