@@ -60,7 +60,7 @@ def up(argv: list[str]) -> int:
     parser = Parser(prog="engine raft up", description=description)
     parser.positional("name", "CLASS", CLASS_HELP)
     parser.option("--dir", "DIR", "keeps the object; created if missing (default: CLASS.raft)")
-    parser.option("--replicas", "N", "1 to 9 (default: 3)", type=int_between(0, 9), default=0)
+    parser.option("--replicas", "N", "1 to 9 (default: 3)", type=int_between(1, 9), default=0)
     parser.flag("--detach", "return once a leader is elected")
     help_text = "log size at which a snapshot is taken (default: 4 MiB); 0 for never"
     parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=4 << 20)

@@ -9,7 +9,14 @@ from typing import Any
 
 from engine.kv.aio import AsyncStore
 from engine.replicated.calls import Outcome, pack_arguments, result_of
-from engine.replicated.client import Cluster, Proxy, prepare_call, prepare_commands, wire_name
+from engine.replicated.client import (
+    Cluster,
+    Proxy,
+    as_cluster,
+    prepare_call,
+    prepare_commands,
+    wire_name,
+)
 from engine.replicated.definition import COMMAND, definition_of
 
 BATCH_COMMANDS, BATCH_BYTES = 256, 1 << 16
@@ -25,7 +32,7 @@ class CommandBatch:
         self._names: list[bytes] = []
         self._arguments: list[bytes] = []
         self._futures: list[asyncio.Future[Outcome]] = []
-        self.task = loop.create_task(self._send(store))
+        self.task = asyncio.Task(self._send(store), loop=loop)  # a task factory may be eager
 
     def add(self, name: bytes, arguments: bytes) -> asyncio.Future[Outcome]:
         future = self.loop.create_future()
@@ -90,7 +97,7 @@ def connect_async(
     """Return a client as `connect` does, whose methods are coroutines. If a task is cancelled
     during a command, the outcome is unknown."""
     definition = definition_of(cls)
-    store = AsyncStore(cluster, timeout=timeout, token=token, via=via)
+    store = AsyncStore(as_cluster(cluster), timeout=timeout, token=token, via=via)
     methods, sender = definition.methods, CommandSender(store)
     commands = {name: wire_name(definition, name) for name in methods if methods[name] == COMMAND}
 

@@ -17,6 +17,8 @@ encoded.
 
 from __future__ import annotations
 
+import sys
+from contextlib import redirect_stdout
 from typing import Any
 
 from engine.errors import EngineError, RefusedError, UsageError
@@ -59,6 +61,19 @@ def run_method(definition: ReplicatedClass, instance: Any, method: str, data: by
         return failure(definition, f"{part} of {definition.name}.{method} has {error}.")
     except BaseException as error:  # also SystemExit: no signal handler of a replica raises
         return _raised(definition, error)
+
+
+def run_in_program(
+    definition: ReplicatedClass, instance: Any, method: str, data: bytes, expected: str = ""
+) -> Outcome:
+    """Call a method outside of a replica, where Ctrl-C and a lack of memory are no outcomes unless
+    that exception is `expected`, and stdout has the program's results."""
+    with redirect_stdout(sys.stderr):
+        outcome = run_method(definition, instance, method, data)
+    for kind in (KeyboardInterrupt, MemoryError):
+        if outcome[0] == kind.__name__ != expected:
+            raise kind
+    return outcome
 
 
 def failure(definition: ReplicatedClass, text: str) -> Outcome:

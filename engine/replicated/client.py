@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Self
@@ -16,8 +17,12 @@ from engine.kv.messages import READ, WRITE
 from engine.replicated.calls import CALL, QUERY_PREFIX, Outcome, pack_arguments, result_of
 from engine.replicated.definition import COMMAND, ReplicatedClass, definition_of
 
-Cluster = str | Sequence[str]
+Cluster = str | os.PathLike[str] | Sequence[str]
 _STORE_REFUSAL = commands.REFUSED, refusal(f"operation {CALL}")
+
+
+def as_cluster(cluster: Cluster) -> str | Sequence[str]:
+    return os.fspath(cluster) if isinstance(cluster, os.PathLike) else cluster
 
 
 def wire_name(definition: ReplicatedClass, method: str) -> bytes:
@@ -92,7 +97,7 @@ def connect(
     EngineError if nothing was done.
     """
     definition = definition_of(cls)
-    store = Store(cluster, timeout=timeout, token=token, via=via)
+    store = Store(as_cluster(cluster), timeout=timeout, token=token, via=via)
 
     def call(method: str, /, *arguments: Any, **keywords: Any) -> Any:
         data = pack_arguments(definition, method, arguments, keywords)

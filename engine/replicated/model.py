@@ -9,13 +9,11 @@ explains the history, there is nothing to search.
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Hashable, Iterable, Sequence
-from contextlib import redirect_stdout
 from typing import Any
 
 from engine.errors import UsageError
-from engine.replicated.calls import Outcome, pack_arguments, run_method
+from engine.replicated.calls import Outcome, pack_arguments, run_in_program
 from engine.replicated.definition import QUERY, ReplicatedClass
 from engine.replicated.json_values import from_json, short_repr, to_json
 from engine.replicated.values import UnsupportedValue, attributes_of, set_attributes
@@ -105,8 +103,9 @@ class ClassModel:
         return True, state if is_query else self._save(instance)
 
     def _run(self, instance: Any, operation: Operation) -> Outcome:
-        with redirect_stdout(sys.stderr):
-            return run_method(self.definition, instance, operation.kind, operation.argument.data)
+        expected = operation.result.exception if operation.completed else ""
+        data = operation.argument.data
+        return run_in_program(self.definition, instance, operation.kind, data, expected)
 
     def _explains(self, outcome: Outcome, operation: Operation) -> bool:
         """Return whether an outcome is the recorded one. A recorded list may stand for a tuple."""

@@ -39,7 +39,7 @@ class Replicas:
             raise UsageError(f"A group has 1 to {REPLICAS_MAX} replicas, not {replicas!r}.")
         self.folder = os.path.abspath(folder)
         self._arguments = [definition_of(cls).import_name(), "--dir", self.folder]
-        self._arguments += ["--replicas", str(replicas or 0), "--json"]
+        self._arguments += ["--json"] if replicas is None else ["--json", f"--replicas={replicas}"]
         self._owner = process_identity()
         self._process: subprocess.Popen[bytes] | None = None
         self._lock = threading.Lock()

@@ -22,7 +22,7 @@ from engine.kv.server.request_handler import Frames, KvRequestHandler
 from engine.raft.messages import Propose
 from engine.record import Record
 from engine.replica.state_machine import SnapshotPostponed
-from engine.replicated.definition import load_class
+from engine.replicated.definition import ReplicatedClass
 from engine.replicated.fingerprint import Fingerprint, ReachedCode, decode_fingerprint
 from engine.replicated.state_machine import HALT_ENTRY, ClassStateMachine
 from engine.replicated.trail import describe_difference, digest_at
@@ -81,10 +81,10 @@ def _changed_class(fingerprint: Fingerprint, subject: str, changes: str) -> str:
 
 
 class ServedClass:
-    """The class of this name, checked against the folder of a replica. Raises EngineError."""
+    """A class, checked against the folder of a replica. Raises EngineError."""
 
-    def __init__(self, name: str, folder: str) -> None:
-        self.definition, self._folder = load_class(name), folder
+    def __init__(self, definition: ReplicatedClass, folder: str) -> None:
+        self.definition, self._folder = definition, folder
         self.fingerprint = ReachedCode(self.definition).fingerprint()
         check_folder(self.fingerprint, folder, folder)
 

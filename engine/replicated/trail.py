@@ -13,8 +13,9 @@ one of a thousand times this size after every thousandth."""
 UNCHECKED = -1
 
 Row = tuple[int, str, int, int, int]
-"""Digest after a command, its name, and the checksums of the object before it, of its outcome, and
-of the object after it. Those of the object may be `UNCHECKED`. A snapshot's row has no name."""
+"""Digest after a command, its name, the checksum of the object before it, the digest with its
+outcome, and the checksum of the object after it. The checksums may be `UNCHECKED`. A snapshot's row
+has no name."""
 
 
 class CheckSchedule:
@@ -45,15 +46,17 @@ def describe_difference(
     are those that ran without a check."""
     suspects: dict[str, None] = {}
     """Commands since the objects were last known to be equal."""
+    has_agreed = False
     for number, (digest, method, before, outcome, after) in ours:
         if (other := theirs.get(number)) is None:
             continue
         if before == other[2] != UNCHECKED:
             suspects.clear()
         if digest == other[0]:
+            has_agreed = True
             suspects = suspects | {method: None} if after == UNCHECKED and method else {}
             continue
-        if not method or not other[1] or (before, outcome, after) == other[2:]:
+        if not has_agreed and method != "__init__":
             text = f"the replicas differ since command {number} or an earlier one"
         elif before != other[2]:
             names = " or ".join(suspects) or "a command"

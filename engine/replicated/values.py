@@ -279,7 +279,7 @@ class ValueCodec:
                 strict_map_key=False,
                 unicode_errors="surrogatepass",
             )
-        except UnsupportedValue:
+        except (UnsupportedValue, MemoryError):
             raise
         except Exception as error:  # the `__hash__` of a key may raise anything
             raise UnsupportedValue(f"a value that cannot be decoded ({error!r})") from None
@@ -331,9 +331,9 @@ def _from_extension(code: int, data: bytes) -> Any:
     return shuffle_values.from_extension(code, data) if code in _EXTENSIONS else _TAGS[code]
 
 
-def _unsupported(error: Exception) -> UnsupportedValue:
+def _unsupported(error: Exception) -> Exception:
     """Return the error for any exception of encoding, in which the user's code may take part."""
-    if isinstance(error, UnsupportedValue):
+    if isinstance(error, UnsupportedValue | MemoryError):
         return error
     if "recursion" in str(error):  # of Python or of msgpack
         return UnsupportedValue("a value that contains itself, or is nested too deeply")

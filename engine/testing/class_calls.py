@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-import sys
 import typing
 from collections import abc
 from collections.abc import Callable
-from contextlib import redirect_stdout
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -23,7 +21,7 @@ from typing import Any
 from uuid import UUID
 
 from engine.errors import UsageError
-from engine.replicated.calls import pack_arguments, run_method
+from engine.replicated.calls import pack_arguments, run_in_program
 from engine.replicated.definition import ReplicatedClass
 
 WORDS = ("ant", "bee", "cat", "dog", "eel", "fox")
@@ -117,7 +115,7 @@ class MethodCalls:
             self.draws |= {n: _SIMPLE[kind] for n, kind in zip(self.untyped, kinds, strict=True)}
             rng = Random(0)
             calls = [self.draw(rng) for _ in range(TRIAL_CALLS)]
-            raised = [run_method(self._definition, instance, self._method, c)[0] for c in calls]
+            raised = [run_in_program(self._definition, instance, self._method, c)[0] for c in calls]
             return raised.count("TypeError"), sum(map(bool, raised))
 
         failures(
@@ -129,9 +127,8 @@ def generated_calls(definition: ReplicatedClass) -> CallSource:
     """Return a source of calls of all methods. Raises UsageError."""
     methods = {name: MethodCalls(definition, name) for name in definition.methods}
     instance, names = definition.create(), list(methods)
-    with redirect_stdout(sys.stderr):
-        for calls in methods.values():
-            calls.choose_types(instance)
+    for calls in methods.values():
+        calls.choose_types(instance)
 
     def draw(rng: Random) -> tuple[str, bytes]:
         name = rng.choice(names)

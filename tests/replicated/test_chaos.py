@@ -57,9 +57,16 @@ def test_planted_fault_is_found_and_explained(tmp_path, name, method, cause):
     assert (Path(report["dir"]) / "history.jsonl").exists()
 
 
-def test_command_that_is_carried_out_twice_is_found(tmp_path):
-    faults = plan(tmp_path, *["weather"] * 3, seconds=1.5)
-    code, report = chaos(tmp_path, "Counter", *faults, "--unsafe", "no-dedupe", "--i-am-testing")
+@pytest.mark.parametrize(
+    ("switch", "kinds"),
+    ci_or_full(
+        [("no-dedupe", ["weather"] * 3)],
+        [("no-dedupe", ["weather"] * 3), ("stale-reads", ["isolate:leader", "pause:leader"] * 8)],
+    ),
+)
+def test_repeated_command_or_stale_query_is_found(tmp_path, switch, kinds):
+    faults = plan(tmp_path, *kinds, seconds=1.5)
+    code, report = chaos(tmp_path, "Counter", *faults, "--unsafe", switch, "--i-am-testing")
     assert code == 1
     assert "not those of a single object" in report["violations"][0]
 

@@ -16,10 +16,13 @@ import psutil
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, matches, printed
+from processes.test_cluster_file_replicas import free_address
 from support import engine, eventually, is_running, run, scaled_timeout
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
+from engine.kv.admin import backup
 from engine.kv.admin.cluster_control import current_leader, get_statuses
+from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.client import Store
 from engine.kv.cluster_config import load_cluster
 from engine.replicated import MethodFailed, Replicas, command, connect, connect_async
@@ -178,7 +181,7 @@ def test_commands_take_effect_once_while_leaders_are_killed(tmp_path):
     assert [type(error) for error in asyncio.run(without_replicas())] == [ConnectionFailed] * 2
 
 
-def test_clock_halts_the_group_for_good_and_is_named(tmp_path):
+def test_clock_halts_the_group_until_a_corrected_class_takes_over(tmp_path):
     def refusal():
         with connect(examples.WithClock, str(tmp_path), timeout=TIMEOUT) as client:
             try:
@@ -193,6 +196,28 @@ def test_clock_halts_the_group_for_good_and_is_named(tmp_path):
         assert "halted: touch (command 3) left different objects" in eventually(refusal)
     with Replicas(examples.WithClock, tmp_path):
         assert "touch (command 3)" in refusal()
+        backup.save(resolve_cluster(str(tmp_path)), str(tmp_path / "backup"), timeout=TIMEOUT)
+    backup.restore(str(tmp_path / "backup"), str(new := tmp_path / "new"), 1)
+    with Replicas(examples.Counter, new), connect(examples.Counter, new, timeout=TIMEOUT) as client:
+        assert client.add() == 2
+
+
+def test_class_serves_on_a_host_with_keys(tmp_path):
+    assert engine("kv", "init", "c", "--hosts", free_address(), cwd=tmp_path).code == 0
+    (host,) = (tmp_path / "c").glob("localhost*")
+    serve = [sys.executable, "-m", "engine", "kv", "serve", "--dir", str(host)]
+    with subprocess.Popen([*serve, "--class", f"{CLASSES}:Counter"]) as replica:
+        try:
+            with connect(examples.Counter, tmp_path / "c/client", timeout=TIMEOUT) as writer:
+                assert writer.add(3) == 3
+            with connect(examples.Counter, tmp_path / "c/reader", timeout=TIMEOUT) as reader:
+                with pytest.raises(RefusedError, match="read"):
+                    reader.add(1)
+                assert reader.get() == 3
+        finally:
+            replica.terminate()
+    ran = run(serve)
+    assert (ran.code, "holds a replicated class" in ran.err.splitlines()[-1]) == (6, True)
 
 
 def test_snapshots_are_automatic_and_a_changed_class_needs_a_new_folder(tmp_path):

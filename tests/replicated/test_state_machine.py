@@ -103,6 +103,15 @@ def test_change_between_two_checks_names_the_commands_since():
     assert replicas[0].difference(replicas[1]).startswith("put or pad (before command ")
 
 
+def test_no_command_is_blamed_for_a_difference_before_the_trail():
+    replicas = Replica("WithClock"), Replica("WithClock")
+    for replica in replicas:
+        replica.call("touch")
+        replica.machine.trail.clear()
+        replica.call("add")
+    assert "differ since command 3 or an earlier one" in replicas[0].difference(replicas[1])
+
+
 def test_query_that_changes_the_object_fails_and_is_undone():
     replica = Replica("Box")
     replica.call("put", "a", 1)
