@@ -31,6 +31,7 @@ def run(flags: Namespace, configure: Callable[[Namespace], RunConfig]) -> int:
     return its exit code."""
     from engine.replicated.fingerprint import ReachedCode
     from engine.testing.chaos.fault_plan import Fault
+    from engine.testing.chaos.invariants import WrongData
     from engine.testing.class_calls import calls_of_function, generated_calls
     from engine.testing.class_chaos import ClassChaosRun
 
@@ -56,7 +57,8 @@ def run(flags: Namespace, configure: Callable[[Namespace], RunConfig]) -> int:
         ended_by = stop_on_signals(chaos.stop)
         _progress(f"seed {config.seed}, {config.replicas} replicas, in {folder}")
         chaos.run()
-        if ended_by and chaos.verdict != "failed":
+        # Ctrl-C also ends replicas, which is no failure of the class.
+        if ended_by and not any(isinstance(one, WrongData) for one in chaos.shared.violations):
             raise StoppedBySignal(ended_by[0])
         is_kept = is_kept or chaos.verdict != "ok"
     finally:
@@ -100,5 +102,7 @@ def _print(report: dict[str, Any], flags: Namespace) -> None:
         print(f"  {text}")
     if report["cause"]:
         print(f"cause: {report['cause']}")
-    command = ["engine", "chaos", flags.name, "--plan", f"{report['dir']}/plan.json"]
+    plan, seed = ("--plan", f"{report['dir']}/plan.json"), ("--seed", str(report["seed"]))
+    command = ["engine", "chaos", flags.name, *(plan if report["faults"] else seed)]
+    print(f"history and logs are in {report['dir']}")
     print(f"replay it: {shlex.join(command + ['--calls', flags.calls] * bool(flags.calls))}")

@@ -210,6 +210,8 @@ def _fields(node: ast.AST) -> Iterator[tuple[str, Any]]:
     for name, value in ast.iter_fields(node):
         if name == "body" and isinstance(node, _DEFINITIONS) and ast.get_docstring(node):
             value = value[1:]
+        if isinstance(node, ast.JoinedStr):  # Python 3.12 adds empty parts
+            value = [part for part in value if getattr(part, "value", None) != ""]
         if name not in _IGNORED_FIELDS and value is not None and value != []:
             yield name, value
 

@@ -28,6 +28,7 @@ from enum import Enum, IntEnum
 from functools import cache, partial
 from importlib import import_module
 from itertools import chain
+from operator import methodcaller
 from types import FunctionType, MemberDescriptorType
 from typing import Any
 
@@ -57,7 +58,10 @@ _LIBRARY_TAG, _OBJECT, _MEMBER, _NAMED, _TUPLE, _NUMBERED, _SAME = [
 _TAGS = {tag.value: tag for tag in _ArrayTag}
 _KEPT_BUFFER_BYTES = 1 << 16
 _ATOMS = {type(None), bool, int, float, str, bytes, msgpack.ExtType}
-_EXTENSION_MODULES = ("datetime", "decimal", "uuid")
+_EXTENSION_TYPES = {
+    *("builtins.int", "decimal.Decimal", "uuid.UUID"),
+    *("datetime.date", "datetime.datetime", "datetime.time", "datetime.timedelta"),
+}
 _EXTENSIONS = {shuffle_values.INTEGER, *range(shuffle_values.DATE, shuffle_values.UUID + 1)}
 _PLAIN_BASES = ("builtins.object", "typing.Generic", "typing.Protocol", "abc.ABC")
 
@@ -148,6 +152,7 @@ class ValueCodec:
     def __init__(self, home: str) -> None:
         self._home = home
         self._names: dict[Any, tuple[str, str]] = {}
+        self._converters: dict[type, Callable[[Any], Any]] = {}
         self._object_types: set[type] = set()
         self._idle_packers: list[Any] = []
         """A packer serves one call at a time, and creating one costs more than a small value."""
@@ -188,36 +193,44 @@ class ValueCodec:
             form = value if kind is list else self._convert(value)
             if type(form) is not list:
                 return form
-            if not set(map(type, form)) <= _ATOMS:
-                form = [self._numbered(item, seen) for item in form]
+            form = [one if type(one) in _ATOMS else self._numbered(one, seen) for one in form]
         seen[id(value)] = len(seen), value  # the reference keeps its id from being used again
         return [_NUMBERED, form]
 
     def _convert(self, value: Any) -> Any:
         """Return a value that msgpack lacks as an extension type, or as an array with a tag."""
-        kind = type(value)
+        convert = self._converters.get(type(value))
+        if convert is None:
+            convert = self._converters[type(value)] = self._converter_for(type(value))
+        return convert(value)
+
+    def _converter_for(self, kind: type) -> Callable[[Any], Any]:
+        name = _full_name(kind)
         if kind is tuple:
-            return [_TUPLE, *value]
-        if kind in self._object_types or self._is_object_type(kind):
-            fields = value._asdict() if issubclass(kind, tuple) else attributes_of(value)
-            return [_OBJECT, *self.name_of(kind), *_flat(fields)]
-        if (name := _full_name(kind)) in _LIBRARY:
-            items = self._sorted(value) if kind in (set, frozenset) else _LIBRARY[name][0](value)
-            return [_LIBRARY_TAG, name, *items]
-        if isinstance(value, Enum):
-            return [_MEMBER, *self.name_of(kind), value.value]
-        if isinstance(value, type | FunctionType) and self._is_factory(value):
-            return [_NAMED, *self.name_of(value)]
-        if kind is int or kind.__module__ in _EXTENSION_MODULES:
-            try:
-                return shuffle_values.to_extension(value)
-            except TypeError:
-                pass
+            return lambda value: [_TUPLE, *value]
+        if name in _LIBRARY:
+            items = self._sorted if kind in (set, frozenset) else _LIBRARY[name][0]
+            return lambda value: [_LIBRARY_TAG, name, *items(value)]
+        if self._is_object_type(kind):
+            head = _OBJECT, *self.name_of(kind)
+            fields = methodcaller("_asdict") if issubclass(kind, tuple) else attributes_of
+            return lambda value: [*head, *_flat(fields(value))]
+        if issubclass(kind, Enum):
+            return lambda value: [_MEMBER, *self.name_of(kind), value.value]
+        if issubclass(kind, type | FunctionType):
+            return self._convert_factory
+        if name in _EXTENSION_TYPES:
+            return shuffle_values.to_extension
         name = name.removeprefix("builtins.").removeprefix(f"{self._home}.")
         raise UnsupportedValue(f"a value of type {name}, which is not supported")
 
+    def _convert_factory(self, value: Any) -> Any:
+        if not self._is_factory(value):
+            raise UnsupportedValue(f"{_full_name(value)} itself, which is not supported")
+        return [_NAMED, *self.name_of(value)]
+
     def _sorted(self, items: Any) -> list[Any]:
-        is_simple = set(map(type, items)) in ({str}, {int}, {bytes})
+        is_simple = len(items) < 2 or set(map(type, items)) in ({str}, {int}, {bytes})
         return sorted(items) if is_simple else sorted(items, key=self.pack)
 
     def _is_object_type(self, kind: Any) -> bool:
