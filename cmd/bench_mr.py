@@ -114,6 +114,12 @@ def run(flags: Namespace) -> int:
     size = _text_size(flags, cores)
     books = [] if flags.books is None else find_books(flags.books)
     check_repeatable(flags.inputs)
+    for name in () if flags.no_html else flags.inputs:
+        if Path(flags.page).resolve().is_relative_to(os.path.realpath(name)):
+            raise UsageError(
+                f"The page {flags.page} would become a part of the input {name}: name a file "
+                "elsewhere with --html, or give --no-html."
+            )
     if flags.scratch is not None and not os.path.isdir(flags.scratch):
         raise UsageError(f"--scratch {flags.scratch}: no such directory; make it first.")
     counts = flags.workers or _worker_counts(str(cores))

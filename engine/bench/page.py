@@ -13,6 +13,7 @@ HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" conten
 _STYLE = """
 .figures { display: grid; grid-template-columns: repeat(auto-fit, minmax(min(26rem, 100%), 1fr));
   gap: 0 .7rem; }
+.figures .card { margin-inline: 0; }
 .chart { display: block; overflow: visible; width: calc(100% - 4rem); height: 210px;
   margin: .7rem 1.2rem 1.5rem 2.8rem; }
 .chart svg { overflow: visible; }
@@ -51,7 +52,7 @@ def render_page(report: Report) -> bytes:
     if warnings:
         warnings = f'<h2>Warnings</h2><ul class="card messages">{warnings}</ul>'
     settings = "".join(
-        f"<div><dt>{escape_text(key)}</dt><dd>{escape_text(str(value))}</dd></div>"
+        f"<div><dt>{escape_text(key)}</dt><dd>{escape_text(_setting(value))}</dd></div>"
         for key, value in report.settings.items()
     )
     return (
@@ -65,6 +66,12 @@ def render_page(report: Report) -> bytes:
         f'<p class="note">{escape_text(machine_line(report.machine))}</p></section>\n'
         "</main>\n</body>\n</html>\n"
     ).encode()
+
+
+def _setting(value: object) -> str:
+    if isinstance(value, list):
+        return " ".join(map(_setting, value))
+    return f"{value:,}" if type(value) is int else str(value)
 
 
 def _table(table: Table) -> str:

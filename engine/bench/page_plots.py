@@ -38,7 +38,9 @@ def axis_for(values: list[float], *, log: bool = False) -> Axis:
     if log:
         first = math.floor(math.log10(min(positive)))
         last = max(first + 1, math.ceil(math.log10(largest)))
-        return Axis([10.0**power for power in range(first, last + 1)], True)
+        factors = (1, 2, 5) if last - first <= 2 else (1,)
+        ticks = [factor * 10.0**power for power in range(first, last) for factor in factors]
+        return Axis([*ticks, 10.0**last], True)
     unit = 10.0 ** math.floor(math.log10(largest / 4))
     step = next(unit * factor for factor in (1, 2, 5, 10) if largest <= 5 * unit * factor)
     if all(value == int(value) for value in positive):

@@ -37,7 +37,7 @@ class Metric(Record):
 
     def text(self) -> str:
         """Return the median and the spread, such as `412 ±3%`."""
-        spread = f" ±{self.spread:.0%}" if self.spread else ""
+        spread = f" ±{self.spread:.0%}" if self.spread is not None else ""
         return f"{format_number(self.median)}{spread}"
 
 
