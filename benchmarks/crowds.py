@@ -91,27 +91,23 @@ class EngineCluster(EngineStore):
     """The cluster under test, with the figures that the phases need."""
 
     def __init__(self, folder: Path) -> None:
-        super().__init__(folder, folder)
-        self.seats = load_cluster(str(self.folder))
-
-    @property
-    def endpoint(self) -> str:
-        return str(self.leader["client"])
+        super().__init__(folder)
+        self.seats = load_cluster(self.cluster)
 
     @property
     def endpoints(self) -> list[str]:
         """Return the client endpoints, the leader first."""
-        return [self.endpoint, *(s.client for s in self.seats if s.id != self.leader["id"])]
+        return harness.rotated([seat.client for seat in self.seats], self.leader - 1)
 
     def leader_status(self) -> Any:
-        seat = next(one for one in self.seats if one.id == self.leader["id"])
+        seat = self.seats[self.leader - 1]
         return get_statuses([seat], 30.0)[seat.id]
 
     def figure(self, name: str) -> int:
         return int(dict(self.leader_status().figures)[name])
 
     def log(self) -> Path:
-        return self.folder / f"{self.leader['id']}.log"
+        return next(self.folder.glob(f"*/*-{self.leader}.log"))
 
     def rss(self) -> int:
         return int(psutil.Process(self.leader_pid).memory_info().rss)
@@ -163,7 +159,7 @@ class ProbeSeries:
     def leases(self) -> None:
         group, options = self.group, self.options
         count, half, ttl = options.leases, options.leases // 2, options.ttl
-        clients = ClientProcess("leases", 1, group.endpoint)
+        clients = ClientProcess("leases", 1, group.leader_address)
         pace = 3 * count / ttl
         try:
             rss = group.rss()
@@ -206,8 +202,8 @@ class ProbeSeries:
         group, options = self.group, self.options
         count = options.watches
         hot, prefixes = count // 10, min(100, count // 100)
-        clients = ClientProcess("watches", options.lines, group.endpoint)
-        writer = ClientProcess("leases", 1, group.endpoint)
+        clients = ClientProcess("watches", options.lines, group.leader_address)
+        writer = ClientProcess("leases", 1, group.leader_address)
         try:
             rss = group.rss()
             request = {"do": "watch", "count": count, "hot": hot, "prefixes": prefixes}

@@ -4,9 +4,9 @@
 
 `redis-benchmark` (of the package redis-tools) connects to the gateway of the leader, with values of
 256 bytes and 10 000 keys. 64 connections with one outstanding request each are compared with
-`load.c` with as many clients. The same connections with 16 requests in a pipeline, so 1024
-outstanding, are compared with `load.c` with 1000 clients. The two alternate in each round, and the
-result is the ratio of medians. There are three replicas on this computer, with fdatasync.
+`engine bench kv` with as many clients. The same connections with 16 requests in a pipeline, so 1024
+outstanding, are compared with 1000 clients. The two alternate in each round, and the result is the
+ratio of medians. There are three replicas on this computer, with fdatasync.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import shutil
 import subprocess
 import sys
 from statistics import median
-from typing import Any
+from typing import Any, ClassVar
 
 from harness import make_parser, print_machine, progress, save_report, work_folder
 from stores import EngineStore
@@ -31,11 +31,11 @@ NATIVE = {("set", 1): ("put", 64), ("get", 1): ("get", 64),
 class GatewayStore(EngineStore):
     """The cluster under test, with a Redis gateway in each replica."""
 
-    up_options = ("--redis", "0")
+    options: ClassVar[dict[str, Any]] = {"redis": True}
 
     def redis(self, command: str, pipeline: int, requests: int) -> float:
         """Run `redis-benchmark` and return requests per second."""
-        port = str(self.leader["redis"]).rpartition(":")[2]
+        port = str(self.temporary.redis_ports[self.temporary.leader()])
         words = ["redis-benchmark", "-p", port, "-t", command, "-c", str(CONNECTIONS), "-d", "256"]
         words += ["-r", "10000", "-n", str(requests), "-P", str(pipeline), "--csv"]
         done = subprocess.run(words, capture_output=True, text=True, check=True)
@@ -72,7 +72,7 @@ def main() -> int:
     if not shutil.which("redis-benchmark"):
         parser.error("redis-benchmark is not here: install redis-tools")
     with work_folder(options.folder, "gateway") as work:
-        store = GatewayStore(work / "store", GatewayStore.build(work))
+        store = GatewayStore(work / "store")
         try:
             store.fill()
             for way in GOALS:

@@ -1,21 +1,18 @@
 /* Closed-loop load generator: each client keeps one request outstanding.
  *
- *     load PROTOCOL ADDRESS CONNECTIONS CLIENTS SECONDS BYTES [SHARDS SHARD,SHARD…]
+ *     load PROTOCOL ADDRESS CONNECTIONS CLIENTS SECONDS BYTES
  *
- * PROTOCOL is `engine` (a Raft replica's endpoint for clients: commands of BYTES, after a handshake),
- * `bare` (the minimal loop: msgpack [1, number, key of 16, value of BYTES - 16] without a handshake),
- * or `put`, `get` or `mix` (a replica of the store: keys of 16 bytes, 10 000 of them, and values of
- * BYTES; each client has a session of its own; one in ten requests of a mix is a put), or `fill`, which
- * puts every key once. Requests of clients that share a connection are sent in common frames, as in
- * `engine.kv.client`. For one group of a sharded store, SHARDS is the number of shards, and those that
- * the group serves follow; the clients of a connection then use the keys of one shard. Prints one JSON
- * object, in which `load_cores` is the CPU use of this program. It implements ZMTP itself (`zmtp.h`),
- * like the load generator for Redis implements RESP.
+ * It is the yardstick of `engine bench kv` (generator.py), and the load of replicas without a store
+ * (replication.py). PROTOCOL is `engine` (a Raft replica's endpoint for clients: commands of BYTES,
+ * after a handshake), `bare` (the minimal loop: msgpack [1, number, key of 16, value of BYTES - 16]
+ * without a handshake), or `put` or `get` (a replica of the store: keys of 16 bytes, 10 000 of them,
+ * and values of BYTES; each client has a session of its own). Requests of clients that share a
+ * connection are sent in common frames, as in `engine.kv.client`. Prints one JSON object, in which
+ * `load_cores` is the CPU use of this program. It implements ZMTP itself (`zmtp.h`).
  */
 #include <sys/resource.h>
 #include <time.h>
 
-#include "../ext/key_slots.h"
 #include "zmtp.h"
 
 enum { PROBE = 7 }; /* message kind of keep-alive requests */
@@ -46,14 +43,14 @@ static const uint8_t *number(const uint8_t *at, uint64_t *value) {
     return at;
 }
 
-enum { KEYS = 10000, PUT = 1, GET = 2, MIX = 3, FILL = 4 };
+enum { KEYS = 10000, PUT = 1, GET = 2 };
 enum { READ = 0, WRITE = 1, FRAME_BYTES = 1 << 17, SHARED_MAX = 256, NO_CLIENT = -1 };
 static int engine, store, clients, connections;
 static size_t size;
 static uint8_t *frame, (*header)[28];
 static size_t length, id_at;
 static double *began, *took;
-static long done, taken, latencies_max, filled;
+static long done, taken, latencies_max;
 
 /* Session (16 bytes) and the last sequence of a client, for puts. */
 static uint8_t (*session)[16];
@@ -64,26 +61,13 @@ static uint64_t *sequence, random_state = 88172645463325252u;
 static struct { int first, last, many; } (*queued)[2];
 static int *next_of;
 
-/* The keys of a connection's shard, if the store is sharded. A request number is then SHARDED |
- * first client << KEY_SLOT_BITS | shard. */
-static struct { int shard, many, *keys; } *served;
-static const uint64_t SHARDED = 1ull << 62;
-
 static void queue_request(int client) {
-    random_state ^= random_state << 13, random_state ^= random_state >> 7, random_state ^= random_state << 17;
-    int mode = store == PUT || store == FILL || (store == MIX && (random_state >> 32) % 10 == 0) ? WRITE : READ;
+    int mode = store == PUT ? WRITE : READ;
     int at = client % connections;
     if (queued[at][mode].many++) next_of[queued[at][mode].last] = client;
     else queued[at][mode].first = client;
     queued[at][mode].last = client, next_of[client] = NO_CLIENT;
     began[client] = now();
-}
-
-static int key_of(int client) {
-    if (store == FILL) return (int)(filled++ % KEYS);
-    if (!served) return (int)(random_state % KEYS);
-    int at = client % connections;
-    return served[at].keys[random_state % (uint64_t)served[at].many];
 }
 
 static uint8_t *put_request(uint8_t *at, int client, int mode) {
@@ -96,7 +80,7 @@ static uint8_t *put_request(uint8_t *at, int client, int mode) {
         *at++ = 0x92, *at++ = 32;
     }
     *at++ = 0xc4, *at++ = 16, memcpy(at, "key-", 4), at += 4;
-    at += sprintf((char *)at, "%012d", key_of(client));
+    at += sprintf((char *)at, "%012d", (int)(random_state % KEYS));
     if (mode == READ) return at;
     *at++ = 0xc5, zmtp_big(at, size, 2), at += 2, memset(at, 7, size), at += size, *at++ = 0;
     return at;
@@ -116,9 +100,7 @@ static void send_frame(int connection, int mode) {
     uint8_t *at = out + 28, *count, *from;
     *at++ = 0x92, *at++ = mode == READ, *at++ = 0xc6, count = at, at += 4, from = at;
     *at++ = 0xdc, zmtp_big(at, (uint64_t)many + 1, 2), at += 2;
-    uint64_t id = served ? SHARDED | (uint64_t)client << KEY_SLOT_BITS | (uint64_t)served[connection].shard
-                         : (uint64_t)client;
-    *at++ = 0xcf, zmtp_big(at, id, 8), at += 8;
+    *at++ = 0xcf, zmtp_big(at, (uint64_t)client, 8), at += 8;
     for (int n = 1;; n++, client = next_of[client]) {
         at = put_request(at, client, mode);
         if (n == many) break;
@@ -187,7 +169,6 @@ static void handle_responses(const uint8_t *at) {
         at += 1 + (1 << (*at - 0xc4));
         at = number(at, &count);
         at = number(at, &value);
-        if (served) value = (value & ~SHARDED) >> KEY_SLOT_BITS;
         int client = value < (uint64_t)clients ? (int)value : NO_CLIENT, then;
         for (; --count; client = then) {
             at = number(at, &fields);
@@ -281,34 +262,13 @@ static void make_request(void) {
     length = (size_t)(at - frame);
 }
 
-/* Assign a shard to each connection, in turn, and collect its keys. */
-static void read_shards(int shards, char *list) {
-    int wanted[1 << KEY_SLOT_BITS], many = 0;
-    for (char *one = strtok(list, ","); one; one = strtok(NULL, ",")) wanted[many++] = atoi(one);
-    served = calloc((size_t)connections, sizeof *served);
-    for (int at = 0; at < connections; at++) {
-        served[at].shard = wanted[at % many], served[at].keys = calloc(KEYS, sizeof(int));
-        for (int n = 0; n < KEYS; n++) {
-            char key[17];
-            sprintf(key, "key-%012d", n);
-            if (key_slot((uint8_t *)key, 16) * shards >> KEY_SLOT_BITS == served[at].shard)
-                served[at].keys[served[at].many++] = n;
-        }
-        if (!served[at].many) zmtp_die("a shard has no keys");
-    }
-}
-
 int main(int count, char **argument) {
-    if (count != 7 && count != 9)
-        zmtp_die("load PROTOCOL ADDRESS CONNECTIONS CLIENTS SECONDS BYTES [SHARDS SHARD,SHARD…]");
-    store = !strcmp(argument[1], "put") ? PUT : !strcmp(argument[1], "get") ? GET
-          : !strcmp(argument[1], "mix") ? MIX : !strcmp(argument[1], "fill") ? FILL : 0;
+    if (count != 7) zmtp_die("load PROTOCOL ADDRESS CONNECTIONS CLIENTS SECONDS BYTES");
+    store = !strcmp(argument[1], "put") ? PUT : !strcmp(argument[1], "get") ? GET : 0;
     engine = store || !strcmp(argument[1], "engine");
     connections = atoi(argument[3]), clients = atoi(argument[4]);
     double seconds = atof(argument[5]);
     size = (size_t)atol(argument[6]);
-    if (count == 9 && store == FILL) zmtp_die("fill is for stores that are not sharded");
-    if (count == 9) read_shards(atoi(argument[7]), argument[8]);
     latencies_max = 1L << 23;
     took = malloc(sizeof *took * (size_t)latencies_max);
     began = calloc((size_t)clients, sizeof *began);
@@ -333,7 +293,7 @@ int main(int count, char **argument) {
     for (;;) {
         double at = now();
         if (!counted && at > warm) counted = at, before = done, taken = 0, used = processor();
-        if (store == FILL ? done >= KEYS : at > end) break;
+        if (at > end) break;
         struct epoll_event ready[128];
         int many = zmtp_await(ready, 128);
         for (int i = 0; i < many; i++) receive(ready[i].data.ptr);

@@ -1,6 +1,6 @@
-"""Benchmark of replicated commands, leader elections and long runs, with replicas as processes.
+"""Benchmark of replicated commands and long runs, with replicas as processes.
 
-    python benchmarks/replication.py [--limit FOLDER] [--rounds 5] [--seconds 3] [--kills 9]
+    python benchmarks/replication.py [--limit FOLDER] [--rounds 5] [--seconds 3]
                                      [--soak MINUTES] [--folder benchmarks/out]
 
 Replication: commands of 256 bytes, three replicas, fsync on, over ipc. The limit is a folder with
@@ -8,10 +8,6 @@ Replication: commands of 256 bytes, three replicas, fsync on, over ipc. The limi
 and respond, without elections, log matching or recovery; without `--limit` it is not measured. The
 same compiled load generator (`load.c`: min(N, 100) connections, N outstanding requests) drives both
 alternately, and the result is the ratio of the medians.
-
-Elections: a leader is killed (-9) or stopped while a client keeps sending; the result is the time
-until the next acknowledged command. With the hint, members see the connection break; without it, a
-proxy hides this.
 
 Soak: N = 1000 for so many minutes, on any number of cores; the term must not change.
 """
@@ -22,7 +18,6 @@ import argparse
 import json
 import os
 import shutil
-import signal
 import statistics
 import subprocess
 import sys
@@ -32,13 +27,11 @@ from pathlib import Path
 from typing import Any
 
 import psutil
-from harness import Workload, make_parser, print_machine, progress, run_and_report, wait_until
-from stores import EngineStore
+from harness import HERE, Workload, make_parser, print_machine, progress, run_and_report, wait_until
+from stores.base import build_c
 
-from engine.errors import EngineError
-from engine.replica.client import AdminClient, CommandClient
+from engine.replica.client import AdminClient
 from engine.storage.member_dir import create_member_dir
-from engine.testing.chaos.process_cluster import Cluster
 from engine.wire.addresses import private_address
 
 NAMES = ("a", "b", "c")
@@ -47,8 +40,6 @@ SOCKETS_MAX = 100
 COMMAND_BYTES = 272
 """A key of 16 bytes and a value of 256, as in the limit."""
 GOALS = {64: 0.75, 1000: 0.75}
-ELECTIONS = {"killed": (100, 400), "killed, without the hint": (300, 450), "stopped": (300, None)}
-"""Targets in milliseconds: median and maximum."""
 
 
 class Processes:
@@ -130,19 +121,18 @@ class BareLoop(Processes):
 
 
 class ReplicationWorkload(Workload):
-    """Benchmark of replication, elections and long runs."""
+    """Benchmark of replication and long runs."""
 
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         super().__init__(options, work)
         self.turns: dict[tuple[str, int], list[dict[str, float]]] = {}
         """(competitor, clients) -> ops, p50_ms, p99_ms and cpu_us of each run."""
-        self.elections: dict[str, list[float]] = {name: [] for name in ELECTIONS}
         self.soak: dict[str, Any] = {}
         self.repeated_turns = 0
         """Number of runs that were repeated after a change of leader."""
 
     def prepare(self) -> None:
-        self.load = EngineStore.build(self.work)
+        self.load = build_c(self.work / "load", HERE / "load.c")
 
     def execute(self) -> None:
         (self.work / "ours").mkdir()
@@ -165,7 +155,6 @@ class ReplicationWorkload(Workload):
         finally:
             for competitor in competitors.values():
                 competitor.close()
-        self._measure_elections()
 
     def _measure(self, who: str, competitor: Any, clients: int, seconds: float) -> None:
         before = competitor.cpu()
@@ -199,85 +188,6 @@ class ReplicationWorkload(Workload):
         if after != terms:
             self.wrong.append(f"terms went from {terms} to {after} under load")
 
-    # --- elections -------------------------------------------------------------------------------
-
-    def _measure_elections(self) -> None:
-        for name, seconds in self.elections.items():
-            (self.work / name).mkdir()
-            with Cluster(self.work / name, factor=3) as cluster:
-                self._start_all(cluster, self.work / name)
-                for turn in range(self.options.kills):
-                    progress(f"elections: {name}, {turn + 1}/{self.options.kills}")
-                    seconds.append(self._measure_failover(cluster, name))
-
-    def _start_all(self, cluster: Cluster, folder: Path) -> None:
-        self.folder = folder
-        self.ids = {name: create_member_dir(str(folder / name)) for name in NAMES}
-        for name in NAMES:
-            cluster.address(name)
-        for name in NAMES:
-            self._start(cluster, name)
-
-    def _start(self, cluster: Cluster, name: str) -> None:
-        initial = ",".join(f"{self.ids[n]}={cluster.address(n)}" for n in NAMES)
-        flags = ["--dir", str(self.folder / name), "--initial", initial]
-        for flag, end in (("--clients", ".c"), ("--admin", ".a")):
-            flags += [flag, f"{cluster.address(name)}{end}"]
-        cluster.start(name, "raft", "serve", *flags, reachable=NAMES)
-
-    def _measure_failover(self, cluster: Cluster, how: str) -> float:
-        """Return the milliseconds from the failure of the leader to the next acknowledged
-        command."""
-        leader = wait_until("a leader that all follow", lambda: self._find_settled_leader(cluster))
-        others = [name for name in NAMES if name != leader]
-        clients = {name: f"{cluster.address(name)}.c" for name in NAMES}
-        with CommandClient(list(clients.values()), timeout=5) as before:
-            for number in range(20):
-                before.submit(b"before %d" % number)
-        with CommandClient([clients[name] for name in others], timeout=5) as group:
-            while True:  # the client is connected to both followers
-                try:
-                    group._runner._timeout = 0.2
-                    group.count_commands()
-                except EngineError:
-                    break
-            group._runner._timeout = 5
-            if how == "killed, without the hint":
-                cluster.proxy.cut(leader, "*")
-                cluster.proxy.cut("*", leader)
-            begin = time.monotonic()
-            if how == "stopped":
-                cluster.node(leader).process.send_signal(signal.SIGSTOP)
-            else:
-                cluster.node(leader).process.kill()
-            while True:
-                try:
-                    group.submit(b"after")
-                    break
-                except EngineError:
-                    pass
-            took = (time.monotonic() - begin) * 1e3
-        if how == "stopped":
-            cluster.resume(leader)
-        else:
-            cluster.kill(leader)
-            cluster.proxy.heal()
-            self._start(cluster, leader)
-        return took
-
-    def _find_settled_leader(self, cluster: Cluster) -> str:
-        statuses = {}
-        for name in NAMES:
-            try:
-                with AdminClient(f"{cluster.address(name)}.a", timeout=1) as operator:
-                    statuses[name] = operator.status()
-            except EngineError:
-                return ""
-        leads = [name for name, one in statuses.items() if one.role == "leader"]
-        same = len({one.term for one in statuses.values()}) == 1
-        caught_up = len({one.applied for one in statuses.values()}) == 1
-        return leads[0] if len(leads) == 1 and same and caught_up else ""
-
     # --- report -----------------------------------------------------------------------------------
 
     def rows(self) -> Iterator[dict[str, Any]]:
@@ -295,7 +205,6 @@ class ReplicationWorkload(Workload):
     def report(self) -> dict[str, Any]:
         return {
             "replication": list(self.rows()),
-            "elections_ms": self.elections,
             "soak": self.soak,
             "repeated_turns": self.repeated_turns,
         }
@@ -316,13 +225,6 @@ def show(report: dict[str, Any], machine: dict[str, object]) -> None:
         goal = f" (goal {row['goal']:.2f})" if row["goal"] else ""
         cells.append(f"{row['ratio']:.2f}{goal}" if "ratio" in row else "")
         print(f"| {' | '.join(cells)} |")
-    print("\n| the leader is | median ms | max | goals | each |\n|---|---|---|---|---|")
-    for name, taken in report["elections_ms"].items():
-        if taken:
-            goals = ", ".join(str(goal) for goal in ELECTIONS[name] if goal)
-            each = " ".join(f"{one:.0f}" for one in taken)
-            middle = statistics.median(taken)
-            print(f"| {name} | {middle:.0f} | {max(taken):.0f} | {goals} | {each} |")
     if report["soak"]:
         soak = report["soak"]
         print(
@@ -338,7 +240,6 @@ def main() -> int:
     parser = make_parser(__doc__, rounds=5)
     parser.add_argument("--limit", type=Path, help="a folder with raftproto.py")
     parser.add_argument("--seconds", type=float, default=3.0, help="of each turn")
-    parser.add_argument("--kills", type=int, default=9)
     parser.add_argument("--soak", type=float, default=0.0, metavar="MINUTES")
     return run_and_report("replication", ReplicationWorkload, parser.parse_args(), show)
 

@@ -5,9 +5,9 @@ group has joined and after one has left. The store has the largest number of sha
 groups. Each figure is the median of its rounds, on one core.
 
 *groups*: puts and gets per second of a store that is not sharded, and of two groups with as many
-shards as `engine shards up` makes. `load.c` sends them, over as many connections to each store;
-the clients of a connection use one shard. The tasks of one `AsyncStore` use all shards. Both stores
-are up, and each load goes to them in turns.
+shards as `engine shards up` makes. The load generator of `engine bench kv` sends them, and then the
+tasks of one `AsyncStore`; each client uses all shards. Both stores are up, and each load goes to
+them in turns.
 
 *move*: a shard of 100 MiB moves back and forth while 64 tasks of an `AsyncStore` write at half of
 their largest rate. The table has the duration of a move, the longest request to that shard, and the
@@ -21,29 +21,27 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import statistics
-import subprocess
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import count, islice, product
 from operator import ne
-from pathlib import Path
 
-from harness import HERE, print_computer
-from stores.base import SOCKETS_MAX, VALUE_BYTES, build_c
+from harness import print_computer
+from stores.base import VALUE_BYTES
+from stores.engine_store import key_generator, run_load
 
-from engine.kv.admin.endpoints import resolve_cluster
+from engine.bench.store_engine import StoreTarget
 from engine.kv.aio import AsyncStore
 from engine.kv.sharding import NO_GROUP, SHARDS_MAX, shard_of
 from engine.shards import local_store
 from engine.shards.controller import ShardController
 from engine.shards.group_client import GroupClient
 from engine.shards.placement import place_shards
-from engine_cmd.shards_flags import SHARDS
+from engine.testing import TemporaryStore
 
 GROUPS = 1000
 PLACEMENT_GOAL = 0.010
@@ -81,22 +79,11 @@ LOAD_SECONDS = 2.0
 WARM_UP_SECONDS = 8.0
 """New replicas write their first log segments in the background."""
 LOAD_KEYS = [f"key-{n:012}" for n in range(10_000)]
-"""The keys of `load.c`."""
+"""The keys of `key_generator`."""
 GROUPS_CLIENTS = (64, 256, 1000, 4000)
 ASYNC_CLIENTS = (1, 64, 1000)
 STORE_ROUNDS = 5
 GROUPS_GOAL = 0.85
-
-
-@contextmanager
-def plain_store() -> Iterator[str]:
-    """Start a store of three replicas, and stop it at the end."""
-    with tempfile.TemporaryDirectory(dir=".", prefix="shards-") as folder:
-        (process,) = local_store.start_stores({folder: 3})
-        try:
-            yield folder
-        finally:
-            process.stop()
 
 
 @contextmanager
@@ -183,44 +170,30 @@ def measure_async_rate(keys: Sequence[str], clients: int, folder: str) -> float:
     return asyncio.run(measure())
 
 
-def start_load(
-    program: Path, kind: str, clients: int, seconds: float, path: str, groups: int
-) -> subprocess.Popen[bytes]:
-    """Start a load for one group of a store, or for a store that is not sharded."""
-    leader, _ = resolve_cluster(path).wait_for_leader()
-    sizes = [min(clients, SOCKETS_MAX) // groups, clients // groups, seconds, VALUE_BYTES]
-    command = [str(program), kind, leader.client, *map(str, sizes)]
-    if groups > 1:
-        with GroupClient(local_store.endpoints_of(path).clients) as client:
-            answer = client.shards()
-        assert answer is not None
-        command += [str(SHARDS), ",".join([str(one.shard) for one in answer.shards])]
-    return subprocess.Popen(command, stdout=subprocess.PIPE)
-
-
-def measure_rate(program: Path, kind: str, clients: int, seconds: float, folder: str) -> float:
-    """Return the requests per second of all groups together."""
-    paths = [local_store.group_folder(folder, group) for group in local_store.group_numbers(folder)]
-    loads = [start_load(program, kind, clients, seconds, path, len(paths)) for path in paths]
-    return sum([json.loads(load.communicate()[0])["ops"] for load in loads])
-
-
 def groups(rounds: int) -> None:
     """Compare two groups with a store that is not sharded."""
-    with tempfile.TemporaryDirectory() as work, plain_store() as one, sharded_store(SHARDS) as two:
-        program = build_c(Path(work) / "load", HERE / "load.c")
-        for folder in (one, two):
-            asyncio.run(write_keys(folder, LOAD_KEYS, "x" * VALUE_BYTES))
-            measure_rate(program, "put", 1000, WARM_UP_SECONDS, folder)
+    with ExitStack() as stack:
+        stores = [TemporaryStore(groups=count, proxy=False, dir=".") for count in (0, 2)]
+        one, two = [stack.enter_context(store).cluster for store in stores]
+        targets = {folder: stack.enter_context(StoreTarget(folder)) for folder in (one, two)}
+        generators = {folder: key_generator(target) for folder, target in targets.items()}
+        for generator in generators.values():
+            generator.fill(VALUE_BYTES)
+            run_load(generator, "put", 1000, WARM_UP_SECONDS)
+
+        def measure_rate(kind: str, clients: int, folder: str) -> float:
+            return float(run_load(generators[folder], kind, clients, LOAD_SECONDS)["ops"])
+
         loads: dict[str, Callable[[str], float]] = {
-            f"{kind} | {clients}": partial(measure_rate, program, kind, clients, LOAD_SECONDS)
+            f"{kind} | {clients}": partial(measure_rate, kind, clients)
             for kind, clients in product(("put", "get"), GROUPS_CLIENTS)
         }
         for clients in ASYNC_CLIENTS:
             loads[f"put, `AsyncStore` | {clients}"] = partial(
                 measure_async_rate, LOAD_KEYS, clients
             )
-        print(f"\nTwo groups with {SHARDS} shards, requests per second (goal: {GROUPS_GOAL}):\n")
+        shards = targets[two].shards
+        print(f"\nTwo groups with {shards} shards, requests per second (goal: {GROUPS_GOAL}):\n")
         print("| load | clients | one group | two groups | ratio |\n|---|---|---|---|---|")
         for name, measure in loads.items():
             rates: dict[str, list[float]] = {one: [], two: []}

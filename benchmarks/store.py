@@ -6,7 +6,8 @@
 
 Each store has three replicas on this computer. Keys have 16 bytes (10 000 of them, all written
 before the first run) and values 256, with N outstanding requests over min(N, 100) connections to
-the leader. All stores run all the time and are measured in turn within a round, in an order that
+the leader; engine and Redis get them from the load generator of `engine bench kv`.
+All stores run all the time and are measured in turn within a round, in an order that
 rotates; the result is the ratio of medians. The table states the guarantees of each store, and
 whether writes are fsynced, since they differ. A peer that is not installed is listed with the
 packages to install.
@@ -45,7 +46,16 @@ from stores.base import Servers, Store, cpu_of
 from stores.report import CLIENTS, PROTOCOLS, plot, rows, show
 from targets import store_targets
 
-FAILURES = (AssertionError, OSError, ValueError, psutil.Error, subprocess.SubprocessError)
+from engine.errors import EngineError
+
+FAILURES = (
+    AssertionError,
+    EngineError,
+    OSError,
+    ValueError,
+    psutil.Error,
+    subprocess.SubprocessError,
+)
 """Exceptions of a peer that does not work: it reports an error, is missing, or prints invalid JSON.
 """
 
@@ -93,7 +103,7 @@ class StoreWorkload(Workload):
         if self.options.kills:
             self._failover()
         if keys := self.options.keys:
-            self.million = large_keyspace.measure(self.work / "keys", self.load["ours"], keys)
+            self.million = large_keyspace.measure(self.work / "keys", keys)
 
     def _throughput(self) -> None:
         stores: dict[str, Store] = {}
@@ -151,7 +161,7 @@ class StoreWorkload(Workload):
 
     def _failover(self) -> None:
         kills, load = self.options.kills, self.load
-        self.failovers["ours"] = failover.measure_engine(self.work, load["ours"], kills)
+        self.failovers["ours"] = failover.measure_engine(self.work, kills)
         for name, peer in self.kinds.items():
             if name in load and issubclass(peer, Servers) and peer.fails_over:
                 with self._drop_on_failure(name, "its failover was not measured"):

@@ -11,6 +11,8 @@ client, the mean time of a request is that of a lone write or read.
 from __future__ import annotations
 
 import argparse
+import os
+import subprocess
 import sys
 from functools import partial
 from pathlib import Path
@@ -21,9 +23,13 @@ import harness
 import psutil
 from report import target_lines, target_values
 from stores import EngineStore
+from stores.base import WAIT_SECONDS
 from stores.report import PROTOCOLS
 from system_info import describe, output
 from targets import lone_request_targets
+
+from engine.kv.admin.cluster_control import get_statuses
+from engine.kv.cluster_config import load_cluster
 
 FIGURES = ("ops", "p50_ms", "p99_ms", "cpu_us")
 PACKAGES = {"engine": "engine", "engine_cmd": "cmd", "engine_datasets": "datasets"}
@@ -33,17 +39,34 @@ PACKAGES = {"engine": "engine", "engine_cmd": "cmd", "engine_datasets": "dataset
 class CheckoutStore(EngineStore):
     """The store of a checkout, whose packages are found before the installed ones."""
 
-    def __init__(self, checkout: Path, folder: Path, load: Path) -> None:
+    def __init__(self, checkout: Path, folder: Path) -> None:
         self.checkout = checkout
         self.packages = folder.with_name(f"{folder.name}-packages")
         self.packages.mkdir()
         for package, source in PACKAGES.items():
             (self.packages / package).symlink_to(checkout / source)
-        super().__init__(folder, load)
+        super().__init__(folder)
+
+    def start_replicas(self) -> str:
+        self.resources.callback(self._kv, "down")
+        self._kv("up", "--detach", "--no-restart")
+        return str(self.folder)
+
+    def _kv(self, *words: str) -> None:
+        command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", *words, "--json"]
+        command += ["--dir", str(self.folder)]
+        env = {**os.environ, "PYTHONPATH": str(self.packages)}
+        process = subprocess.Popen(command, env=env, process_group=0, stdout=subprocess.PIPE)
+        try:
+            out, _ = process.communicate()
+        finally:  # an interruption waits for the command, since `down` misses a store that starts
+            process.wait()
+        assert not process.returncode or words[0] == "down", out
 
     def find_leader(self) -> None:
-        """Find the leader, and check that all replicas have loaded the checkout's own kernels."""
-        super().find_leader()
+        """Find the replicas, and check that all have loaded the checkout's own kernels."""
+        statuses = get_statuses(load_cluster(self.cluster), WAIT_SECONDS)
+        self.pids = [status.pid for status in statuses.values()]
         for pid in self.pids:
             mapped = (Path(area.path) for area in psutil.Process(pid).memory_maps())
             roots = {path.parents[2] for path in mapped if path.match("engine/kernels/*.so")}
@@ -62,13 +85,13 @@ def describe_checkout(checkout: Path) -> str:
     return output(command) or checkout.name
 
 
-def measure(options: argparse.Namespace, work: Path, load: Path) -> list[dict[str, Any]]:
+def measure(options: argparse.Namespace, work: Path) -> list[dict[str, Any]]:
     """Measure all stores, which run at the same time, one after the other in each round."""
     stores: list[EngineStore] = []
     rows: list[dict[str, Any]] = []
     try:
         for number, checkout in enumerate(options.checkouts):
-            stores.append(CheckoutStore(checkout, work / f"tree-{number}", load))
+            stores.append(CheckoutStore(checkout, work / f"tree-{number}"))
             stores[-1].fill()
             for what in options.loads:  # warm caches and segments of the log
                 stores[-1].measure(what, 64, options.seconds / 2)
@@ -115,7 +138,7 @@ def main() -> int:
     if options.quick:
         options.rounds, options.seconds = 1, min(options.seconds, 0.3)
     with harness.work_folder(options.folder, "trees") as work:
-        rows = measure(options, work, EngineStore.build(work))
+        rows = measure(options, work)
         machine = describe(work)
     goals = list(lone_request_targets(rows))
     results = {"trees": rows, "goals": target_values(goals)}

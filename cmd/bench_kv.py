@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from engine.bench.results import Report
     from engine.bench.store_benchmark import StoreCase
     from engine.bench.store_report import Turns
-    from engine.bench.store_sockets import Target
+    from engine.bench.store_target import Target
     from engine.testing.temporary_store import TemporaryStore
 
 T = TypeVar("T")
@@ -173,8 +173,8 @@ def _cases(flags: Namespace) -> list[StoreCase]:
 
 
 def _open_target(flags: Namespace, stack: ExitStack) -> tuple[Target, TemporaryStore | None]:
+    from engine.bench.store_engine import StoreTarget
     from engine.bench.store_redis import RedisTarget
-    from engine.bench.store_target import StoreTarget
     from engine.testing.temporary_store import TemporaryStore
 
     if flags.redis is not None:

@@ -16,6 +16,8 @@ from msgpack_buffer cimport (
 
 from collections import deque
 
+include "load_streams.pxi"
+
 cdef extern from "key_slots.h":
     unsigned int key_slot(const uint8_t *key, size_t size) noexcept nogil
 
@@ -326,7 +328,8 @@ cdef class StoreFrames:
         return all_succeeded
 
 
-def wrap_request(bytes header not None, uint8_t mode, bytes frame not None):
+cdef bytes _wrap_request(bytes header, uint8_t mode, bytes frame):
+    """Return a `ClientRequest` as a message of ZMTP."""
     cdef size_t size = len(frame)
     cdef size_t body = 3 + (1 if size < 1 << 8 else 2 if size < 1 << 16 else 4) + size
     if len(header) != ENVELOPE - 4:
@@ -358,7 +361,7 @@ cdef bint _take_frames(const uint8_t *at, const uint8_t *end, list frames) excep
     return at != NULL
 
 
-def split_messages(data, list frames not None, list others not None):
+def split_messages(list frames not None, on_other, data):
     cdef const uint8_t *start = data
     cdef const uint8_t *end = start + len(data)
     cdef const uint8_t *at = start
@@ -373,7 +376,7 @@ def split_messages(data, list frames not None, list others not None):
         if <uint64_t> (end - body) < size:
             break
         if at[0] & ZMTP_COMMAND or not _take_frames(body, body + size, frames):
-            others.append((bool(at[0] & ZMTP_COMMAND), body[:size]))
+            on_other(bool(at[0] & ZMTP_COMMAND), body[:size])
         at = body + size
     return at - start
 
@@ -425,7 +428,7 @@ cdef class RedisCommands:
             packed.append((connection, self.buffer.at[: self.buffer.end]))
         return packed
 
-    def accept(self, Py_ssize_t connection, data, list done not None):
+    def accept(self, Py_ssize_t connection, list done not None, data):
         cdef const uint8_t *start = data
         cdef const uint8_t *end = start + len(data)
         cdef const uint8_t *at = start

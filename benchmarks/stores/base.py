@@ -18,7 +18,7 @@ from harness import last_lines, rotated, wait_until
 
 WAIT_SECONDS = 60.0
 SOCKETS_MAX = 100
-VALUE_BYTES = 256
+KEYS, VALUE_BYTES = 10_000, 256
 TRIES = 5
 PEERS = Path(__file__).resolve().parent.parent / "peers" / "store"
 

@@ -1,73 +1,85 @@
-"""The store of this project: `engine kv up`."""
+"""The store of this project, and the load of `engine bench kv` for it and for Redis."""
 
 from __future__ import annotations
 
-import json
-import os
-import subprocess
-import sys
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, ClassVar
 
-from harness import HERE
+from engine.bench.store_engine import StoreTarget
+from engine.bench.store_load import LoadGenerator, warm_up_seconds
+from engine.bench.store_target import Target
+from engine.bench.store_workload import MIXES, Load, Mix
+from engine.kv.cluster_config import load_cluster
+from engine.testing import TemporaryStore
+from stores.base import KEYS, SOCKETS_MAX, VALUE_BYTES, WAIT_SECONDS, Store
 
-from stores.base import Store, build_c, wait_until
+LOADS = {"put": MIXES["W"], "get": MIXES["C"], "mix": Mix("10 % writes", 0.9)}
+
+
+def key_generator(target: Target, keys: int = KEYS) -> LoadGenerator:
+    """Return a load generator with the keys of the peers' generators, which have 16 bytes."""
+    return LoadGenerator(target, keys, "key-")
+
+
+def run_load(generator: LoadGenerator, name: str, clients: int, seconds: float) -> dict[str, Any]:
+    """Run a load, and return the figures that the generators of the peers print."""
+    turn = generator.measure(Load(LOADS[name], clients, connections=SOCKETS_MAX), seconds)
+    return {
+        "ops": turn.per_second,
+        "p50_ms": turn.p50_ms,
+        "p99_ms": turn.p99_ms,
+        "max_ms": turn.max_ms,
+        "done": turn.per_second * (turn.seconds + warm_up_seconds(seconds)),
+        "load_cores": turn.generator_cores,
+    }
 
 
 class EngineStore(Store):
     name = "ours"
-    packages: Path | None = None
-    """Folder with the packages that it runs instead of the installed ones."""
-    up_options: ClassVar[tuple[str, ...]] = ()
+    options: ClassVar[dict[str, Any]] = {}
+    """Further arguments of `TemporaryStore`."""
     guarantee = (
         "an acknowledged write is on the disks of two of three replicas; a retried write is "
         "applied once; reads are linearizable"
     )
 
+    def __init__(self, folder: Path, load: Path = Path()) -> None:
+        self.resources = ExitStack()
+        super().__init__(folder, load)
+
     @classmethod
     def build(cls, work: Path) -> Path:
-        return build_c(work / "load", HERE / "load.c")
+        return work  # its load generator is a part of the package
 
     def start(self) -> None:
-        options = ("--detach", "--json", "--no-restart", *self.up_options)
-        started = self._engine("up", "--dir", str(self.folder), *options)
-        assert "replicas" in started, f"the store did not start: {started}"
+        self.cluster = self.start_replicas()
+        target = self.resources.enter_context(StoreTarget(self.cluster, timeout=WAIT_SECONDS))
+        self.generator = key_generator(target)
 
-    def _engine(self, *words: str) -> Any:
-        command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", *words]
-        env = {**os.environ, "PYTHONPATH": str(self.packages)} if self.packages else None
-        # An interruption waits for the command, since `down` misses a store that is starting.
-        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-        process = subprocess.Popen(command, cwd=self.packages, env=env, process_group=0, **pipes)
-        try:
-            out, errors = process.communicate()
-        except (KeyboardInterrupt, SystemExit):
-            process.communicate()
-            raise
-        assert out, f"{command}: {errors}"
-        return json.loads(out)
-
-    def status(self) -> dict[str, Any]:
-        found: dict[str, Any] = self._engine("status", "--cluster", str(self.folder), "--json")
-        return found
+    def start_replicas(self) -> str:
+        """Start the store, and return its folder."""
+        self.folder.mkdir()
+        store = TemporaryStore(proxy=False, dir=self.folder, **self.options)
+        self.temporary = self.resources.enter_context(store)
+        return store.cluster
 
     def find_leader(self) -> None:
-        found = wait_until("a leader", lambda: (s := self.status()).get("leader") and s)
-        self.replicas = [one for one in found["replicas"] if one["reachable"]]
-        self.pids = [one["pid"] for one in self.replicas]
-        self.leader = next(one for one in self.replicas if one["id"] == found["leader"])
-
-    def all_caught_up(self) -> bool:
-        up = [one for one in self.status()["replicas"] if one["reachable"]]
-        return len(up) == 3 and len({one["applied"] for one in up}) == 1
+        self.pids, self.leader = self.temporary.pids(), self.temporary.leader()
 
     @property
     def leader_address(self) -> str:
-        return str(self.leader["client"])
+        return load_cluster(self.cluster)[self.leader - 1].client
 
     @property
     def leader_pid(self) -> int:
-        return int(self.leader["pid"])
+        return self.pids[self.leader - 1]
+
+    def fill(self) -> None:
+        self.generator.fill(VALUE_BYTES)
+
+    def run(self, protocol: str, clients: int, seconds: float) -> dict[str, Any]:
+        return run_load(self.generator, protocol, clients, seconds)
 
     def close(self) -> None:
-        self._engine("down", "--dir", str(self.folder), "--json")
+        self.resources.close()

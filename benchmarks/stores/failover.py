@@ -1,64 +1,44 @@
 """Failover time: how long writes are unavailable after the leader was killed (-9) or stopped.
 
-A client writes 50 keys, the leader fails, and the client immediately writes one more key, retrying
-as often as necessary. The result is the time until that write is acknowledged. All stores have
-their default timeouts, which dominate the result. The clients of peers give up an attempt after 200
-ms (`attempt` in `peers/store/loop.go`), so their figures are less precise by that much.
+One client writes, the leader fails, and the client retries its next write as often as necessary.
+The result is the time until that write is acknowledged; for engine, that of `engine bench kv
+--kill-leader --mix W --clients 1`. All stores have their default timeouts, which dominate the
+result. The clients of peers give up an attempt after 200 ms (`attempt` in `peers/store/loop.go`),
+so their figures are less precise by that much.
 """
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 from harness import last_lines, progress
 
-from engine.kv.client.store import Store as Client
-from stores.base import VALUE_BYTES, Servers, wait_until
+from engine.bench.store_benchmark import measure_failover
+from engine.bench.store_workload import MIXES, Load
+from stores.base import VALUE_BYTES, Servers
 from stores.engine_store import EngineStore
 
+SIGNALS = {"killed": signal.SIGKILL, "stopped": signal.SIGSTOP}
 GOALS = {"killed": (150, 400), "stopped": (350, None)}
 """Targets of engine in milliseconds: median and maximum."""
 
 
-def measure_engine(work: Path, load: Path, kills: int) -> dict[str, list[float]]:
+def measure_engine(work: Path, kills: int) -> dict[str, list[float]]:
     """Return the milliseconds of each failover, by the kind of failure."""
-    return {
-        failure: list(_kill_leaders(work / f"ours-{failure}", load, failure, kills))
-        for failure in GOALS
-    }
-
-
-def _kill_leaders(folder: Path, load: Path, failure: str, kills: int) -> Iterator[float]:
-    ours = EngineStore(folder, load)
-    try:
-        for turn in range(kills):
+    taken: dict[str, list[float]] = {failure: [] for failure in SIGNALS}
+    with closing(EngineStore(work / "ours-failover")) as ours:
+        ours.fill()
+        for failure, turn in product(SIGNALS, range(kills)):
             progress(f"failover: ours, {failure}, {turn + 1}/{kills}")
-            ours.find_leader()
-            yield _kill_leader_once(ours, failure)
-            if failure == "stopped":
-                os.kill(ours.leader_pid, signal.SIGCONT)
-            else:
-                ours.close()
-                ours.start()
-            wait_until("three replicas", ours.all_caught_up)
-    finally:
-        ours.close()
-
-
-def _kill_leader_once(ours: EngineStore, failure: str) -> float:
-    with Client(str(ours.folder), timeout=10) as store:
-        for number in range(50):
-            store.put(f"before-{number}", "x")
-        pid = ours.leader_pid
-        begin = time.monotonic()
-        os.kill(pid, signal.SIGKILL if failure == "killed" else signal.SIGSTOP)
-        store.put("after", "x")
-        return (time.monotonic() - begin) * 1e3
+            load, fault = Load(MIXES["W"], clients=1), SIGNALS[failure]
+            result = measure_failover(ours.generator, ours.temporary, load, 1.0, fault)
+            taken[failure].append(result.failover_ms)
+    return taken
 
 
 def measure_peer(peer: type[Servers], work: Path, load: Path, kills: int) -> list[float]:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
-from stores.base import PEERS, Requirements, Servers, build_c
+from engine.bench.store_redis import RedisTarget
+from stores.base import VALUE_BYTES, WAIT_SECONDS, Requirements, Servers
+from stores.engine_store import key_generator, run_load
 
 
 class Redis(Servers):
@@ -15,11 +18,20 @@ class Redis(Servers):
         "which are not linearizable; there is no failover without Sentinel"
     )
     version_command = ("redis-server", "--version")
-    needs = Requirements(("redis-server", "cc"), "redis-server, gcc")
+    needs = Requirements(("redis-server",), "redis-server")
+    scheme = "redis://"
 
     @classmethod
     def build(cls, work: Path) -> Path:
-        return build_c(work / "redisload", PEERS / "redis.c")
+        return work  # its load generator is that of engine
+
+    def fill(self) -> None:
+        target = RedisTarget(self.leader_address, timeout=WAIT_SECONDS, replicas=1)
+        self.generator = key_generator(target)
+        self.generator.fill(VALUE_BYTES)
+
+    def run(self, protocol: str, clients: int, seconds: float) -> dict[str, Any]:
+        return run_load(self.generator, protocol, clients, seconds)
 
     def server(self, number: int) -> list[str]:
         folder = self.folder / f"n{number}"

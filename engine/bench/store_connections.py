@@ -5,12 +5,11 @@ from __future__ import annotations
 
 import os
 import socket
-from selectors import EVENT_READ, BaseSelector
+from functools import partial
 
 import zmq
 
-from engine.bench.store_sockets import Stream
-from engine.kernels.load import split_messages, wrap_request
+from engine.kernels.load import ReplicaStream, Selector, split_messages
 from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.messages import CLIENT_REQUEST, ClientRequest, ClientResponse
 from engine.sansio import LinkChanged, Received
@@ -27,56 +26,42 @@ AS_DEALER = b"\x0bSocket-Type\0\0\0\x06DEALER"
 COMMAND = 4
 
 
-class LocalConnection(Stream):
+class LocalConnection(ReplicaStream):
     """Connection to an ipc:// endpoint. It speaks ZeroMQ's protocol itself: the library's thread
     would take much of the CPU that the store on the same machine needs."""
 
-    def __init__(self, address: str, selector: BaseSelector, answers: list[bytes]) -> None:
-        super().__init__(socket.socket(socket.AF_UNIX), selector)
+    def __init__(self, address: str, selector: Selector, answers: list[bytes]) -> None:
+        connection = socket.socket(socket.AF_UNIX)
+        super().__init__(connection, selector, self._parse_greeting)
         self._answers = answers
-        self._is_greeted = False
-        self._header = b""
-        self._waiting: list[tuple[int, bytes]] = []
-        """Frames that wait for the handshake."""
         try:
-            self._socket.connect(address.removeprefix("ipc://"))
+            connection.connect(address.removeprefix("ipc://"))
             self.write(GREETING)
         except OSError:
             self.close()
             raise
 
-    def send(self, mode: int, frame: bytes) -> None:
-        if self._header:
-            self.write(wrap_request(self._header, mode, frame))
-        else:
-            self._waiting.append((mode, frame))
+    def _parse_greeting(self, data: bytes | bytearray) -> int:
+        if len(data) < len(GREETING):
+            return 0
+        self._write_short(COMMAND, READY + AS_DEALER)
+        self.parse = partial(split_messages, self._answers, self._on_other)
+        return len(GREETING) + self.parse(data[len(GREETING) :])
 
-    def parse(self, data: bytes | bytearray) -> int:
-        if not self._is_greeted:
-            if len(data) < len(GREETING):
-                return 0
-            self._is_greeted = True
-            self._write_short(COMMAND, READY + AS_DEALER)
-            return len(GREETING) + self.parse(data[len(GREETING) :])
-        others: list[tuple[bool, bytes]] = []
-        size = split_messages(data, self._answers, others)
-        for is_command, body in others:
-            if not is_command:
-                self._on_message(body)
-            elif body.startswith(READY):
-                hello = Hello("client", -1, 0, os.urandom(NONCE_BYTES))
-                self._write_short(0, encode_frame(hello, 0, 0))
-            elif body.startswith(PING):
-                self._write_short(COMMAND, PONG + body[len(PING) + 2 :][:16])
-        return size
+    def _on_other(self, is_command: bool, body: bytes) -> None:
+        if not is_command:
+            self._on_message(body)
+        elif body.startswith(READY):
+            hello = Hello("client", -1, 0, os.urandom(NONCE_BYTES))
+            self._write_short(0, encode_frame(hello, 0, 0))
+        elif body.startswith(PING):
+            self._write_short(COMMAND, PONG + body[len(PING) + 2 :][:16])
 
     def _on_message(self, frame: bytes) -> None:
         kind, cluster, link, body = envelope.unpack(frame)
         message = decode_body(kind, body)
         if isinstance(message, Welcome):
-            self._header = envelope.pack_header(CLIENT_REQUEST, cluster, link, 0)[:-4]
-            while self._waiting:
-                self.send(*self._waiting.pop(0))
+            self.open(envelope.pack_header(CLIENT_REQUEST, cluster, link, 0)[:-4])
         elif not isinstance(message, KeepAlive):
             raise ConnectionError(type(message).__name__)
 
@@ -88,7 +73,7 @@ class RemoteConnection:
     """Connection to a tcp:// endpoint, through ZeroMQ, which has the encryption."""
 
     def __init__(
-        self, dialer: ReconnectingDialer, selector: BaseSelector, answers: list[bytes]
+        self, dialer: ReconnectingDialer, selector: Selector, answers: list[bytes]
     ) -> None:
         self._dialer, self._selector, self._answers = dialer, selector, answers
         self._waiting: list[ClientRequest] = []
@@ -97,18 +82,18 @@ class RemoteConnection:
             for source in dialer.pollables()
         ]
         for descriptor in self._descriptors:
-            selector.register(descriptor, EVENT_READ, self._on_ready)
+            selector.add(descriptor, self._on_ready)
 
     def send(self, mode: int, frame: bytes) -> None:
         self._waiting.append(ClientRequest(mode, frame))
-        self._on_ready(EVENT_READ)
+        self._on_ready()
 
     def continue_opening(self) -> bool:
         """Let the dialer try other keys and addresses; return whether it has yet to connect."""
-        self._on_ready(EVENT_READ)
+        self._on_ready()
         return self._dialer.link is None
 
-    def _on_ready(self, events: int) -> None:
+    def _on_ready(self) -> None:
         """Send and receive until nothing is left: ZeroMQ signals new input only once, and any use
         of the socket takes that signal."""
         dialer = self._dialer
@@ -130,5 +115,5 @@ class RemoteConnection:
 
     def close(self) -> None:
         for descriptor in self._descriptors:
-            self._selector.unregister(descriptor)
+            self._selector.remove(descriptor)
         self._dialer.close()

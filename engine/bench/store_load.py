@@ -9,7 +9,7 @@ from collections.abc import Callable
 from time import monotonic_ns, process_time, thread_time
 from typing import Any, Self
 
-from engine.bench.store_sockets import Target
+from engine.bench.store_target import Target
 from engine.bench.store_workload import (
     TIMELINE_SECONDS,
     TIMELINE_SLOTS,
@@ -25,12 +25,15 @@ from engine.runtime.termination import is_main_thread
 from engine.sansio import NEVER, SECOND, Nanos, to_nanos
 
 MILLISECOND = SECOND // 1000
-WARM_UP_SHARE, WARM_UP_MAX = 0.2, 1.0
-"""Length of the warm-up before each turn: relative to the turn, and in seconds."""
 FILL_CLIENTS, FILL_BYTES = 1024, 4 << 20
 """Limits of the outstanding writes of `fill`."""
 FILL_CONNECTIONS = 4
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def warm_up_seconds(seconds: float) -> float:
+    """Return the length of the warm-up before a turn of this length."""
+    return min(seconds / 5, 1.0)
 
 
 class LoadGenerator(Closeable):
@@ -74,7 +77,7 @@ class LoadGenerator(Closeable):
         wait until it returns."""
         connections = min(load.clients, load.connections)
         with self.target.connected(connections, self._value):
-            self._turn(load, min(seconds * WARM_UP_SHARE, WARM_UP_MAX), None)
+            self._turn(load, warm_up_seconds(seconds), None)
             return self._turn(load, seconds, fault)
 
     def _turn(self, load: Load, seconds: float, fault: Callable[[], None] | None) -> Turn:

@@ -12,9 +12,9 @@ from functools import partial
 from time import monotonic_ns
 from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
-from engine.bench.store_sockets import Stream, Target
+from engine.bench.store_target import Target
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
-from engine.kernels.load import Clients, RedisCommands
+from engine.kernels.load import Clients, RedisCommands, Stream
 from engine.sansio import Nanos, to_nanos
 
 PORT = 6379
@@ -85,16 +85,6 @@ def _reason(error: Exception) -> str:
     return str(getattr(error, "strerror", None) or error).rstrip(".")
 
 
-class _Connection(Stream):
-    def __init__(self, connected: socket.socket, target: RedisTarget, number: int) -> None:
-        super().__init__(connected, target.selector)
-        self._accept = partial(target.commands.accept, number)
-        self._done = target.done
-
-    def parse(self, data: bytes | bytearray) -> int:
-        return self._accept(data, self._done)
-
-
 class RedisTarget(Target):
     """The server of a URL. With `replicas`, WAIT for so many follows each write. Raises EngineError
     unless the server answers."""
@@ -107,15 +97,16 @@ class RedisTarget(Target):
         with self._translated_errors(), self._connect() as probe:
             self._call(probe, [(b"DEL", b"engine-bench-%b" % os.urandom(8).hex().encode())])
         super().__init__(self.name)
-        self.done: list[int] = []
+        self._done: list[int] = []
 
     @contextmanager
     def connected(self, connections: int, value: bytes) -> Iterator[None]:
         self.error, self._connections = None, []
-        self.commands = RedisCommands(value, connections, self._after_write)
+        self._commands = RedisCommands(value, connections, self._after_write)
         with self._translated_errors(), ExitStack() as opened:
             for number in range(connections):
-                self._connections.append(_Connection(self._connect(), self, number))
+                parse = partial(self._commands.accept, number, self._done)
+                self._connections.append(Stream(self._connect(), self.selector, parse))
                 opened.callback(self._connections[-1].close)
             self._progress_at = monotonic_ns()
             yield
@@ -123,17 +114,17 @@ class RedisTarget(Target):
     def exchange(
         self, clients: Clients, due: list[int], now: Nanos, wake_at: Nanos | None
     ) -> list[int]:
-        for number, data in self.commands.pack(clients, due):
+        for number, data in self._commands.pack(clients, due):
             self._connections[number].write(data)
-        self.done.clear()
+        self._done.clear()
         self._handle_input(wake_at)
-        if self.done or clients.active == len(due):
+        if self._done or clients.active == len(due):
             self._progress_at = now
         elif now - self._progress_at > self._patience:
             raise TimeoutError("timed out")
-        if self.commands.refusal and not self.error:
-            self.error = self._refusal(self.commands.refusal)
-        return self.done
+        if self._commands.refusal and not self.error:
+            self.error = self._refusal(self._commands.refusal)
+        return self._done
 
     def remove(self, prefix: str, count: int) -> None:
         with self._translated_errors(), self._connect() as connection:

@@ -1,7 +1,9 @@
 """Inner loops of the load generator (`ext/load.pyx`): clients and their latencies, requests and
-responses. Nothing here does I/O or reads a clock; times are nanoseconds."""
+responses. Only `Selector` and the streams do I/O, and nothing reads a clock. Times are
+nanoseconds."""
 
 from collections.abc import Callable, Sequence
+from socket import socket
 from typing import Any
 
 class Clients:
@@ -87,14 +89,12 @@ class StoreFrames:
         """Append the clients of answer frames to `done`. Returns False if a frame is malformed,
         unknown or has an answer other than OK; its requests stay in flight."""
 
-def wrap_request(header: bytes, mode: int, frame: bytes) -> bytes:
-    """Return a `ClientRequest` as a message of ZMTP; `header` is its envelope before the length."""
-
 def split_messages(
-    data: bytes | bytearray, frames: list[bytes], others: list[tuple[bool, bytes]]
+    frames: list[bytes], on_other: Callable[[bool, bytes], None], data: bytes | bytearray
 ) -> int:
     """Parse the complete messages of a ZMTP stream, and return their size. The frames of a
-    `ClientResponse` are appended to `frames`, anything else to `others` as (is a command, body)."""
+    `ClientResponse` are appended to `frames`; for anything else `on_other` gets whether it is a
+    command, and its body."""
 
 class RedisCommands:
     """GET and SET commands of Redis; client n uses connection n modulo `connections`. A write is
@@ -107,6 +107,37 @@ class RedisCommands:
     def pack(self, clients: Clients, due: list[int]) -> list[tuple[int, bytes]]:
         """Return the bytes to send by connection."""
 
-    def accept(self, connection: int, data: bytes | bytearray, done: list[int]) -> int:
+    def accept(self, connection: int, done: list[int], data: bytes | bytearray) -> int:
         """Parse the complete replies, append their clients to `done`, and return their size. Raises
         ValueError if they are malformed or more than the commands."""
+
+class Selector:
+    """Streams and other descriptors to wait for."""
+
+    def add(self, descriptor: int, handler: Callable[[], None]) -> None: ...
+    def remove(self, descriptor: int) -> None: ...
+    def wait(self, timeout: int) -> None:
+        """Wait until something is ready or a signal arrives; then serve the streams, and call the
+        handlers of readable descriptors. They must not use the selector."""
+
+class Stream:
+    """A connected socket, possibly with TLS, that never blocks. `write` and `Selector.wait` raise
+    OSError when it breaks."""
+
+    parse: Callable[[bytes | bytearray], int]
+    """Handles the complete messages in the input, and returns their size."""
+
+    def __init__(
+        self, socket: socket, selector: Selector, parse: Callable[[bytes | bytearray], int]
+    ) -> None: ...
+    def write(self, data: bytes) -> None: ...
+    def close(self) -> None: ...
+
+class ReplicaStream(Stream):
+    """Stream of ZMTP to the client endpoint of a replica."""
+
+    def open(self, header: bytes) -> None:
+        """End the handshake; `header` is the envelope of a request before its length."""
+
+    def send(self, mode: int, frame: bytes) -> None:
+        """Send a `ClientRequest`, or keep it until `open`."""

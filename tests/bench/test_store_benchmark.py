@@ -21,10 +21,10 @@ from support import engine, eventually, scaled_timeout, status_after
 
 from engine.bench import store_report
 from engine.bench.store_benchmark import StoreCase
+from engine.bench.store_engine import StoreTarget
 from engine.bench.store_load import LoadGenerator
 from engine.bench.store_redis import RedisTarget
-from engine.bench.store_sockets import Target
-from engine.bench.store_target import StoreTarget
+from engine.bench.store_target import Target
 from engine.bench.store_workload import MIXES, Load
 from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv.client import Store

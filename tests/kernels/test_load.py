@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import random
+import socket
 from collections import Counter
+from functools import partial
 
 import msgpack
 import pytest
@@ -13,7 +15,15 @@ from hypothesis import strategies as st
 
 from engine.bench.store_redis import encode_command
 from engine.bench.store_workload import MIXES, zipfian_weights
-from engine.kernels.load import Clients, RedisCommands, StoreFrames, split_messages, wrap_request
+from engine.kernels.load import (
+    Clients,
+    RedisCommands,
+    ReplicaStream,
+    Selector,
+    StoreFrames,
+    Stream,
+    split_messages,
+)
 from engine.kv import commands
 from engine.kv.messages import CLIENT_REQUEST, READ, WRITE, ClientRequest, ClientResponse
 from engine.kv.sharding import shard_in, shard_of
@@ -161,11 +171,31 @@ def test_frame_without_success_stays_in_flight(answer):
     assert (done, [*frames.in_flight]) == ([], [1])
 
 
-@pytest.mark.parametrize("size", [0, 255, 256, 65_535, 65_536])
-def test_wrapped_request_equals_that_of_the_library(size):
-    frame = encode_frame(ClientRequest(READ, bytes(size)), 5, 6)
-    header = envelope.pack_header(CLIENT_REQUEST, 5, 6, 0)[:-4]
-    assert wrap_request(header, READ, bytes(size)) == b"\2" + len(frame).to_bytes(8) + frame
+def test_stream_sends_the_requests_of_the_library_however_full_its_socket_is():
+    sizes, selector, received = [0, 255, 256, 65_535, 65_536, 3 << 20], Selector(), bytearray()
+    frames = [encode_frame(ClientRequest(READ, bytes(size)), 5, 6) for size in sizes * 2]
+    expected = b"".join(b"\2" + len(frame).to_bytes(8) + frame for frame in frames)
+
+    def parse_hundreds(data):
+        size = len(data) if len(received) + len(data) == len(expected) else len(data) // 100 * 100
+        received.extend(data[:size])
+        return size
+
+    near, far = socket.socketpair()
+    sender, receiver = ReplicaStream(near, selector, len), Stream(far, selector, parse_hundreds)
+    for size in sizes:
+        sender.send(READ, bytes(size))
+    sender.open(envelope.pack_header(CLIENT_REQUEST, 5, 6, 0)[:-4])
+    for size in sizes:
+        selector.wait(0)
+        sender.send(READ, bytes(size))
+    for _ in range(10_000):
+        selector.wait(0)
+    assert received == expected
+    sender.close()
+    with pytest.raises(ConnectionError):
+        selector.wait(SECOND)
+    receiver.close()
 
 
 RESPONSE = encode_frame(ClientResponse(3, (b"a", bytes(300))), 5, 6)
@@ -176,8 +206,9 @@ REPLIES = b"$3\r\n\r\n$\r\n$0\r\n\r\n+OK\r\n:1\r\n"
 def test_messages_are_split_wherever_the_input_is_cut():
     for cut in range(len(MESSAGES) + 1):
         frames, others = [], []
-        parsed = split_messages(MESSAGES[:cut], frames, others)
-        parsed += split_messages(bytearray(MESSAGES[parsed:]), frames, others)
+        split = partial(split_messages, frames, lambda *other, to=others: to.append(other))
+        parsed = split(MESSAGES[:cut])
+        parsed += split(bytearray(MESSAGES[parsed:]))
         assert (parsed, frames) == (len(MESSAGES), [b"a", bytes(300)])
         assert others == [(True, b"\4PING"), (False, b"x")]
 
@@ -200,24 +231,24 @@ def test_redis_write_is_done_when_its_wait_is_answered():
     assert packed == [(0, b"".join(expected))]
     for client, (mode, _) in enumerate(requests):
         if mode == WRITE:
-            redis.accept(0, b"+OK\r\n", done)
+            redis.accept(0, done, b"+OK\r\n")
         assert client not in done
-        redis.accept(0, b":1\r\n", done)
+        redis.accept(0, done, b":1\r\n")
     assert done == [*range(20)]
 
 
 def test_redis_replies_are_parsed_wherever_the_input_is_cut():
     for cut in range(len(REPLIES) + 1):
         (_, redis, _), done = sent_commands(4), []
-        parsed = redis.accept(0, REPLIES[:cut], done)
-        parsed += redis.accept(0, bytearray(REPLIES[parsed:]), done)
+        parsed = redis.accept(0, done, REPLIES[:cut])
+        parsed += redis.accept(0, done, bytearray(REPLIES[parsed:]))
         assert (parsed, done, redis.refusal) == (len(REPLIES), [0, 1, 2, 3], None)
 
 
 @pytest.mark.parametrize("reply", [b"-OOM full", b"$-1"])
 def test_redis_error_and_nil_are_refusals(reply):
     (_, redis, _), done = sent_commands(2), []
-    redis.accept(0, reply + b"\r\n-ERR later\r\n", done)
+    redis.accept(0, done, reply + b"\r\n-ERR later\r\n")
     assert (done, redis.refusal) == ([0, 1], reply)
 
 
@@ -227,8 +258,8 @@ def test_damaged_input_is_never_parsed_beyond_its_end():
         messages, replies = bytearray(MESSAGES), bytearray(REPLIES)
         for data in (messages, replies):
             data[rng.randrange(min(len(data), 60))] = rng.choice(b"\0\n\xff\xdd\xc69$-")
-        assert 0 <= split_messages(messages, [], []) <= len(messages)
+        assert 0 <= split_messages([], lambda *_: None, messages) <= len(messages)
         try:
-            assert 0 <= sent_commands(4)[1].accept(0, replies, []) <= len(replies)
+            assert 0 <= sent_commands(4)[1].accept(0, [], replies) <= len(replies)
         except ValueError:
             continue

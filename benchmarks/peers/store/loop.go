@@ -3,9 +3,9 @@
 //
 //	load PROTOCOL ADDRESSES CONNECTIONS CLIENTS SECONDS BYTES
 //
-// PROTOCOL is put, get (with the store's strongest consistency) or mix, as in load.c; so are keys,
-// values and the result. `fill` puts every key once. `failover` has one client: it puts a few keys,
-// prints `ready`, waits for a line, puts one more with retries, and prints `acked`.
+// PROTOCOL is put, get (with the store's strongest consistency) or mix, with 10 % puts; keys, values
+// and the result are as in load.c. `fill` puts every key once. `failover` has one client: it puts a
+// few keys, prints `ready`, waits for a line, puts one more with retries, and prints `acked`.
 package main
 
 import (

@@ -1,0 +1,65 @@
+"""The scripts of benchmarks/ that load stores, each with one short round."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+from code_rules import ROOT
+from raw_redis_client import require_program
+from support import ci_or_full, run
+
+from engine.bench.machine import IN_MEMORY, filesystem
+
+FOLDER = ROOT / "benchmarks"
+SHORT = ("--rounds", "1", "--seconds", "0.2")
+
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.skipif(not FOLDER.exists(), reason="an sdist has no benchmarks"),
+]
+
+
+@pytest.fixture
+def results_of(tmp_path):
+    def run_script(name, *flags):
+        command = [sys.executable, str(FOLDER / f"{name}.py"), "--folder", str(tmp_path)]
+        ran = run([*command, *flags], seconds=300)
+        assert ran.code == 0, ran.err
+        return json.loads((tmp_path / f"{name}.json").read_text())
+
+    if filesystem(tmp_path) in IN_MEMORY:
+        pytest.skip("the benchmarks need a real disk")
+    return run_script
+
+
+def test_engine_and_redis_are_measured_with_the_generator_of_the_package(results_of):
+    require_program("redis-server")
+    flags = "--peers", "redis", "--loads", "mix", "--clients", "8", "--kills", "1", "--keys", "500"
+    results = results_of("store", *SHORT, *flags)
+    assert [(row["store"], row["ops"] > 0) for row in results["throughput"]] == [
+        ("ours", True),
+        ("redis", True),
+    ]
+    assert {how: len(times) for how, times in results["failover_ms"]["ours"].items()} == {
+        "killed": 1,
+        "stopped": 1,
+    }
+    assert results["million"]["recovery_s"] > 0
+
+
+soak_only = pytest.mark.skipif(ci_or_full(True, False), reason="only in a soak")
+
+
+@soak_only  # `load.c` gives up if the leader changes, as it may on a busy machine
+def test_generator_is_compared_with_the_one_in_c(results_of):
+    rows = results_of("generator", *SHORT)["generator"]
+    assert [(row["load"], row["ratios"][0] > 0) for row in rows] == [("put", True), ("get", True)]
+
+
+@soak_only
+def test_gateway_is_compared_with_the_native_load(results_of):
+    require_program("redis-benchmark")
+    rows = results_of("gateway", *SHORT)["gateway"]
+    assert [row["ratio"] > 0 for row in rows.values()] == [True] * 4
