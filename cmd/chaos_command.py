@@ -11,9 +11,9 @@ from math import inf
 from threading import Event
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import NotFoundError, RefusedError, UsageError
+from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine_cmd.flags import print_json
-from engine_cmd.verdicts import EXIT_CODES, StoppedBySignal, stop_on_signals
+from engine_cmd.verdicts import EXIT_CODES, CheckFailed, StoppedBySignal, stop_on_signals
 
 if TYPE_CHECKING:
     from engine.testing.program_run import InjectedFault, ProgramRun
@@ -46,6 +46,8 @@ def run(flags: Namespace, command: list[str]) -> int:
             if ended_by:
                 program.interrupt(ended_by[0])
                 raise StoppedBySignal(ended_by[0])
+        except (ConnectionFailed, OutcomeUnknown) as error:
+            raise CheckFailed(f"There is no verdict, since the store failed: {error}") from None
         finally:
             if flags.dir:
                 with open(os.path.join(flags.dir, LOG_FILE), "x", encoding="utf-8") as file:

@@ -141,6 +141,15 @@ def test_no_process_of_the_program_outlives_the_run(number: int) -> None:
         assert not os.path.exists(folder)
 
 
+def test_program_is_not_blamed_for_the_end_of_the_store() -> None:
+    with chaos("--", "sh", "-c", "echo started; exec cat") as run:
+        run.stdout.readline()
+        (keeper,) = psutil.Process(run.pid).children()
+        keeper.kill()
+        assert run.wait() == 70
+        assert "There is no verdict" in run.stderr.read()
+
+
 def test_seed_fixes_the_faults_and_the_first_one_kills_the_leader() -> None:
     def faults(seed: int) -> list:
         return list(islice(program_faults(seed, program_kinds([], sharded=False), 1), 30))
