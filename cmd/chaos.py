@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Iterable
@@ -59,6 +60,8 @@ def main(argv: list[str]) -> int:
 def _run(argv: list[str]) -> int:
     parser = _parser()
     end = argv.index("--") if "--" in argv else len(argv)  # the rest is a command of the user
+    if argv[1:] and end == len(argv) and shutil.which(argv[0]):
+        parser.error(f"put -- in front of a command: engine chaos -- {argv[0]} …")
     flags = parser.parse_args(argv[:end])
     if (flags.name and end < len(argv)) or (flags.calls and not flags.name):
         parser.error("give either CLASS, which --calls needs, or -- COMMAND")

@@ -161,6 +161,7 @@ def test_seed_fixes_the_faults_and_the_first_one_kills_the_leader() -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "message"),
     [
+        (["sh", "app.py"], 2, "put -- in front of a command: engine chaos -- sh"),
         (["--"], 2, "No command follows --"),
         (["--", "app.py"], 3, "'app.py' is not an executable file, nor a program in PATH"),
         (["--", "./app.py", "--json"], 3, "give its interpreter first"),

@@ -62,7 +62,7 @@ def test_documented_program_works(tmp_path: Path) -> None:
 
 
 def test_documented_bug_is_found(tmp_path: Path) -> None:
-    _, _, program = EXAMPLES
+    program = EXAMPLES[2]
     (tmp_path / "count.py").write_text(program)
     command = "--only", "pause:all", "--", sys.executable, "count.py"
     ran = engine("chaos", *command, cwd=tmp_path, seconds=180)
