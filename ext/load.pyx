@@ -11,12 +11,8 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memchr, memcpy
 from msgpack_buffer cimport (
     Buffer, array, big, binary, natural, put, put_array, put_big, put_bytes, put_integer,
-    put_little, skip, space,
+    put_little, skip, space, take,
 )
-
-from collections import deque
-
-include "load_streams.pxi"
 
 cdef extern from "key_slots.h":
     unsigned int key_slot(const uint8_t *key, size_t size) noexcept nogil
@@ -39,7 +35,6 @@ cdef enum:
     CLIENT_RESPONSE = 161
     ZMTP_LONG = 2
     ZMTP_COMMAND = 4
-    NO_CLIENT = -1
 
 cdef uint64_t SHARDED = <uint64_t> 1 << 62
 
@@ -56,6 +51,26 @@ cdef struct Client:
     int64_t key
     int mode
     bint will_write
+    int next        # in the queue of the idle clients, or in that of its Redis connection
+    int replies     # number of replies of Redis that it waits for
+
+
+cdef struct Queue:
+    int first, last, length
+
+
+cdef inline void _push(Queue *queue, Client *clients, int number) noexcept:
+    if queue.length:
+        clients[queue.last].next = number
+    else:
+        queue.first = number
+    queue.last, queue.length = number, queue.length + 1
+
+
+cdef inline int _pop(Queue *queue, Client *clients) noexcept:
+    cdef int number = queue.first
+    queue.first, queue.length = clients[number].next, queue.length - 1
+    return number
 
 
 @cython.final
@@ -68,14 +83,14 @@ cdef class Clients:
     cdef bint read_first, in_order
     cdef const double[::1] cumulative
     cdef bytearray name
-    cdef object idle
+    cdef Queue idle
     cdef list continuing
     cdef readonly Py_ssize_t count, active
     cdef readonly int64_t started, finished, unsent, slowest, lateness
     cdef readonly list timeline
 
     def __cinit__(
-        self, Py_ssize_t count, bytes prefix not None, int64_t keys, *, double reads=0,
+        self, int count, bytes prefix not None, int64_t keys, *, double reads=0,
         bint read_first=False, const double[::1] cumulative=None, bint in_order=False,
         uint64_t seed=0,
     ):
@@ -87,7 +102,9 @@ cdef class Clients:
         self.count, self.keys, self.reads, self.state = count, keys, reads, seed
         self.read_first, self.in_order, self.cumulative = read_first, in_order, cumulative
         self.name = bytearray(prefix + bytes(KEY_DIGITS))
-        self.idle, self.continuing, self.timeline, self.slot = deque(range(count)), [], [], 1
+        self.continuing, self.timeline, self.slot = [], [], 1
+        for number in range(count):
+            _push(&self.idle, self.clients, number)
 
     def __dealloc__(self):
         PyMem_Free(self.clients)
@@ -145,7 +162,7 @@ cdef class Clients:
             planned = self._planned(now)
             if not 0 <= planned <= now:
                 break
-            number = self.idle.popleft()
+            number = _pop(&self.idle, self.clients)
             client = self._client(number)
             self.lateness += now - max(planned, client.since)
             client.since, client.key = planned, self._choose_key()
@@ -172,7 +189,7 @@ cdef class Clients:
             slowest, client.since = max(slowest, now - client.since), now
             self.finished += 1
             self.active -= 1
-            self.idle.append(number)
+            _push(&self.idle, self.clients, number)
         while len(self.timeline) <= slot:
             self.timeline.append((0, 0))
         count, longest = self.timeline[slot]
@@ -381,81 +398,5 @@ def split_messages(list frames not None, on_other, data):
     return at - start
 
 
-# --- the Redis protocol --------------------------------------------------------------------------
-
-
-@cython.final
-cdef class RedisCommands:
-    cdef bytes write_end
-    cdef bint has_second_reply
-    cdef list waiting
-    cdef Buffer buffer
-    cdef readonly bytes refusal
-
-    def __cinit__(self, bytes value not None, Py_ssize_t connections, bytes after_write=b""):
-        if connections < 1:
-            raise ValueError("a load needs a connection")
-        self.write_end = b"$%d\r\n%b\r\n%b" % (len(value), value, after_write)
-        self.has_second_reply = bool(after_write)
-        self.waiting = [deque() for _ in range(connections)]
-
-    def __dealloc__(self):
-        PyMem_Free(self.buffer.at)
-
-    def pack(self, Clients clients not None, list due not None):
-        cdef Py_ssize_t size = len(clients.name), connections = len(self.waiting), number
-        cdef bytes read = b"*2\r\n$3\r\nGET\r\n$%d\r\n" % size, head
-        cdef bytes write = b"*3\r\n$3\r\nSET\r\n$%d\r\n" % size
-        cdef dict batches = {}
-        cdef list packed = []
-        cdef Client *client
-        for number in due:
-            batches.setdefault(number % connections, []).append(number)
-        for connection, batch in batches.items():
-            waiting = self.waiting[connection]
-            self.buffer.end = 0
-            for number in <list> batch:
-                client = clients._client(number)
-                head = read if client.mode == READ else write
-                put(&self.buffer, _bytes(head), len(head))
-                put(&self.buffer, clients._key(client), size)
-                put(&self.buffer, <const char *> b"\r\n", 2)
-                if client.mode == WRITE:
-                    put(&self.buffer, _bytes(self.write_end), len(self.write_end))
-                    if self.has_second_reply:
-                        waiting.append(NO_CLIENT)
-                waiting.append(number)
-            packed.append((connection, self.buffer.at[: self.buffer.end]))
-        return packed
-
-    def accept(self, Py_ssize_t connection, list done not None, data):
-        cdef const uint8_t *start = data
-        cdef const uint8_t *end = start + len(data)
-        cdef const uint8_t *at = start
-        cdef const uint8_t *after
-        cdef const uint8_t *digit
-        cdef uint64_t size
-        waiting = self.waiting[connection]
-        while at < end:
-            after = <const uint8_t *> memchr(at, 10, end - at)
-            if after == NULL:
-                break
-            after += 1
-            if not waiting or after - at < 4 or at[0] not in b"+:$-":
-                raise ValueError("not a reply to a command")
-            if at[0] == b"-" or at[1] == b"-":
-                self.refusal = self.refusal or at[: after - at - 2]
-            elif at[0] == b"$":
-                size, digit = 0, at + 1
-                while digit < after - 2:
-                    if not 48 <= digit[0] <= 57 or size >> 32:
-                        raise ValueError("invalid length")
-                    size, digit = 10 * size + digit[0] - 48, digit + 1
-                if <uint64_t> (end - after) < size + 2:
-                    break
-                after += size + 2
-            at = after
-            client = waiting.popleft()
-            if client != NO_CLIENT:
-                done.append(client)
-        return at - start
+include "load_redis.pxi"
+include "load_streams.pxi"

@@ -2,9 +2,10 @@
 # interpreter would spend more time on them than the system does.
 
 from cpython.exc cimport PyErr_SetFromErrno
-from libc.errno cimport EINTR, errno
+from libc.errno cimport EAGAIN, EINTR, errno
+from posix cimport unistd
 
-from ssl import SSLWantReadError, SSLWantWriteError
+from ssl import SSLSocket, SSLWantReadError, SSLWantWriteError
 
 cdef extern from "<poll.h>":
     """
@@ -26,7 +27,7 @@ cdef extern from "<poll.h>":
 cdef enum:
     RECEIVE_BYTES = 1 << 16  # more than a record of TLS, so that no input stays hidden from poll
 
-WOULD_BLOCK = BlockingIOError, SSLWantReadError, SSLWantWriteError
+WOULD_BLOCK = SSLWantReadError, SSLWantWriteError
 
 
 @cython.final
@@ -73,15 +74,23 @@ cdef class Selector:
                 handlers[at]()
 
 
+cdef Py_ssize_t _checked(Py_ssize_t size) except -1:
+    """Return the result of a read or write, or 0 if it would have blocked."""
+    if size < 0 and errno != EAGAIN and errno != EINTR:
+        PyErr_SetFromErrno(OSError)
+    return max(size, 0)
+
+
 cdef class Stream:
-    cdef object socket, socket_send, socket_receive
+    cdef object socket
+    cdef int descriptor  # -1 with TLS, and after `close`
     cdef Selector selector
     cdef bytearray unsent, unparsed
     cdef public object parse
 
     def __init__(self, socket, Selector selector not None, parse):
         self.socket, self.selector, self.parse = socket, selector, parse
-        self.socket_send, self.socket_receive = socket.send, socket.recv
+        self.descriptor = -1 if isinstance(socket, SSLSocket) else socket.fileno()
         self.unsent, self.unparsed = bytearray(), bytearray()
         socket.setblocking(False)
         selector.add(socket.fileno(), self)
@@ -93,10 +102,25 @@ cdef class Stream:
             self.selector.polled_handlers = None
 
     cdef Py_ssize_t _send(self, data) except -1:
+        cdef const char *start = data
+        if self.descriptor >= 0:
+            return _checked(unistd.write(self.descriptor, start, len(data)))
         try:
-            return self.socket_send(data)
+            return self.socket.send(data)
         except WOULD_BLOCK:
             return 0
+
+    cdef bytes _receive(self):
+        """Return the input that has arrived: None if there is none, and b"" at its end."""
+        cdef char received[RECEIVE_BYTES]
+        cdef Py_ssize_t size
+        if self.descriptor >= 0:
+            size = unistd.read(self.descriptor, received, RECEIVE_BYTES)
+            return received[:size] if _checked(size) == size else None
+        try:
+            return self.socket.recv(RECEIVE_BYTES)
+        except WOULD_BLOCK:
+            return None
 
     cdef _on_ready(self):
         cdef Py_ssize_t parsed
@@ -105,9 +129,8 @@ cdef class Stream:
             del self.unsent[: self._send(self.unsent)]
             if not self.unsent:
                 self.selector.polled_handlers = None
-        try:
-            data = self.socket_receive(RECEIVE_BYTES)
-        except WOULD_BLOCK:
+        data = self._receive()
+        if data is None:
             return
         if not data:
             raise ConnectionError("it has closed the connection")
@@ -121,6 +144,7 @@ cdef class Stream:
 
     def close(self):
         self.selector.remove(self.socket.fileno())
+        self.descriptor = -1
         self.socket.close()
 
 

@@ -12,11 +12,12 @@ from harness import print_machine
 from report import read_targets, target_lines
 from targets import STORE_RATES
 
+from engine.bench.store_workload import BUSY_SHARE
 from stores.failover import GOALS as FAILOVER_GOALS
 
 PROTOCOLS = ("put", "get", "mix")
 CLIENTS = (1, 16, 64, 256, 1000)
-LOAD_CORES_MAX = 0.9
+LOAD_CORES_MAX = BUSY_SHARE
 """If the load generator used more CPU than this, it may have been the bottleneck."""
 COLOURS = {
     "ours": "#c44e52",
