@@ -186,6 +186,8 @@ class ClientCore:
                 if answer == RESPONSE_FULL and not request.own_frame:
                     request.own_frame = True
                     self._unsent.append(request)
+                elif answer == RESPONSE_FULL and len(answers) > 1:
+                    continue  # a late answer: the request has been sent alone since
                 elif answer == EXPIRED:
                     self._on_session_expired(request, answer)
                 else:

@@ -163,6 +163,23 @@ def test_range_reads_get_their_own_frame() -> None:
     assert [len(frame) - 1 for _, _, frame in client.frames()] == [1, 1, 1, 1]
 
 
+def test_late_lack_of_response_space_does_not_fail_a_read_that_is_retried_alone() -> None:
+    """A shared frame that timed out is answered twice."""
+    client = ClientHarness()
+    _, second = client.submit(c.get(b"a"), c.get(b"b"), mode=READ)
+    found, response_full = (c.OK, 1, b"v", 1, 1, 1, 0), (c.TOO_LARGE, "answer")
+    client.step()
+    (original,) = client.frames()
+    client.step(later=RETRY_AFTER)
+    (repeated,) = client.frames()
+    client.answer(original[0], original[2][0], found, response_full)
+    (alone,) = client.frames()
+    client.answer(repeated[0], repeated[2][0], found, response_full)
+    assert (second.done, client.frames()) == (False, [])
+    client.answer(alone[0], alone[2][0], found)
+    assert second.answer == found
+
+
 def test_read_without_response_space_is_retried_alone() -> None:
     client = ClientHarness()
     first, second, third = client.submit(c.get(b"a"), c.get(b"b"), c.get(b"c"), mode=READ)
