@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import UsageError
 from engine_cmd.flags import print_json
-from engine_cmd.raft_class import export_class, find_class
+from engine_cmd.raft_class import export_class
 from engine_cmd.verdicts import EXIT_CODES, StoppedBySignal, stop_on_signals
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ kept outside of the object."""
 def run(flags: Namespace, configure: Callable[[Namespace], RunConfig]) -> int:
     """Run a class under the faults that `configure` makes of the flags, print the verdict, and
     return its exit code."""
+    from engine.replicated.definition import load_class
     from engine.replicated.fingerprint import ReachedCode
     from engine.testing.chaos.fault_plan import Fault
     from engine.testing.chaos.invariants import WrongData
@@ -43,7 +44,7 @@ def run(flags: Namespace, configure: Callable[[Namespace], RunConfig]) -> int:
     if not flags.plan and not flags.only:
         first = [Fault(kind, 0.1, config.seed) for kind in FIRST_FAULTS]
         config = config._replace(faults=chain(first, config.faults))
-    definition = find_class(flags.name)
+    definition = load_class(flags.name)
     definition.create()
     ReachedCode(definition)  # replicas need the source
     name = export_class(definition)

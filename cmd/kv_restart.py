@@ -51,10 +51,10 @@ def serve_restartable(
 
     served_class = None
     if flags.class_name:
+        from engine.replicated.definition import load_class
         from engine.replicated.request_handler import ServedClass
-        from engine_cmd.raft_class import find_class
 
-        served_class = ServedClass(find_class(flags.class_name), relative_to_cwd(config.folder))
+        served_class = ServedClass(load_class(flags.class_name), relative_to_cwd(config.folder))
     if flags.check:
         _load_remaining_parts(config, has_gateway=gateway_factory is not None)
         return

@@ -33,16 +33,6 @@ parameter. The exit code is 1 if the method raises an exception.
 """
 
 
-def find_class(name: str) -> ReplicatedClass:
-    """Import a class; its module may be in the working directory, as with `python -m`. Raises
-    EngineError."""
-    from engine.replicated.definition import load_class
-
-    if os.getcwd() not in sys.path and not name.rpartition(":")[0].endswith(".py"):
-        sys.path.append(os.getcwd())
-    return load_class(name)
-
-
 def export_class(definition: ReplicatedClass) -> str:
     """Return the name by which the children of this process import a class."""
     name = definition.import_name()
@@ -67,7 +57,9 @@ def up(argv: list[str]) -> int:
     kv_admin.parent_flag(parser)
     parser.flag("--json", "print one JSON object once the group serves")
     flags = parser.parse_args(argv)
-    definition = find_class(flags.name)
+    from engine.replicated.definition import load_class
+
+    definition = load_class(flags.name)
     definition.create()
     folder = flags.dir or _default_folder(definition)
     _check_folder(definition, folder)
@@ -123,7 +115,9 @@ def call(argv: list[str]) -> int:
     parser.positional("method", "METHOD", "a command or a query")
     parser.add_argument("arguments", metavar="ARGUMENT", nargs="*", help="VALUE, or NAME=VALUE")
     flags = parse_client_flags(parser, argv, "folder or endpoints; without any, CLASS.raft")
-    definition = find_class(flags.name)
+    from engine.replicated.definition import load_class
+
+    definition = load_class(flags.name)
     if flags.method not in definition.methods:
         known = ", ".join(definition.methods)
         raise UsageError(

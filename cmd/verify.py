@@ -112,10 +112,10 @@ def _load_model(name: str) -> tuple[Model, HistoryReader]:
     from engine.verify.history import read_history
 
     if ":" in name:
+        from engine.replicated.definition import load_class
         from engine.replicated.model import ClassModel
-        from engine_cmd.raft_class import find_class
 
-        model = ClassModel(find_class(name))
+        model = ClassModel(load_class(name))
         return model, model.read_history
     if name == STORE:
         from engine.verify.store_model import StoreModel

@@ -128,6 +128,8 @@ def load_class(name: str) -> ReplicatedClass:
     is_file = source.endswith(".py")
     if is_file and not os.path.isfile(source):
         raise NotFoundError(f"{source}: no such file; name the class as FILE.py:Class.")
+    if not is_file and os.getcwd() not in sys.path:  # as with `python -m`
+        sys.path.append(os.getcwd())
     module_name = _module_name(source) if is_file else source
     _importing.append(name)
     try:

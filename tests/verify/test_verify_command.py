@@ -131,7 +131,7 @@ def test_crash_has_not_the_exit_code_of_a_verdict(
     error: Exception,
     code: int,
 ) -> None:
-    def crash(*_: object) -> None:
+    def crash(*_: object, **options: object) -> None:
         raise error
 
     saved(tmp_path, GOOD)
