@@ -4,7 +4,7 @@
 """
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from cpython.bytes cimport PyBytes_AS_STRING
 from cpython.mem cimport PyMem_Calloc, PyMem_Free
 from libc.math cimport ceil
 from libc.stdint cimport int64_t, uint8_t, uint64_t
@@ -33,6 +33,7 @@ cdef enum:
     FRAME_REQUESTS = 256
     ENVELOPE = 28
     CLIENT_RESPONSE = 161
+    CLIENT_REQUESTS = 179
     ZMTP_LONG = 2
     ZMTP_COMMAND = 4
 
@@ -262,8 +263,8 @@ cdef class StoreFrames:
     def pack(self, Clients clients not None, list due not None, now):
         cdef Py_ssize_t size = len(clients.name), route, place, number
         cdef Py_ssize_t limit = min(FRAME_BYTES // (size + len(self.value) + 64), FRAME_REQUESTS)
-        cdef list batches = [], frames = [], unrouted = [], batch
-        cdef dict open_batches = {}
+        cdef list batches = [], messages = [], unrouted = [], batch
+        cdef dict open_batches = {}, open_messages = {}
         cdef Client *client
         for number in due:
             client = clients._client(number)
@@ -282,8 +283,16 @@ cdef class StoreFrames:
         for place, batch in batches:
             route = place // self.connections
             connection = self.routes[route][place % self.connections]
-            frames.append((connection, route & 1, self._frame(clients, batch, route, now)))
-        return frames, unrouted
+            frames = [self._frame(clients, batch, route, now)]
+            if self.shards:
+                count, earlier = open_messages.get((connection, route & 1), (limit, None))
+                if count + len(batch) <= limit:
+                    open_messages[connection, route & 1] = count + len(batch), earlier
+                    earlier += frames
+                    continue
+                open_messages[connection, route & 1] = len(batch), frames
+            messages.append((connection, route & 1, frames))
+        return messages, unrouted
 
     cdef bytes _frame(self, Clients clients, list batch, Py_ssize_t route, now):
         cdef Py_ssize_t size = len(clients.name), shard = route >> 1
@@ -345,21 +354,24 @@ cdef class StoreFrames:
         return all_succeeded
 
 
-cdef bytes _wrap_request(bytes header, uint8_t mode, bytes frame):
-    """Return a `ClientRequest` as a message of ZMTP."""
-    cdef size_t size = len(frame)
-    cdef size_t body = 3 + (1 if size < 1 << 8 else 2 if size < 1 << 16 else 4) + size
-    if len(header) != ENVELOPE - 4:
-        raise ValueError("a header without its length has 24 bytes")
-    cdef bytes message = PyBytes_FromStringAndSize(NULL, 9 + ENVELOPE + body)
-    cdef uint8_t *at = <uint8_t *> PyBytes_AS_STRING(message)
-    at[0] = ZMTP_LONG
-    put_big(at + 1, ENVELOPE + body, 8)
-    memcpy(at + 9, _bytes(header), ENVELOPE - 4)
-    at = put_array(put_little(at + 9 + ENVELOPE - 4, body, 4), 2)
-    at[0] = mode
-    put_bytes(at + 1, _bytes(frame), size)
-    return message
+cdef bytes _wrap_request(Buffer *buffer, bytes header, uint8_t mode, list frames):
+    """Return a `ClientRequest`, or for several frames `ClientRequests`, as a message of ZMTP."""
+    cdef size_t size = 9 + ENVELOPE + 8
+    cdef bytes frame
+    for frame in frames:
+        size += 5 + len(frame)
+    cdef uint8_t *start = space(buffer, size)
+    cdef uint8_t *body = start + 9 + ENVELOPE
+    cdef uint8_t *at = put_integer(put_array(body, 2), mode)
+    memcpy(start + 9, _bytes(header), ENVELOPE - 4)
+    if len(frames) != 1:
+        start[9 + 5], at = CLIENT_REQUESTS, put_array(at, len(frames))
+    for frame in frames:
+        at = put_bytes(at, _bytes(frame), len(frame))
+    start[0] = ZMTP_LONG
+    put_big(start + 1, ENVELOPE + (at - body), 8)
+    put_little(body - 4, at - body, 4)
+    return start[: at - start]
 
 
 cdef bint _take_frames(const uint8_t *at, const uint8_t *end, list frames) except -1:

@@ -34,13 +34,14 @@ WOULD_BLOCK = SSLWantReadError, SSLWantWriteError
 cdef class Selector:
     cdef dict handlers
     cdef list polled_handlers  # in the order of `polled`; None after a change
-    cdef Buffer polled
+    cdef Buffer polled, message
 
     def __cinit__(self):
         self.handlers = {}
 
     def __dealloc__(self):
         PyMem_Free(self.polled.at)
+        PyMem_Free(self.message.at)
 
     def add(self, int descriptor, handler):
         self.handlers[descriptor], self.polled_handlers = handler, None
@@ -156,12 +157,14 @@ cdef class ReplicaStream(Stream):
         self.waiting = []
 
     def open(self, bytes header not None):
+        if len(header) != ENVELOPE - 4:
+            raise ValueError("a header without its length has 24 bytes")
         self.header = header
         while self.waiting:
             self.send(*self.waiting.pop(0))
 
-    def send(self, uint8_t mode, bytes frame not None):
+    def send(self, uint8_t mode, list frames not None):
         if self.header is None:
-            self.waiting.append((mode, frame))
+            self.waiting.append((mode, frames))
         else:
-            self.write(_wrap_request(self.header, mode, frame))
+            self.write(_wrap_request(&self.selector.message, self.header, mode, frames))

@@ -11,7 +11,7 @@ import zmq
 
 from engine.kernels.load import ReplicaStream, Selector, split_messages
 from engine.kernels.zmq_frames import FrameSocket
-from engine.kv.messages import CLIENT_REQUEST, ClientRequest, ClientResponse
+from engine.kv.messages import CLIENT_REQUEST, ClientRequest, ClientRequests, ClientResponse
 from engine.sansio import LinkChanged, Received
 from engine.wire import envelope
 from engine.wire.endpoint import ReconnectingDialer
@@ -76,7 +76,7 @@ class RemoteConnection:
         self, dialer: ReconnectingDialer, selector: Selector, answers: list[bytes]
     ) -> None:
         self._dialer, self._selector, self._answers = dialer, selector, answers
-        self._waiting: list[ClientRequest] = []
+        self._waiting: list[ClientRequest | ClientRequests] = []
         self._descriptors = [
             source.socket.getsockopt(zmq.FD) if isinstance(source, FrameSocket) else source
             for source in dialer.pollables()
@@ -84,8 +84,9 @@ class RemoteConnection:
         for descriptor in self._descriptors:
             selector.add(descriptor, self._on_ready)
 
-    def send(self, mode: int, frame: bytes) -> None:
-        self._waiting.append(ClientRequest(mode, frame))
+    def send(self, mode: int, frames: list[bytes]) -> None:
+        message = ClientRequests(mode, (*frames,)) if frames[1:] else ClientRequest(mode, frames[0])
+        self._waiting.append(message)
         self._on_ready()
 
     def continue_opening(self) -> bool:

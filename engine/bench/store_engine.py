@@ -85,13 +85,13 @@ class StoreTarget(Target):
     def exchange(
         self, clients: Clients, due: list[int], now: Nanos, wake_at: Nanos | None
     ) -> list[int]:
-        frames, unrouted = self._frames.pack(clients, due, now)
+        messages, unrouted = self._frames.pack(clients, due, now)
         for client, route in unrouted:
             self._submit(clients, client, route >> 1, now)
         done: list[int] = []
         try:
-            for connection, mode, frame in frames:
-                connection.send(mode, frame)
+            for connection, mode, frames in messages:
+                connection.send(mode, frames)
             if self._opening:
                 self._opening = [one for one in self._opening if one.continue_opening()]
             self._handle_input(now if self._answers else earliest(wake_at, self._step_at))

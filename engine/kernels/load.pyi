@@ -81,9 +81,9 @@ class StoreFrames:
     ) -> None: ...
     def pack(
         self, clients: Clients, due: list[int], now: int
-    ) -> tuple[list[tuple[Any, int, bytes]], list[tuple[int, int]]]:
-        """Return (connection, mode, frame) for each frame, and (client, route) for each request
-        whose route is unknown."""
+    ) -> tuple[list[tuple[Any, int, list[bytes]]], list[tuple[int, int]]]:
+        """Return (connection, mode, frames) for each message, and (client, route) for each
+        request whose route is unknown."""
 
     def accept(self, frames: list[bytes], done: list[int]) -> bool:
         """Append the clients of answer frames to `done`. Returns False if a frame is malformed,
@@ -139,5 +139,5 @@ class ReplicaStream(Stream):
     def open(self, header: bytes) -> None:
         """End the handshake; `header` is the envelope of a request before its length."""
 
-    def send(self, mode: int, frame: bytes) -> None:
-        """Send a `ClientRequest`, or keep it until `open`."""
+    def send(self, mode: int, frames: list[bytes]) -> None:
+        """Send frames in one message, or keep them until `open`."""

@@ -25,7 +25,14 @@ from engine.kernels.load import (
     split_messages,
 )
 from engine.kv import commands
-from engine.kv.messages import CLIENT_REQUEST, READ, WRITE, ClientRequest, ClientResponse
+from engine.kv.messages import (
+    CLIENT_REQUEST,
+    READ,
+    WRITE,
+    ClientRequest,
+    ClientRequests,
+    ClientResponse,
+)
 from engine.kv.sharding import shard_in, shard_of
 from engine.sansio import NEVER, SECOND
 from engine.wire import envelope
@@ -138,16 +145,19 @@ def store_frames(value, connections, shards):
     return frames, idle
 
 
-@pytest.mark.parametrize(("shards", "size"), [(0, 0), (0, 300), (0, 200_000), (5, 10)])
+@pytest.mark.parametrize(
+    ("shards", "size"), [(0, 0), (0, 300), (0, 200_000), (5, 10), (5, 200_000)]
+)
 def test_frames_carry_each_request_once_to_its_shard(shards, size):
     clients, value = closed_loop(700 if size < 1000 else 20, reads=0.5), bytes(size)
     (frames, idle), due = store_frames(value, 3, shards), clients.due(0)
     packed, unrouted = frames.pack(clients, due, 0)
     answers, done = [], []
-    for connection, mode, frame in packed:
+    assert all(sum(map(len, message)) <= 1 << 19 for _, _, message in packed)
+    assert size > 1000 or len(packed) == 2 * 3
+    for connection, mode, frame in [(*way, one) for *way, message in packed for one in message]:
         number, *requests = msgpack.unpackb(frame, use_list=False)
         _, _, batch, sessions = frames.in_flight[number]
-        assert len(frame) <= 1 << 19
         for at, (client, request) in enumerate(zip(batch, requests, strict=True)):
             wanted, key = clients.request(client)
             assert (wanted, client % 3) == (mode, connection)
@@ -173,7 +183,9 @@ def test_frame_without_success_stays_in_flight(answer):
 
 def test_stream_sends_the_requests_of_the_library_however_full_its_socket_is():
     sizes, selector, received = [0, 255, 256, 65_535, 65_536, 3 << 20], Selector(), bytearray()
-    frames = [encode_frame(ClientRequest(READ, bytes(size)), 5, 6) for size in sizes * 2]
+    messages = [ClientRequest(READ, bytes(size)) for size in sizes]
+    messages += [ClientRequests(WRITE, (b"a", bytes(size))) for size in sizes]
+    frames = [encode_frame(message, 5, 6) for message in messages]
     expected = b"".join(b"\2" + len(frame).to_bytes(8) + frame for frame in frames)
 
     def parse_hundreds(data):
@@ -184,11 +196,11 @@ def test_stream_sends_the_requests_of_the_library_however_full_its_socket_is():
     near, far = socket.socketpair()
     sender, receiver = ReplicaStream(near, selector, len), Stream(far, selector, parse_hundreds)
     for size in sizes:
-        sender.send(READ, bytes(size))
+        sender.send(READ, [bytes(size)])
     sender.open(envelope.pack_header(CLIENT_REQUEST, 5, 6, 0)[:-4])
     for size in sizes:
         selector.wait(0)
-        sender.send(READ, bytes(size))
+        sender.send(WRITE, [b"a", bytes(size)])
     for _ in range(10_000):
         selector.wait(0)
     assert received == expected
