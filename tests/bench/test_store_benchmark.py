@@ -123,13 +123,13 @@ def test_leader_is_killed_in_each_round(flags, monkeypatch, capsys):
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-def test_write_is_carried_out_once_when_the_leader_fails(fault):
+def test_write_is_carried_out_once_when_the_leader_fails_before_its_answer_arrives(fault):
     class Failing(StoreTarget):
-        def exchange(self, clients, *rest):
-            done = super().exchange(clients, *rest)
-            if clients.finished > 5000 and not self.retried and not hit:
+        def _handle_input(self, wake_at):
+            super()._handle_input(wake_at)
+            if self._answers and not hit:
+                self._answers.clear()
                 hit.extend(getattr(store, fault)(store.leader()))
-            return done
 
     hit = []
     with TemporaryStore(proxy=False) as store, Failing(store.cluster, timeout=PATIENCE) as target:
