@@ -90,7 +90,7 @@ def _create_folder(path: str | None, scratch: str | None) -> str:
             return os.path.abspath(make_temporary_output(scratch))
         os.makedirs(path)
     except OSError as error:
-        where = error.filename or path or "A temporary folder"
+        where = error.filename or "A temporary folder"
         raise UsageError(
             f"{where} cannot be created ({error.strerror}): name another --dir."
         ) from None

@@ -133,7 +133,7 @@ def test_seed_is_printed_and_repeats_the_plan(texts):
 PLANTED = [
     ("Year", "clock", "map", "chaos_jobs.py, line"),
     ("Sample", "random", "map", "another seed of `random`"),
-    ("RarelyDifferent", "not-deterministic", "map", "nothing changed"),
+    ("RarelyDifferent", "not-deterministic", None, "nothing changed"),
     ("SetOrder", "set-order", "map", "PYTHONHASHSEED="),
     ("GlobalCounter", "state", "map", "the global lines_seen"),
     ("FirstDocument", "state", "map", "self.first"),

@@ -104,8 +104,19 @@ class Experiment(Record):
     """Fields of its `Variation`."""
     faults: tuple[Fault, ...] = ()
 
+    def again(self, number: int) -> Experiment:
+        """Return a repetition of this experiment; the first one is traced."""
+        changes = self.changes | {"is_traced": number == 1}
+        return self._replace(name=f"{self.name}-again-{number}", changes=changes)
 
-REPEAT = Experiment("repeat", "from one run to the next, with nothing changed", NOT_DETERMINISTIC)
+
+REPEAT = Experiment(
+    "repeat",
+    "from one run to the next, with nothing changed",
+    NOT_DETERMINISTIC,
+    {"is_traced": True},
+)
+CONTROL = REPEAT._replace(name="control")
 
 
 def experiments(

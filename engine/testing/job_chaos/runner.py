@@ -21,7 +21,7 @@ from engine.storage.files import remove_tree
 from engine.testing.job_chaos import experiments
 from engine.testing.job_chaos.call_trace import Call, read_trace
 from engine.testing.job_chaos.differences import RunResult, first_difference, result_of
-from engine.testing.job_chaos.experiments import REPEAT, Experiment
+from engine.testing.job_chaos.experiments import CONTROL, REPEAT, Experiment
 from engine.testing.job_chaos.fault_plan import Fault, plan_faults
 from engine.testing.job_chaos.job_run import JobRun, RunTimedOut, run_all
 from engine.testing.job_chaos.variation import Variation
@@ -49,7 +49,8 @@ def check_request(request: Request, folder: str | None) -> None:
             "store: leave out --out, or keep that folder with --dir."
         )
     for name in request.inputs:
-        if name in ("-", "/dev/stdin") or is_store_url(name):
+        is_pipe = os.path.exists(name) and not os.path.isfile(name) and not os.path.isdir(name)
+        if is_pipe or name in ("-", "/dev/stdin") or is_store_url(name):
             raise UsageError(
                 f"The job runs many times, and {public_name(name)} would not give the same records "
                 "each time: save them in a file first."
@@ -58,6 +59,8 @@ def check_request(request: Request, folder: str | None) -> None:
         raise UsageError(f"--scratch {request.scratch}: no such directory; make it first.")
     if folder is None:
         return
+    if not folder:
+        raise UsageError("--dir is empty: perhaps a variable of the shell is not set.")
     if os.path.lexists(folder):
         raise RefusedError(f"--dir {folder} exists: name a new folder.")
     for name in filter(os.path.isdir, request.inputs):
@@ -83,8 +86,8 @@ class JobChaos:
         self._undecided: list[str] = []
         self._differing: tuple[JobRun, JobRun] | None = None
         """Two runs with different results, of which the first has succeeded."""
-        self._finding: Experiment | None = None
-        """The experiment that explains their difference."""
+        self._finding: tuple[Experiment, list[Call]] | None = None
+        """The experiment that explains their difference, and its trace."""
         self._control_calls: list[Call] = []
 
     def run(self, seeds: Iterable[int], *, with_experiments: bool = True) -> dict[str, Any]:
@@ -150,7 +153,7 @@ class JobChaos:
     # --- experiments ---
 
     def _run_experiments(self, expected: RunResult) -> None:
-        control, result = self._try([REPEAT._replace(name="control")])[0]
+        control, result = self._try([CONTROL])[0]
         if result.has_failed:
             reason = f"the job fails with one worker and a virtual clock: {control.error}"
             self._undecided.append(f"No experiment was possible, since {reason}")
@@ -164,8 +167,8 @@ class JobChaos:
                 self._experiments.append({"name": experiment.name, "equal": found == result})
                 self._progress(f"experiment {experiment.name}: {_outcome(found == result)}")
                 if found != result:
-                    self._finding, run = self._confirm(experiment, run, result)
-                    self._differing = control, run
+                    self._differing = control, run  # in case that the next runs time out
+                    self._differing = control, self._find_cause(experiment, run, result)
                     return
                 remove_tree(run.folder)
         if result == expected:
@@ -173,30 +176,25 @@ class JobChaos:
         elif self._differing is None:
             self._differing = self._reference, control
 
-    def _confirm(
-        self, experiment: Experiment, run: JobRun, control: RunResult
-    ) -> tuple[Experiment, JobRun]:
-        """Return the experiment that explains why `run` differs, and its run.
+    def _find_cause(self, experiment: Experiment, run: JobRun, control: RunResult) -> JobRun:
+        """Set the finding for an experiment whose result differs; return the run that shows it.
 
         A condition is the cause only if the results with and without it can be repeated.
         """
+        self._finding = REPEAT, read_trace(run.folder)
         if experiment.cause == REPEAT.cause:
-            return experiment, run
+            return run
         result = result_of(run)
         alone = experiments.hash_seed_alone(experiment)
         if alone and (narrowed := self._try([alone])[0])[1] != control:
             experiment, (run, result) = alone, narrowed
-        again = [
-            one._replace(name=f"{one.name}-again-{number}")
-            for number in range(1, experiments.CONFIRMATIONS + 1)
-            for one in (REPEAT, experiment)
-        ]
-        for one, (_, found) in zip(again, tried := self._try(again), strict=True):
-            if found != (control if one.cause == REPEAT.cause else result):
-                return REPEAT, run
-        for repeated, _ in tried:
-            remove_tree(repeated.folder)
-        return experiment, run
+        numbers = range(1, experiments.CONFIRMATIONS + 1)
+        again = self._try([one.again(n) for n in numbers for one in (experiment, CONTROL)])
+        if [found for _, found in again] == [result, control] * len(numbers):
+            self._finding = experiment, read_trace(again[0][0].folder)
+            for repeated, _ in again:
+                remove_tree(repeated.folder)
+        return run
 
     def _try(self, batch: Sequence[Experiment]) -> list[tuple[JobRun, RunResult]]:
         runs = []
@@ -214,17 +212,14 @@ class JobChaos:
         difference = cause = None
         if self._differing is not None:
             first, second = self._differing
-            control, varied = (
-                self._control_calls,
-                read_trace(second.folder) if self._finding else [],
-            )
+            control, varied = self._control_calls, self._finding[1] if self._finding else []
             # Only now: reading Parquet starts threads, after which this process must not fork.
             difference = first_difference(first, second, control + varied)
             difference["runs"] = [os.path.basename(run.folder) for run in self._differing]
             cause = UNEXPLAINED
             if self._finding is not None:
                 steps, key = self._reference.steps, difference["key"] or ""
-                cause = experiments.explain(self._finding, control, varied, steps, key)
+                cause = experiments.explain(self._finding[0], control, varied, steps, key)
         return {
             "verdict": "failed" if difference else "undecided" if self._undecided else "ok",
             "workers": self._workers,

@@ -54,6 +54,8 @@ class Variation(Record):
     """One of the constants above: a change in how the methods are called."""
     share: float = 0.0
     """With `NEST_COMBINE`: the share of the values that is in the first of two parts."""
+    is_traced: bool = False
+    """Record the calls of methods and the variables that change, which takes time."""
 
 
 class VariedWorker:
@@ -87,10 +89,10 @@ class VariedWorker:
         elif variation.change == NEST_COMBINE and job.combine is not None:
             table = GroupTable(1, config.memory)
             job.combine = partial(_combine_nested, job.combine, table, variation.share)
-        for method in METHODS:
-            if getattr(job, method) is not None and (has_map or method != "map"):
-                vars(job)[method] = trace.traced(job, method)
-        if not variation.change and not variation.hash_seed:
+        if variation.is_traced:
+            for method in METHODS:
+                if getattr(job, method) is not None and (has_map or method != "map"):
+                    vars(job)[method] = trace.traced(job, method)
             self._note_changed_variables(trace)
 
     def _note_changed_variables(self, trace: TraceWriter) -> None:
