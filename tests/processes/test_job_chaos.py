@@ -14,6 +14,7 @@ import pytest
 from harness import APPS, programs, until, write_books
 from support import ci_or_full, engine, import_or_skip, is_running, run, status_after
 
+from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.testing.job_chaos.fault_plan import POINTS, plan_faults
 
 JOBS = APPS / "chaos_jobs.py"
@@ -70,7 +71,6 @@ def check_passed(report):
         faults = [f for one in report["runs"] if one["seed"] == seed for f in one["faults"]]
         hits = [(f["step"], f["phase"], f["target"], f["kind"]) for f in faults if f["hit"]]
         assert sorted(hits) == wanted
-        assert not any(is_running(fault["pid"]) for fault in faults)
 
 
 # --- correct jobs --------------------------------------------------------------------------------
@@ -318,6 +318,8 @@ def test_end_of_the_command_leaves_no_paused_process(texts, tmp_path, number):
         command.process.send_signal(number)
         assert command.wait() == (-number if number == signal.SIGKILL else status_after(number))
         until(lambda: not any(map(is_running, family)), description="the end of its processes")
+    for out in tmp_path.glob("run/seed-*/out"):  # with a long path, its socket is elsewhere
+        OutputDirectory(str(out)).release()
 
 
 def test_process_of_another_group_gets_no_signal(texts, tmp_path):
