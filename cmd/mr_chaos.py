@@ -22,7 +22,7 @@ examples:
   engine mr chaos my_job.py sample/ --seed 7 --dir run     the same faults again; keep the outputs
   engine mr chaos wordcount texts --seeds 20 --json
 
-The job runs 15 to 25 times, so a sample of its input is best. The exit code is 0 if all results
+The job runs 15 to 30 times, so a sample of its input is best. The exit code is 0 if all results
 were equal, 1 if one differed, 5 if nothing could be shown, 70 if the job fails without faults.
 """
 
