@@ -5,8 +5,6 @@ from cpython.exc cimport PyErr_SetFromErrno
 from libc.errno cimport EAGAIN, EINTR, errno
 from posix cimport unistd
 
-from ssl import SSLSocket, SSLWantReadError, SSLWantWriteError
-
 cdef extern from "<poll.h>":
     """
     #ifdef __linux__
@@ -26,8 +24,6 @@ cdef extern from "<poll.h>":
 
 cdef enum:
     RECEIVE_BYTES = 1 << 16  # more than a record of TLS, so that no input stays hidden from poll
-
-WOULD_BLOCK = SSLWantReadError, SSLWantWriteError
 
 
 @cython.final
@@ -85,13 +81,14 @@ cdef Py_ssize_t _checked(Py_ssize_t size) except -1:
 cdef class Stream:
     cdef object socket
     cdef int descriptor  # -1 with TLS, and after `close`
+    cdef tuple tls_waits
     cdef Selector selector
     cdef bytearray unsent, unparsed
     cdef public object parse
 
-    def __init__(self, socket, Selector selector not None, parse):
+    def __init__(self, socket, Selector selector not None, parse, tuple tls_waits=()):
         self.socket, self.selector, self.parse = socket, selector, parse
-        self.descriptor = -1 if isinstance(socket, SSLSocket) else socket.fileno()
+        self.descriptor, self.tls_waits = -1 if tls_waits else socket.fileno(), tls_waits
         self.unsent, self.unparsed = bytearray(), bytearray()
         socket.setblocking(False)
         selector.add(socket.fileno(), self)
@@ -108,7 +105,7 @@ cdef class Stream:
             return _checked(unistd.write(self.descriptor, start, len(data)))
         try:
             return self.socket.send(data)
-        except WOULD_BLOCK:
+        except self.tls_waits:
             return 0
 
     cdef bytes _receive(self):
@@ -120,7 +117,7 @@ cdef class Stream:
             return received[:size] if _checked(size) == size else None
         try:
             return self.socket.recv(RECEIVE_BYTES)
-        except WOULD_BLOCK:
+        except self.tls_waits:
             return None
 
     cdef _on_ready(self):

@@ -53,3 +53,8 @@ def test_workers_count_words(options: dict[str, object], tmp_path: Path) -> None
 def test_command_names_the_missing_module(options: dict[str, object]) -> None:
     ran = engine("chaos", "--dir", "chaos", "--seconds", "1", **options)
     assert ran.err.startswith("engine: This command needs the module ctypes, without which ")
+
+
+def test_store_benchmark_needs_ssl_only_for_rediss(options: dict[str, object]) -> None:
+    ran = engine("bench", "kv", "--no-html", "--redis", "rediss://localhost", **options)
+    assert (ran.code, "has the module ssl" in ran.err) == (2, True)

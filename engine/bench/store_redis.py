@@ -5,17 +5,20 @@ from __future__ import annotations
 import os
 import re
 import socket
-import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from time import monotonic_ns
+from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
 from engine.bench.store_target import Target
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.kernels.load import Clients, RedisCommands, Stream
 from engine.sansio import Nanos, to_nanos
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
 PORT = 6379
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
@@ -57,7 +60,7 @@ class RedisAddress:
             raise UsageError(INVALID_URL)
         self.database = int(parts.path[1:] or 0)
         self.name = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
-        self.tls = _tls_context(options) if known else None
+        self.tls, self.tls_waits = _load_tls(options) if known else (None, ())
         # As for redis-cli, a single word before the @ is a password.
         words = [
             unquote_to_bytes(os.fsencode(one)) for one in (parts.username, parts.password) if one
@@ -67,7 +70,12 @@ class RedisAddress:
         self.credentials = words
 
 
-def _tls_context(options: dict[str, str]) -> ssl.SSLContext:
+def _load_tls(options: dict[str, str]) -> tuple[SSLContext, tuple[type[OSError], ...]]:
+    """Return the context, and the exceptions of a call that would have blocked."""
+    try:
+        import ssl
+    except ImportError:
+        raise UsageError("rediss:// needs a Python that has the module ssl.") from None
     authorities, certificate, key = map(options.get, TLS_OPTIONS)
     if key and not certificate:
         raise UsageError("ssl_keyfile in the URL needs ssl_certfile too.")
@@ -78,7 +86,7 @@ def _tls_context(options: dict[str, str]) -> ssl.SSLContext:
     except (OSError, ValueError) as error:
         files = " and ".join(options.values())
         raise UsageError(f"{files} cannot be loaded as PEM: {_reason(error)}.") from None
-    return context
+    return context, (ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 def _reason(error: Exception) -> str:
@@ -106,8 +114,9 @@ class RedisTarget(Target):
         with self._translated_errors(), ExitStack() as opened:
             for number in range(connections):
                 parse = partial(self._commands.accept, number, self._done)
-                self._connections.append(Stream(self._connect(), self.selector, parse))
-                opened.callback(self._connections[-1].close)
+                stream = Stream(self._connect(), self.selector, parse, self._address.tls_waits)
+                self._connections.append(stream)
+                opened.callback(stream.close)
             self._progress_at = monotonic_ns()
             yield
 
@@ -181,12 +190,12 @@ class RedisTarget(Target):
     def _translated_errors(self) -> Iterator[None]:
         try:
             yield
-        except ssl.SSLCertVerificationError as error:
-            raise ConnectionFailed(
-                f"The certificate of {self.name} is not trusted ({error.verify_message}): name its "
-                "authority in the URL, with ?ssl_ca_certs=FILE."
-            ) from None
         except OSError as error:
+            if distrust := getattr(error, "verify_message", None):
+                raise ConnectionFailed(
+                    f"The certificate of {self.name} is not trusted ({distrust}): name its "
+                    "authority in the URL, with ?ssl_ca_certs=FILE."
+                ) from None
             raise ConnectionFailed(f"No answer from {self.name}: {_reason(error)}.") from None
         except ValueError:
             raise ConnectionFailed(f"{self.name} does not speak the Redis protocol.") from None

@@ -121,14 +121,18 @@ class Selector:
         handlers of readable descriptors. They must not use the selector."""
 
 class Stream:
-    """A connected socket, possibly with TLS, that never blocks. `write` and `Selector.wait` raise
-    OSError when it breaks."""
+    """A connected socket that never blocks. `write` and `Selector.wait` raise OSError when it
+    breaks. With TLS, `tls_waits` are the exceptions of a call that would have blocked."""
 
     parse: Callable[[bytes | bytearray], int]
     """Handles the complete messages in the input, and returns their size."""
 
     def __init__(
-        self, socket: socket, selector: Selector, parse: Callable[[bytes | bytearray], int]
+        self,
+        socket: socket,
+        selector: Selector,
+        parse: Callable[[bytes | bytearray], int],
+        tls_waits: tuple[type[OSError], ...] = (),
     ) -> None: ...
     def write(self, data: bytes) -> None: ...
     def close(self) -> None: ...
