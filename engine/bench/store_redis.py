@@ -40,6 +40,9 @@ def encode_command(*words: bytes) -> bytes:
 class RedisAddress:
     """Parts of a URL. Raises UsageError, which never quotes it, since it may have a password."""
 
+    tls: SSLContext | None
+    tls_waits: tuple[type[OSError], ...]
+
     def __init__(self, url: str) -> None:
         try:
             parts = urlsplit(url)
