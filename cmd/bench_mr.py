@@ -8,7 +8,7 @@ from typing import Any
 
 from engine.errors import UsageError
 from engine_cmd.bench_report import print_report, show_progress
-from engine_cmd.flags import Parser, int_between
+from engine_cmd.flags import DASH_ADVICE, PATH_METAVARS, Parser, int_between
 from engine_cmd.mr_flags import APP_HELP, job_arguments
 
 DESCRIPTION = """\
@@ -67,6 +67,8 @@ class _JobFlags:
     def option(self, name: str, metavar: str, help_text: str, **details: Any) -> None:
         def checked(text: str) -> str:
             details.get("type", str)(text)
+            if text == "-" and metavar in PATH_METAVARS:
+                raise ArgumentTypeError(f"- cannot be a standard stream: give {DASH_ADVICE}")
             return f"{name}={text}"
 
         self._add(name, action="append", type=checked, metavar=metavar, help=help_text)

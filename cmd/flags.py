@@ -15,6 +15,7 @@ from engine_cmd.plain_flags import STDOUT_NAMES
 
 PATH_METAVARS = ("FILE", "DIR", "OUT", "KEYS", "STORE", "CERT", "CA", "KEYFILE")
 """Metavars of arguments that name a file or a folder."""
+DASH_ADVICE = "a path, such as ./- for the name -"
 WRITTEN_IN_PLACE = ("html", "trace")
 """Arguments whose file is not replaced by another, so that it can be /dev/stdout."""
 DESCRIBE = "\0describe"
@@ -100,7 +101,7 @@ class Parser(argparse.ArgumentParser):
         for path in value if isinstance(value, list) else [value]:
             if path in refused and not (path == "-" and "stdin" in help_text):
                 name = next(iter(action.option_strings), action.metavar)
-                advice = "a path, such as ./- for the name -" if path == "-" else "another path"
+                advice = DASH_ADVICE if path == "-" else "another path"
                 self.error(f"{name} {path} cannot be a standard stream: give {advice}")
 
     def positional(self, name: str, metavar: str, help_text: str) -> None:

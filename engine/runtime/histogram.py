@@ -25,7 +25,7 @@ _BUCKET_LABELS = (*[f"{bound / SECOND:g}" for bound in BOUNDS], "+Inf")
 
 
 class DurationHistogram:
-    """Number of durations in each bucket, and the sum of all."""
+    """Latency histogram: the number of durations in each bucket, and the sum of all."""
 
     __slots__ = ("counts", "total")
 
