@@ -176,7 +176,10 @@ def main() -> int:
     else:
         print_computer()
         for name, found in rates.items():
-            print(f"{name:54}{median(found):9,.0f}/s ({min(found):,.0f} to {max(found):,.0f})")
+            spread = f"({min(found):,.0f} to {max(found):,.0f})"
+            print(
+                f"{name:54}{median(found):8,.0f}/s {spread:20} engine × {ours / median(found):.1f}"
+            )
         if ratio is not None:
             print(f"engine does {ratio:.1f} times as many as the best; the target is {TARGET:g}")
     return int(ratio is not None and ratio < TARGET)

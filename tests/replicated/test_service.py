@@ -303,6 +303,14 @@ def test_replicas_end_with_a_killed_program(tmp_path):
     eventually(lambda: not any(map(is_running, children)))
 
 
+@pytest.mark.skipif(not (ROOT / "benchmarks").exists(), reason="an sdist has no benchmarks")
+def test_benchmark_counts_every_command(tmp_path):
+    code = "import sys, replicated_counter as c; print(c.measure_engine(sys.argv[1], 64, 0.2))"
+    ran = run([sys.executable, "-c", code, str(tmp_path)], cwd=ROOT / "benchmarks")
+    assert ran.code == 0, ran.err
+    assert float(ran.out) > 0
+
+
 BLOCKS = blocks_of(ROOT / "docs/library.md")
 EXAMPLE = BLOCKS[0][1]
 
