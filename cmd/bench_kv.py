@@ -12,7 +12,7 @@ from itertools import product
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES
-from engine.errors import UsageError
+from engine.errors import RefusedError, UsageError
 from engine_cmd.bench_report import print_report, show_progress
 from engine_cmd.flags import Parser, connection_flags, connection_options, int_between, to_float
 
@@ -156,7 +156,15 @@ def run(flags: Namespace) -> int:
         measure = partial(generator.measure, seconds=flags.seconds)
         if temporary and flags.kill_leader:
             measure = partial(measure_failover, generator, temporary, seconds=flags.seconds)
-        results = run_rounds(generator, measure, _cases(flags), flags.rounds, show_progress)
+        try:
+            results = run_rounds(generator, measure, _cases(flags), flags.rounds, show_progress)
+        except RefusedError as error:
+            if "the store is full" not in str(error):
+                raise
+            raise RefusedError(
+                f"The benchmark's keys do not fit into the quota of {target.name}, and were "
+                "removed: give fewer --records or smaller --value-bytes."
+            ) from None
         report = _report(flags, target, temporary, results, warnings)
     print_report(flags, report)
     return 0

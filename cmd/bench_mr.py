@@ -108,10 +108,13 @@ def run(flags: Namespace) -> int:
     from engine.bench.job_runs import JobRunner, find_difference
     from engine.bench.machine import busy_warnings, describe_machine
     from engine.mapreduce.inputs.input_files import public_name
+    from engine.mapreduce.loading.job_loader import find_job_class
     from engine.mapreduce.outputs.output_committer import make_temporary_output
     from engine.runtime.limits import usable_cores
     from engine.storage.files import remove_tree
 
+    if ":" not in flags.app and not flags.app.endswith(".py"):
+        find_job_class(flags.app)  # the user's code is imported only by the runs
     cores = min(usable_cores(), WORKERS_MAX)
     size = _text_size(flags, cores)
     books = [] if flags.books is None else find_books(flags.books)

@@ -19,8 +19,9 @@ def report_flags(parser: Parser, kind: str) -> None:
     parser.flag("--json", "print one JSON object, which `engine bench compare` reads")
     page = f"bench-{kind}.html"
     help_text = f"the page with the plots; replaces only an earlier one (default: {page})"
-    parser.option("--html", "FILE", help_text, dest="page", default=page)
-    parser.flag("--no-html", "write no page")
+    group = parser.add_mutually_exclusive_group()
+    group.add_argument("--html", metavar="FILE", help=help_text, dest="page", default=page)
+    group.add_argument("--no-html", action="store_true", help="write no page")
 
 
 def check_page_path(flags: Namespace) -> None:

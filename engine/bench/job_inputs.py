@@ -9,6 +9,7 @@ from pathlib import Path
 
 from engine.corpora.generate import generate
 from engine.errors import NotFoundError, UsageError
+from engine.mapreduce.units import format_bytes
 from engine.storage.files import sync_file
 
 STREAM_FOLDERS = ("/dev/fd/", "/dev/stdin", "/proc/self/")
@@ -38,6 +39,11 @@ def find_books(folder: str) -> list[Path]:
 
 def write_text(folder: Path, size: int, books: list[Path]) -> None:
     """Write about `size` bytes into a new folder: copies of the books, or else generated prose."""
+    if size > (free := shutil.disk_usage(folder.parent).free):
+        raise UsageError(
+            f"A text of {format_bytes(size)} does not fit into {format_bytes(free)} of free space: "
+            "give a smaller --size, or another --scratch."
+        )
     if not books:
         generate(str(folder), size)
         return

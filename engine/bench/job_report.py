@@ -10,7 +10,7 @@ from engine.bench.job_limits import DISK, PLANNING, FunctionTime, PartTime, divi
 from engine.bench.job_runs import JobRun, JobRuns, find_difference
 from engine.bench.machine import BUSY_SHARE, IN_MEMORY
 from engine.bench.results import Case, Metric, Plot, Report, Series, Table, format_number
-from engine.mapreduce.execution.probes import MAP, READING, REDUCE, SHUFFLE
+from engine.mapreduce.execution.probes import MAP, READING, REDUCE, SHUFFLE, STAGES
 from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES
 from engine.mapreduce.units import format_bytes, plural
 
@@ -123,7 +123,7 @@ def _case(workers: int, runs: JobRuns) -> Case:
 def _parts_table(parts: dict[str, PartTime], workers: int) -> Table:
     rows = [["", "share", "busy workers", ""]]
     for name, part in parts.items():
-        busy = f"{part.workers:.1f}" if part.share >= 0.005 and name != PLANNING else ""
+        busy = f"{part.workers:.1f}" if part.share >= 0.005 and name in STAGES else ""
         rows.append([name, f"{part.share:.0%}", busy, PART_TEXTS[name][1]])
     return Table(f"Time of a run with {plural(workers, 'worker')}", rows)
 

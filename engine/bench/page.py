@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from engine.bench.machine import machine_line
 from engine.bench.page_plots import plot_html
 from engine.bench.results import Report, Table, numeric_columns, tables_of
@@ -47,8 +49,8 @@ _CELL = '<td{} data-of="{}">{}</td>'
 def render_page(report: Report) -> bytes:
     """Return the whole page."""
     title = escape_text(report.title)
-    findings = "".join(f"<p>{escape_text(text)}</p>" for text in report.findings)
-    warnings = "".join(f"<li>{escape_text(text)}</li>" for text in report.warnings)
+    findings = "".join(f"<p>{_sentence(text)}</p>" for text in report.findings)
+    warnings = "".join(f"<li>{_sentence(text)}</li>" for text in report.warnings)
     if warnings:
         warnings = f'<h2>Warnings</h2><ul class="card messages">{warnings}</ul>'
     settings = "".join(
@@ -66,6 +68,10 @@ def render_page(report: Report) -> bytes:
         f'<p class="note">{escape_text(machine_line(report.machine))}</p></section>\n'
         "</main>\n</body>\n</html>\n"
     ).encode()
+
+
+def _sentence(text: str) -> str:
+    return re.sub("`([^`]+)`", r"<code>\1</code>", escape_text(text))
 
 
 def _setting(value: object) -> str:

@@ -148,8 +148,8 @@ class LoadGenerator(Closeable):
                     self.target.remove(self.prefix, self._written)
         except EngineError as error:
             raise type(error)(
-                f"The keys below {self.prefix} may be left in {self.target.name}, so delete them "
-                f"when it answers again: {error}"
+                f"The benchmark has stopped, and its keys below {self.prefix} may be left in "
+                f"{self.target.name}; delete them, since that has failed here: {error}"
             ) from None
         finally:
             while self._handlers:

@@ -199,6 +199,8 @@ class RedisTarget(Target):
                     f"The certificate of {self.name} is not trusted ({distrust}): name its "
                     "authority in the URL, with ?ssl_ca_certs=FILE."
                 ) from None
-            raise ConnectionFailed(f"No answer from {self.name}: {_reason(error)}.") from None
+            hint = "; does it need redis://?" if "_ssl.c" in str(error) else "."
+            reason = re.sub(r"\s?\(?_ssl\.c:\d+[:)]\s?", "", _reason(error))
+            raise ConnectionFailed(f"No answer from {self.name}: {reason}{hint}") from None
         except ValueError:
             raise ConnectionFailed(f"{self.name} does not speak the Redis protocol.") from None

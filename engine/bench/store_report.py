@@ -28,7 +28,14 @@ def _is_generator_bound(turns: list[Turn]) -> bool:
 
 
 def _misses_rate(case: StoreCase, turns: list[Turn]) -> bool:
-    return any(turn.unsent for turn in turns) or _throughput(turns) < RATE_SHARE * case.rate
+    """Return whether a backlog has grown. Without one, a turn lasts one latency longer than
+    planned, which is known from its first answers."""
+
+    def rate(turn: Turn) -> float:
+        latency = next((longest for count, longest in turn.timeline if count), 0.0) / 1000
+        return turn.operations / max(turn.seconds - latency, turn.slot_seconds)
+
+    return any(turn.unsent for turn in turns) or _median(turns, rate) < RATE_SHARE * case.rate
 
 
 def _has_fault(turns: list[Turn]) -> bool:
@@ -113,7 +120,9 @@ def plots(results: Turns) -> list[Plot]:
     turn = results[case][-1]
     marks = () if turn.fault_at is None else ((turn.fault_at, "leader killed"),)
     slots = [((n + 0.5) * turn.slot_seconds, *slot) for n, slot in enumerate(turn.timeline)]
-    whole = slots[: max(1, int(turn.seconds / turn.slot_seconds))]
+    # At the end the clients only wait for their last answers, which is no drop of throughput.
+    last_wait = next((latency for _, count, latency in slots[::-1] if count), 0.0) / 1000
+    whole = slots[: max(1, int((turn.seconds - last_wait) / turn.slot_seconds))]
     rates = Series(case.name, [(at, count / turn.slot_seconds) for at, count, _ in whole])
     longest = Series(case.name, [(at, latency) for at, count, latency in slots if count])
     return [

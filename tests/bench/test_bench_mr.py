@@ -168,6 +168,8 @@ def test_failing_job_prints_its_own_error_once():
         ("wordcont lines.txt", 3, "wordcont"),
         ("wordcount lines.txt --size 1M", 2, "without INPUT"),
         ("--size 0", 2, "nothing to measure"),
+        ("--html x.html --no-html", 2, "not allowed with"),
+        ("wordcont", 3, "wordcont"),
         ("--size much", 2, "is not a size"),
         ("--books missing", 3, "engine data fetch --to missing"),
         ("--scratch missing", 2, "make it first"),
@@ -310,3 +312,14 @@ def test_stopwatch_counts_the_whole_tree_and_ends_orphans(folder):
 def test_stopwatch_ends_a_command_at_its_timeout(folder):
     run = measure(["sleep", "600"], folder, os.environ, timeout=0.05)
     assert (run.code, run.timed_out) == (-signal.SIGKILL, True)
+
+
+def test_text_that_cannot_fit_is_refused(folder):
+    ran = engine("bench", "mr", "--size", "900000G")
+    assert (ran.code, "give a smaller --size" in ran.err) == (2, True)
+
+
+def test_profile_of_a_join_has_only_the_users_functions(folder):
+    (folder / "more.txt").write_text("line 1\n")
+    result = bench("jobs.py:Joining", "lines.txt", "more.txt", *ONCE, "--profile")
+    assert {os.path.basename(row["file"]) for row in result["profile"]} == {"jobs.py"}

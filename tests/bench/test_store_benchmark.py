@@ -25,7 +25,7 @@ from engine.bench.store_engine import StoreTarget
 from engine.bench.store_load import LoadGenerator
 from engine.bench.store_redis import RedisTarget
 from engine.bench.store_target import Target
-from engine.bench.store_workload import MIXES, Load
+from engine.bench.store_workload import MIXES, Load, Turn
 from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv.client import Store
 from engine.testing import TemporaryStore
@@ -101,6 +101,13 @@ def test_fixed_rate_accounts_for_every_planned_request():
     assert high["metrics"]["p50_ms"]["median"] >= 250  # all have waited until they were given up
     assert "rate not reached" in high["note"]
     assert "give a lower --rate" in warnings
+
+
+@pytest.mark.parametrize(("first_ms", "note"), [(30, ""), (1, "rate not reached")])
+def test_rate_is_missed_only_if_latencies_have_grown(first_ms, note):
+    timeline = [(20, first_ms), (20, 30)]
+    turn = Turn(40, 0.23, 20, 30, 30, 30, 0.1, 0, 0, 0, 0.115, timeline, None)
+    assert store_report.rows({StoreCase("A", "uniform", 1, 4, 200, 4): [turn]})[0].note == note
 
 
 @pytest.mark.parametrize("flags", [(), ("--groups", "2", "--rate", "500")], ids=["plain", "shards"])
@@ -316,6 +323,13 @@ def test_load_follows_a_shard_that_moves(deployment, store):
         eventually(lambda: generator.measure(Load(MIXES["A"], 8), 0.1) and generator.target.retried)
 
 
+def test_keys_beyond_the_quota_are_removed():
+    with TemporaryStore(1, proxy=False) as store:
+        assert engine("kv", "quota", "2M", "--cluster", store.cluster).code == 0
+        code, error = refusal("--cluster", store.cluster, "--records", "30000")
+        assert (code, "give fewer --records" in error, store.client().count()) == (6, True, 0)
+
+
 def test_keys_that_cannot_be_removed_are_named():
     with TemporaryStore(1, proxy=False) as store:
         generator = LoadGenerator(StoreTarget(store.cluster, timeout=PATIENCE), 10)
@@ -376,6 +390,7 @@ def test_refusals_of_redis_are_explained(redis):
     url = f"redis://:{QUOTED}@{address}"
     assert "needs a password" in refusal("--redis", f"redis://{address}")[1]
     assert "does not accept" in refusal("--redis", f"redis://:s3cret@{address}")[1]
+    assert "need redis://?" in refusal("--redis", f"rediss://{address}", "--timeout", "0.5")[1]
     assert "out of range" in refusal("--redis", f"{url}/99")[1]
     client.call("CONFIG", "SET", "maxmemory", "8mb")
     assert "OOM" in refusal("--redis", url, "--value-bytes", "100K")[1]

@@ -67,7 +67,7 @@ def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
         tab.open(address)
         check_layout(tab, width, dark=dark, name=f"bench-{kind}")
 
-    assert result["findings"][0] in tab.text("#verdict")
+    assert result["findings"][0].replace("`", "") in tab.text("#verdict")
     assert all(case["name"] in tab.text("#results") for case in result["cases"])
     assert (HOSTILE in tab.text("body")) == (kind == "mr")
     assert tab.run("[window.planted ?? 0, document.images.length]") == [0, 0]

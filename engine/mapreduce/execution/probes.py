@@ -19,6 +19,7 @@ from typing import Any
 import engine
 from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.job import Job
+from engine.mapreduce.join import JoinJob
 from engine.mapreduce.outputs.output_formats import OutputFormat
 
 Function = Callable[..., Any]
@@ -171,7 +172,8 @@ class JobProfiler:
 
         self._path, self._profile = path, Profile(builtins=False)
         classes = [cls for cls in type(executor.job).__mro__ if issubclass(cls, Job)]
-        self._job_paths = tuple(filter(None, map(_source_root, classes[:-1])))
+        own = [cls for cls in classes if cls not in (Job, JoinJob)]
+        self._job_paths = tuple(filter(None, map(_source_root, own)))
         self._library_paths = (os.path.join(engine.__path__[0], ""), sysconfig.get_path("stdlib"))
         for name in TASK_METHODS:
             setattr(executor, name, self._profiled(getattr(executor, name)))

@@ -360,7 +360,7 @@ def _select_job_class(module: ModuleType, name: str, app: str) -> type[Job]:
         for part in name.split("."):
             found = getattr(found, part, None)
         if not (isinstance(found, type) and issubclass(found, Job)):
-            raise NotFoundError(f"{app}: {module.__name__} has no Job class called {name}.")
+            raise NotFoundError(f"{app}: the module has no Job class called {name}.")
         return found
     classes = dict.fromkeys(value for value in vars(module).values() if isinstance(value, type))
     jobs = [c for c in classes if issubclass(c, Job) and c.__module__ == module.__name__]
