@@ -48,6 +48,16 @@ def _mark(method: Method, kind: str) -> Method:
     return method
 
 
+def marked_methods(cls: type) -> dict[str, str]:
+    """Return `COMMAND` or `QUERY` by name. A method that overrides a marked one is marked too."""
+    return {
+        name: kind
+        for base in reversed(cls.__mro__)
+        for name, member in vars(base).items()
+        if (kind := getattr(getattr(member, "fget", member), "__dict__", {}).get(_MARK))
+    }
+
+
 class ReplicatedClass:
     """A checked class: `methods` has `COMMAND` or `QUERY` by name. Raises UsageError."""
 
@@ -55,11 +65,7 @@ class ReplicatedClass:
         if not isinstance(cls, type):
             raise UsageError(f"{cls!r:.60} is not a class: give the class itself, such as Counter.")
         self.cls, self.name, self.codec = cls, cls.__qualname__, ValueCodec(cls.__module__)
-        self.methods: dict[str, str] = {}
-        for base in reversed(cls.__mro__):  # a method that overrides a marked one is marked too
-            for name, member in vars(base).items():
-                if kind := getattr(getattr(member, "fget", member), "__dict__", {}).get(_MARK):
-                    self.methods[name] = kind
+        self.methods = marked_methods(cls)
         for name, kind in self.methods.items():
             if not isinstance(getattr(cls, name), FunctionType):
                 raise UsageError(f"The {kind} {self.name}.{name} must be a plain method.")

@@ -3,7 +3,14 @@
 A replica replays its log, so a command must do tomorrow what it did today. The fingerprint has a
 checksum for each *part* that the commands and the special methods can reach by name: methods, class
 attributes, and the functions, classes, constants and imports of the user's own modules. It is taken
-from the syntax tree, without comments, docstrings, annotations and layout.
+from the syntax tree, without comments, docstrings, annotations and layout. Where names do not tell
+what is reached, it takes too much:
+
+* every class whose objects may arrive as arguments;
+* the whole of a module that a function imports, and of those that this one imports;
+* with a variable, every statement that may fill it at import, as a decorator does with a registry.
+
+What it still misses is left to `engine.replicated.last_digest`.
 
 A class may take over the data of another if it has all its parts unchanged. So queries may change,
 and commands may be added.
@@ -14,15 +21,18 @@ from __future__ import annotations
 import ast
 import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from enum import Enum
 from hashlib import blake2b
+from numbers import Number
 from tokenize import open as open_source
-from types import FunctionType, ModuleType
+from types import FunctionType, ModuleType, NoneType
 from typing import Any
 
 from engine.errors import UsageError
 from engine.record import Record
-from engine.replicated.definition import COMMAND, ReplicatedClass
+from engine.replicated.definition import COMMAND, ReplicatedClass, marked_methods
+from engine.replicated.imports import imported_module, own_imports
 from engine.replicated.values import is_own_module
 
 VERSION = 1
@@ -30,6 +40,9 @@ SHOWN_MAX = 5
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _IGNORED_FIELDS = ("annotation", "returns", "type_comment", "kind", "ctx")
 _FOR_PEOPLE = ("__repr__", "__str__")
+_CONSTANTS = (NoneType, Number, str, bytes, tuple, frozenset, type, FunctionType, ModuleType)
+_WHOLE = "*"
+"""Name of the place that is a whole module."""
 
 Place = tuple[str, str]
 """Module, and a name in it: `LIMIT`, or `Counter.add` in the replicated class and its bases."""
@@ -73,9 +86,9 @@ class ReachedCode:
     def __init__(self, definition: ReplicatedClass) -> None:
         self._definition, self._home = definition, definition.cls.__module__
         self._modules: dict[str, dict[str, list[ast.AST]]] = {}
+        self._paths: dict[str, str] = {}
         self._members: dict[str, list[Place]] = {}
         """Places of the methods and attributes of the class and its bases, by their names."""
-        self.statements: dict[Place, list[ast.AST]] = {}
         self._commands = sorted(n for n, kind in definition.methods.items() if kind == COMMAND)
         for base in definition.cls.__mro__:
             if is_own_module(base.__module__, self._home):
@@ -85,10 +98,90 @@ class ReachedCode:
         pending = [
             one for name in (*self._commands, *special) for one in self._members.get(name, ())
         ]
+        self._fillers: dict[Place, list[tuple[str, ast.AST]]] = {}
+        """Statements that may change a variable at import, with their modules."""
+        self._fillers = self._find_fillers()
+        self.statements = self._reach([*pending, *self._value_classes()])
+
+    def _reach(self, places: Iterable[Place]) -> dict[Place, list[ast.AST]]:
+        """Return the statements of places, and of all places that they refer to."""
+        reached, pending = {}, list(places)
         for place in pending:
-            if place not in self.statements and (found := self._names(place[0]).get(place[1])):
-                self.statements[place] = found
-                pending += self._references(place[0], found)
+            if place not in reached and (found := self._names(place[0]).get(place[1])):
+                fillers = self._fillers.get(place, [])
+                reached[place] = found + [statement for _, statement in fillers]
+                if place[1] == _WHOLE:
+                    pending += self._imported_places(place[0], _walk(found))
+                else:
+                    pending += self._references(place[0], found)
+                for module, statement in fillers:
+                    pending += self._references(module, [statement])
+        return reached
+
+    def _value_classes(self) -> Iterator[Place]:
+        """Yield the classes of values in the module of the class, and in the own modules that it
+        imports or takes a class from."""
+        modules = [self._home]
+        for module in modules:
+            for value in [*vars(sys.modules[module]).values()]:
+                is_class = isinstance(value, type)
+                if not is_class and not isinstance(value, ModuleType):
+                    continue
+                source = value.__module__ if is_class else value.__name__
+                if source not in sys.modules or not is_own_module(source, self._home):
+                    continue
+                if source not in modules:
+                    modules.append(source)
+                is_value = is_class and (
+                    issubclass(value, Enum) or self._definition.codec.is_object_type(value)
+                )
+                if is_value and not marked_methods(value):
+                    yield source, value.__qualname__.partition(".")[0]
+
+    def _find_fillers(self) -> dict[Place, list[tuple[str, ast.AST]]]:
+        """Return for each variable the statements whose decorators or calls can change it."""
+        fillers: dict[Place, list[tuple[str, ast.AST]]] = {}
+        modules = [self._home]
+        for module in modules:
+            for statement in filter(_runs_at_import, self._names(module)[_WHOLE]):
+                if isinstance(statement, _DEFINITIONS):
+                    is_split = statement.name not in self._names(module)
+                    calls: list[ast.AST] = [] if is_split else [*statement.decorator_list]
+                else:
+                    nodes = [*_walk(statement)]
+                    calls = [node for node in nodes if isinstance(node, ast.Call)]
+                    imported = dict.fromkeys(self._imports(module, nodes))
+                    modules += [n for n in imported if n in sys.modules and n not in modules]
+                reached = self._reach(self._references(module, calls))
+                rebound = [n for n in _walk([*reached.values()]) if isinstance(n, ast.Global)]
+                for place, found in reached.items():
+                    value = getattr(sys.modules.get(place[0]), place[1], None)
+                    is_variable = isinstance(found[0], ast.Assign | ast.AnnAssign)
+                    may_change = (is_variable and not isinstance(value, _CONSTANTS)) or any(
+                        place[1] in node.names for node in rebound
+                    )
+                    if may_change and statement not in found:
+                        fillers.setdefault(place, []).append((module, statement))
+        return fillers
+
+    def _package(self, module: str) -> str:
+        return module if self._paths[module].endswith("/__init__.py") else module.rpartition(".")[0]
+
+    def _imports(self, module: str, nodes: Iterable[ast.AST]) -> Iterator[str]:
+        """Yield the own modules that nodes of a module import."""
+        for node in nodes:
+            for name, path in own_imports(node, self._package(module), self._home):
+                self._paths.setdefault(name, path)
+                yield name
+
+    def _imported_places(self, module: str, nodes: Iterable[ast.AST]) -> Iterator[Place]:
+        """Yield whole modules for imports; of the module of the class, the imported names."""
+        for node in nodes:
+            for name in self._imports(module, [node]):
+                if name != self._home:
+                    yield name, _WHOLE
+                elif isinstance(node, ast.ImportFrom):
+                    yield from [(name, alias.name) for alias in node.names if alias.name != "*"]
 
     def fingerprint(self) -> Fingerprint:
         parts: dict[str, str] = {}
@@ -103,12 +196,15 @@ class ReachedCode:
     def _names(self, module: str) -> dict[str, list[ast.AST]]:
         """Return the statements at the top of a module by the names that they set."""
         if module not in self._modules:
-            path = getattr(sys.modules[module], "__file__", None) or module
+            path = getattr(sys.modules.get(module), "__file__", None) or module
+            path = self._paths.setdefault(module, path)
             try:
                 with open_source(path) as file:
-                    self._modules[module] = _by_name(ast.parse(file.read()).body)
+                    tree = ast.parse(file.read())
             except (OSError, SyntaxError, ValueError) as error:
                 raise UsageError(f"The source of {path} cannot be read: {error}.") from None
+            body = tree.body[1:] if ast.get_docstring(tree) else tree.body
+            self._modules[module] = {**_by_name(body), _WHOLE: [*body]}
         return self._modules[module]
 
     def _split_class(self, cls: type) -> None:
@@ -146,14 +242,12 @@ class ReachedCode:
         reached = [variables.get(name) for name in names]
         yield from [(module, name) for name in names]
         for node in nodes:
-            if isinstance(node, ast.ImportFrom):
-                from importlib.util import resolve_name
-
-                source = resolve_name(
-                    "." * node.level + (node.module or ""), variables["__package__"]
-                )
-                if source in sys.modules and is_own_module(source, self._home):
-                    yield from [(source, alias.name) for alias in node.names]
+            if isinstance(node, _DEFINITIONS):
+                yield from self._imported_places(module, _walk(node))
+            elif isinstance(node, ast.ImportFrom):
+                source = imported_module(node, self._package(module))
+                if source in self._imports(module, [node]) and source in sys.modules:
+                    yield from [(source, one.name) for one in node.names if one.name != "*"]
         for value in reached:
             if isinstance(value, ModuleType) and is_own_module(value.__name__, self._home):
                 inner = [vars(value).get(name) for name in attributes]
@@ -179,10 +273,19 @@ def _by_name(body: list[ast.stmt]) -> dict[str, list[ast.AST]]:
                 found.setdefault(alias.asname or alias.name.partition(".")[0], []).append(single)
         elif isinstance(statement, _DEFINITIONS):
             found.setdefault(statement.name, []).append(statement)
-        elif not (isinstance(statement, ast.If) and "__name__" in ast.unparse(statement.test)):
+            for decorator in statement.decorator_list:  # such as `@show.register`
+                owner = getattr(getattr(decorator, "func", decorator), "value", None)
+                earlier = found.get(getattr(owner, "id", ""), [statement])
+                if statement not in earlier and isinstance(earlier[0], _DEFINITIONS):
+                    earlier.append(statement)
+        elif _runs_at_import(statement):
             for name in {name for node in ast.walk(statement) if (name := _name_set_by(node))}:
                 found.setdefault(name, []).append(statement)
     return found
+
+
+def _runs_at_import(statement: ast.AST) -> bool:
+    return not (isinstance(statement, ast.If) and "__name__" in ast.unparse(statement.test))
 
 
 def _is_self(node: ast.expr) -> bool:

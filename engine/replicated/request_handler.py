@@ -24,6 +24,7 @@ from engine.record import Record
 from engine.replica.state_machine import SnapshotPostponed
 from engine.replicated.definition import ReplicatedClass
 from engine.replicated.fingerprint import Fingerprint, ReachedCode, decode_fingerprint
+from engine.replicated.last_digest import LastDigest
 from engine.replicated.state_machine import HALT_ENTRY, ClassStateMachine
 from engine.replicated.trail import describe_difference, digest_at
 from engine.runtime.stderr_log import STDERR, ThrottledLog, log_error
@@ -90,11 +91,13 @@ class ServedClass:
 
     def create_handler(self, group: int, quarantine: Callable[[str], None]) -> KvRequestHandler:
         """Create the object and its handler, and mark a folder that has no data yet."""
+        is_new = False
         with suppress(OSError):  # the replica reports the problem with its folder
-            if not os.listdir(os.path.join(self._folder, "log")):
+            if is_new := not os.listdir(os.path.join(self._folder, "log")):
                 self._mark_folder(b"")
+        last = LastDigest(self._folder, self.definition.name, is_new=is_new)
         machine = ClassStateMachine(group, self.definition, self.definition.create(), self.bind)
-        return ClassRequestHandler(machine, quarantine, self)
+        return ClassRequestHandler(machine, quarantine, self, last)
 
     def bind(self, binding: Fingerprint) -> None:
         """Record the code that the group is bound to. Raises EngineError if this is other code."""
@@ -116,10 +119,14 @@ class ClassRequestHandler(KvRequestHandler):
     state_machine: ClassStateMachine
 
     def __init__(
-        self, machine: ClassStateMachine, quarantine: Callable[[str], None], served: ServedClass
+        self,
+        machine: ClassStateMachine,
+        quarantine: Callable[[str], None],
+        served: ServedClass,
+        last: LastDigest,
     ) -> None:
         super().__init__(machine, quarantine)
-        self._served = served
+        self._served, self._last = served, last
         self._output = redirect_stdout(LogOutput())
         self._digest_at: Nanos = 0
         self._awaited: tuple[Link, StateDigest] | None = None
@@ -141,14 +148,22 @@ class ClassRequestHandler(KvRequestHandler):
         return self.make_proposal(body, lambda *_: None, None)
 
     def apply_entry(self, index: int, entry: Entry) -> list[bytes]:
+        machine, before = self.state_machine, self.state_machine.revision
         with self._output:
-            return super().apply_entry(index, entry)
+            answers = super().apply_entry(index, entry)
+        if machine.halt_reason:
+            self._last.forget()
+        else:
+            self._last.advance(before, machine.revision, machine.digest)
+        return answers
 
     def _answer_reads(self) -> None:
         with self._output:
             super()._answer_reads()
 
     def snapshot_chunks(self) -> Iterator[bytes]:
+        if self.state_machine.revision < self._last.revision:
+            raise SnapshotPostponed("the replay of the log is not checked yet")
         try:
             return super().snapshot_chunks()
         except SnapshotPostponed as error:

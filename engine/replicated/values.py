@@ -6,16 +6,17 @@ type, its tag::
 
     1 LIBRARY   name item…               a type of `_LIBRARY`, such as "builtins.set"
     2 OBJECT    module name attribute value …   dataclass, named tuple, or the user's own class
-    3 MEMBER    module name value        of an enum
+    3 MEMBER    module name value member…   of an enum; `value` is nil, or what has no name
     4 NAMED     module name              the factory of a `defaultdict`
     5 TUPLE     item…
     6 NUMBERED  value                    in a saved state: gets the next number, from 0
     7 SAME      number                   in a saved state: that object again
+    8 KEPT      id                       only in memory: an unsupported object (`capture`)
 
 `module` is "" for the module of the replicated class, whose name differs between processes. Sets
 are sorted, so equal values have equal bytes in every process. No type is converted to another one,
 since a replica that has loaded a snapshot must behave like one that has not. Decoding calls no
-constructor of the user, and only a saved state imports modules.
+constructor of the user, except for the default of a field that the data lacks, and only a saved state imports modules.
 
 Worked example: `(1, "a")` is 93 c7 00 05 01 a1 61.
 """
@@ -24,11 +25,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable
-from enum import Enum, IntEnum
-from functools import cache, partial
+from enum import Enum, Flag, IntEnum
+from functools import cache, partial, reduce
 from importlib import import_module
 from itertools import chain
-from operator import methodcaller
+from operator import methodcaller, or_
 from types import FunctionType, MemberDescriptorType
 from typing import Any
 
@@ -50,9 +51,10 @@ class _ArrayTag(IntEnum):
     TUPLE = 5
     NUMBERED = 6
     SAME = 7
+    KEPT = 8
 
 
-_LIBRARY_TAG, _OBJECT, _MEMBER, _NAMED, _TUPLE, _NUMBERED, _SAME = [
+_LIBRARY_TAG, _OBJECT, _MEMBER, _NAMED, _TUPLE, _NUMBERED, _SAME, _KEPT = [
     msgpack.ExtType(tag, b"") for tag in _ArrayTag
 ]
 _TAGS = {tag.value: tag for tag in _ArrayTag}
@@ -80,6 +82,65 @@ def _random(kind: Any, items: list[Any]) -> Any:
     return generator
 
 
+def _named_zone(moment: Any) -> list[Any]:
+    """Return a time without its zone, the offset and the name, if it has a named `timezone`."""
+    zone = moment.tzinfo
+    arguments = zone.__getinitargs__() if _full_name(type(zone)) == "datetime.timezone" else ()
+    return [moment.replace(tzinfo=None), *arguments] if len(arguments) == 2 else []
+
+
+def _in_named_zone(_: Any, items: list[Any]) -> Any:
+    return items[0].replace(tzinfo=import_module("datetime").timezone(*items[1:]))
+
+
+def _member_items(member: Any) -> list[Any]:
+    """Return what has no name in a member of an enum, and its names: a flag has several."""
+    if isinstance(member, Flag):
+        parts = [one for one in type(member) if one in member]
+        return [member.value & ~sum(one.value for one in parts), *[one.name for one in parts]]
+    return [None, member.name] if member.name in type(member).__members__ else [member.value]
+
+
+def _member(kind: Any, unnamed: Any, *names: str) -> Any:
+    for name in names:
+        if name not in kind.__members__:
+            raise UnsupportedValue(f"{kind.__qualname__}.{name}, a member that the enum lacks")
+    if issubclass(kind, Flag):
+        return kind(reduce(or_, [kind[name].value for name in names], unnamed))
+    return kind[names[0]] if names else kind(unnamed)
+
+
+def _with_defaults(kind: Any, values: dict[str, Any]) -> dict[str, Any]:
+    """Add the fields that a dataclass has gained since an object was encoded."""
+    if not getattr(kind, "__dataclass_fields__", {}).keys() <= values.keys():
+        from dataclasses import MISSING, fields
+
+        for field in [one for one in fields(kind) if one.name not in values]:
+            if field.default_factory is not MISSING:
+                values[field.name] = field.default_factory()
+            elif field.default is not MISSING:
+                values[field.name] = field.default
+            elif field.init:
+                raise _missing_field(kind, field.name)
+    return values
+
+
+def _named_tuple(kind: Any, values: dict[str, Any]) -> Any:
+    if tuple(values) != kind._fields:
+        values = getattr(kind, "_field_defaults", {}) | values
+        for name in sorted(values.keys() ^ kind._fields):
+            raise (_unknown_field if name in values else _missing_field)(kind, name)
+    return tuple.__new__(kind, [values[name] for name in kind._fields])
+
+
+def _missing_field(kind: type, name: str) -> UnsupportedValue:
+    return UnsupportedValue(f"a {kind.__qualname__} without the field {name}, which has no default")
+
+
+def _unknown_field(kind: type, name: str) -> UnsupportedValue:
+    return UnsupportedValue(f"a {kind.__qualname__} with the field {name}, which that class lacks")
+
+
 _LIBRARY: dict[str, tuple[Callable[[Any], Iterable[Any]], Callable[[Any, list[Any]], Any]]] = {
     "builtins.set": (iter, lambda kind, items: kind(items)),
     "builtins.frozenset": (iter, lambda kind, items: kind(items)),
@@ -97,6 +158,8 @@ _LIBRARY: dict[str, tuple[Callable[[Any], Iterable[Any]], Callable[[Any, list[An
         lambda mapping: (mapping.default_factory, *_flat(mapping)),
         lambda kind, items: kind(items[0], _paired(items[1:])),
     ),
+    "datetime.datetime": (_named_zone, _in_named_zone),
+    "datetime.time": (_named_zone, _in_named_zone),
     "random.Random": (lambda generator: generator.getstate(), _random),
 }
 """Functions that take a value of the standard library apart, and put it together."""
@@ -131,18 +194,24 @@ def set_attributes(target: Any, attributes: dict[str, Any]) -> Any:
     for name, value in attributes.items():
         if name in slots:
             object.__setattr__(target, name, value)
-        else:
+        elif hasattr(target, "__dict__"):
             vars(target)[name] = value
+        else:
+            raise _unknown_field(type(target), name)
     return target
 
 
 def is_own_module(name: str, home: str) -> bool:
     """Return whether a module is in the package of the module `home`, or is not installed."""
+    return is_own_file(name, getattr(sys.modules.get(name), "__file__", None) or "", home)
+
+
+def is_own_file(name: str, path: str, home: str) -> bool:
+    """Return the same for a module that need not be imported."""
     package = name.partition(".")[0]
     if package == home.partition(".")[0]:
         return True
-    path = getattr(sys.modules.get(name), "__file__", None) or ""
-    is_library = package in sys.stdlib_module_names or package == "engine"
+    is_library = package in sys.stdlib_module_names or package in ("engine", "engine_cmd")
     return path.endswith(".py") and not is_library and "-packages/" not in path
 
 
@@ -181,19 +250,42 @@ class ValueCodec:
         except Exception as error:
             raise _unsupported(error) from None
 
-    def _numbered(self, value: Any, seen: dict[int, tuple[int, Any]]) -> Any:
+    def capture(self, attributes: dict[str, Any], kept: dict[int, Any]) -> bytes:
+        """Encode attributes as `save` does, but put what is unsupported into `kept`, and refer to
+        it there. An attribute that contains itself is kept as a whole."""
+        try:
+            return self.pack(self._numbered(attributes, {}, kept))
+        except (UnsupportedValue, RecursionError):
+            for value in attributes.values():
+                try:
+                    self.pack(self._numbered([value], {}, kept))
+                except (UnsupportedValue, RecursionError):
+                    kept[id(value)] = value
+            return self.pack(self._numbered(attributes, {}, kept))
+
+    def _numbered(
+        self, value: Any, seen: dict[int, tuple[int, Any]], kept: dict[int, Any] | None = None
+    ) -> Any:
         kind = type(value)
         if kind in _ATOMS:
             return value
         if id(value) in seen:
             return [_SAME, seen[id(value)][0]]
+        if kept and id(value) in kept:
+            return [_KEPT, id(value)]
         if kind is dict and {*map(type, value), *map(type, value.values())} <= _ATOMS:
             form = value
         else:
-            form = value if kind is list else self._convert(value)
+            try:
+                form = value if kind is list else self._convert(value)
+            except Exception as error:
+                if kept is None or isinstance(error, RecursionError | MemoryError):
+                    raise
+                kept[id(value)] = value
+                return [_KEPT, id(value)]
             if type(form) is not list:
                 return form
-            form = [one if type(one) in _ATOMS else self._numbered(one, seen) for one in form]
+            form = [one if type(one) in _ATOMS else self._numbered(one, seen, kept) for one in form]
         seen[id(value)] = len(seen), value  # the reference keeps its id from being used again
         return [_NUMBERED, form]
 
@@ -208,15 +300,21 @@ class ValueCodec:
         name = _full_name(kind)
         if kind is tuple:
             return lambda value: [_TUPLE, *value]
+        if name in _LIBRARY and name in _EXTENSION_TYPES:  # which lack the name of a `timezone`
+            return lambda value: (
+                [_LIBRARY_TAG, name, *parts]
+                if (parts := _named_zone(value))
+                else shuffle_values.to_extension(value)
+            )
         if name in _LIBRARY:
             items = self._sorted if kind in (set, frozenset) else _LIBRARY[name][0]
             return lambda value: [_LIBRARY_TAG, name, *items(value)]
-        if self._is_object_type(kind):
+        if self.is_object_type(kind):
             head = _OBJECT, *self.name_of(kind)
             fields = methodcaller("_asdict") if issubclass(kind, tuple) else attributes_of
             return lambda value: [*head, *_flat(fields(value))]
         if issubclass(kind, Enum):
-            return lambda value: [_MEMBER, *self.name_of(kind), value.value]
+            return lambda value: [_MEMBER, *self.name_of(kind), *_member_items(value)]
         if issubclass(kind, type | FunctionType):
             return self._convert_factory
         if name in _EXTENSION_TYPES:
@@ -233,7 +331,7 @@ class ValueCodec:
         is_simple = len(items) < 2 or set(map(type, items)) in ({str}, {int}, {bytes})
         return sorted(items) if is_simple else sorted(items, key=self.pack)
 
-    def _is_object_type(self, kind: Any) -> bool:
+    def is_object_type(self, kind: Any) -> bool:
         """Return whether the objects of a class consist of their fields or attributes."""
         if not isinstance(kind, type) or issubclass(kind, Enum):
             return False
@@ -279,9 +377,10 @@ class ValueCodec:
         """Decode the result of `pack` in a client, which must not name a function to call."""
         return self._decode(data, self._from_client_array)
 
-    def load(self, data: bytes) -> Any:
-        """Decode the result of `save`."""
-        return self._decode(data, partial(self._from_saved_array, []))
+    def load(self, data: bytes, kept: dict[int, Any] | None = None, *, is_old: bool = False) -> Any:
+        """Decode the result of `save`, or of `capture`. Objects get the fields that they lack only
+        if the data `is_old`, that is, may be of other code."""
+        return self._decode(data, partial(self._from_saved_array, [], kept or {}, is_old))
 
     def _decode(self, data: bytes, from_array: Callable[[list[Any]], Any]) -> Any:
         try:
@@ -304,18 +403,22 @@ class ValueCodec:
             raise UnsupportedValue(f"the function or class {items[-1]}, which is not supported")
         return self._from_array(items)
 
-    def _from_saved_array(self, numbered: list[Any], items: list[Any]) -> Any:
+    def _from_saved_array(
+        self, numbered: list[Any], kept: dict[int, Any], is_old: bool, items: list[Any]
+    ) -> Any:
         tag = items[0] if items else None
         if tag is _ArrayTag.NUMBERED:
             numbered.append(items[1])
             return items[1]
         if tag is _ArrayTag.SAME:
             return numbered[items[1]]
+        if tag is _ArrayTag.KEPT:
+            return kept[items[1]]
         if (tag is _ArrayTag.OBJECT or tag is _ArrayTag.MEMBER) and items[1]:
             import_module(items[1])  # a command may have imported it
-        return self._from_array(items)
+        return self._from_array(items, is_old)
 
-    def _from_array(self, items: list[Any]) -> Any:
+    def _from_array(self, items: list[Any], is_old: bool = True) -> Any:
         if not items or type(tag := items[0]) is not _ArrayTag:
             return items
         if tag is _ArrayTag.TUPLE:
@@ -326,12 +429,13 @@ class ValueCodec:
             return build(getattr(import_module(module), name), items[2:])
         _, module, name, *rest = items
         found = self.find(module, name)
-        if tag is _ArrayTag.OBJECT and (found in self._object_types or self._is_object_type(found)):
+        if tag is _ArrayTag.OBJECT and (found in self._object_types or self.is_object_type(found)):
             if issubclass(found, tuple):
-                return tuple.__new__(found, [_paired(rest)[field] for field in found._fields])
-            return set_attributes(object.__new__(found), _paired(rest))
+                return _named_tuple(found, _paired(rest))
+            values = _with_defaults(found, _paired(rest)) if is_old else _paired(rest)
+            return set_attributes(object.__new__(found), values)
         if tag is _ArrayTag.MEMBER and isinstance(found, type) and issubclass(found, Enum):
-            return found(*rest)
+            return _member(found, *rest)
         is_named = tag is _ArrayTag.NAMED and isinstance(found, type | FunctionType)
         if is_named and self._is_factory(found):
             return found

@@ -125,3 +125,56 @@ def test_unusable_class_gets_one_sentence(load, old, new, text):
     with pytest.raises(EngineError, match=text) as caught:
         load(SOURCE.replace(old, new)).create()
     assert "\n" not in str(caught.value)
+
+
+INDIRECT = """
+import functools
+from dataclasses import dataclass
+from engine.replicated import command, query
+
+@dataclass
+class Order:
+    count: int
+    def price(self): return self.count * 13
+
+RULES = {}
+def rule(function):
+    RULES[function.__name__] = function
+    return function
+
+@rule
+def tax(amount): return amount * 41
+def toll(amount): return amount * 43
+rule(toll)
+
+@functools.singledispatch
+def weight(value): return 0
+@weight.register(int)
+def _(value): return 47
+
+@functools.cache
+def unused(): return 53
+
+class Shop:
+    @command
+    def buy(self, order, name):
+        import class_rates
+        self.total = RULES[name](order.price()) + class_rates.rounded(weight(1))
+    @query
+    def get(self): return 59
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "named"),
+    [
+        *[("13", "Order"), ("41", "RULES"), ("43", "toll"), ("47", "weight")],
+        *[("7\n", "class_rates.*"), ("53", ""), ("59", "")],
+    ],
+)
+def test_code_that_no_command_names_is_compared_too(load, old, named):
+    before = ReachedCode(load(INDIRECT)).fingerprint()
+    changed = load(INDIRECT.replace(old, f"1{old}"), RATES.replace(f"= {old}", f"= 1{old}"))
+    changes = ReachedCode(changed).fingerprint().changes_since(before)
+    assert (named in changes, bool(changes)) == (True, bool(named))
+    assert "class_rates" not in sys.modules

@@ -260,6 +260,30 @@ def test_snapshots_are_automatic_and_a_changed_class_needs_a_new_folder(tmp_path
     assert serve("new", "raft call app:Counter add 1") == ["110\n"]
 
 
+def test_replay_with_other_results_is_refused_until_the_change_is_undone(tmp_path):
+    app, rate = tmp_path / "rated.py", tmp_path / "rate"
+    app.write_text(EXAMPLE.replace("+= amount", f"+= amount * int(open({str(rate)!r}).read())"))
+    counter_class, folder = load_class(f"{app}:Counter").cls, tmp_path / "data"
+
+    def add(amount):
+        with (
+            Replicas(counter_class, folder, 1),
+            connect(counter_class, folder, timeout=TIMEOUT) as c,
+        ):
+            return c.add(amount)
+
+    rate.write_text("2")
+    assert add(5) == 10
+    rate.write_text("3")
+    ran = engine("kv", "serve", "--dir", str(folder / "1"), "--class", f"{app}:Counter")
+    assert (ran.code, "for its first 2 commands than it gave before" in ran.err) == (6, True)
+    rate.write_text("2")
+    assert add(0) == 10
+    rate.write_text("3")
+    (folder / "1/digest").unlink()
+    assert add(0) == 15
+
+
 def test_store_and_class_refuse_each_others_folder(tmp_path, box_folder):
     for verb in (["kv", "up"], ["shards", "up", "--yes"]):
         ran = engine(*verb, "--dir", box_folder)

@@ -2,11 +2,13 @@
 
 import collections
 import random
+import re
 import sys
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
+from types import ModuleType
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -17,7 +19,7 @@ from support import run
 
 from engine.replicated.definition import load_class
 from engine.replicated.json_values import from_json, to_json
-from engine.replicated.values import UnsupportedValue
+from engine.replicated.values import UnsupportedValue, ValueCodec
 
 CLASSES = Path(__file__).with_name("example_classes.py")
 BOX = load_class(f"{CLASSES}:Box")
@@ -29,6 +31,8 @@ VALUES = [
     *(Decimal("1.10"), Fraction(1, 3), UUID(int=5), date(2030, 1, 2), time(3, 4), timedelta(1, 2)),
     *(datetime(2030, 1, 1, tzinfo=UTC), datetime(2030, 10, 27, 2, 30, fold=1)),
     datetime(2030, 6, 1, tzinfo=ZoneInfo("Europe/Berlin")),
+    datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=1), "CET")),
+    *(time(1, tzinfo=timezone(timedelta(0), "GMT")), re.I | re.M, re.NOFLAG, re.RegexFlag(1 << 20)),
     *(collections.deque([1, 2], 5), collections.Counter("abb"), collections.OrderedDict(b=1, a=2)),
     collections.defaultdict(list, {1: [2]}),
     *(examples.Point(1, 2), examples.Priority.HIGH, examples.Account(Decimal(1), {"a"})),
@@ -119,3 +123,51 @@ def test_arguments_cannot_name_code():
     for tag in b"\x02\x03\x04":
         with pytest.raises(UnsupportedValue):
             codec.unpack(b"\x93\xc7\x00%c\xaasubprocess\xa5Popen" % tag)
+
+
+PLAIN, SLOTS, TUPLE = (
+    "@dataclass\nclass T:",
+    "@dataclass(slots=True)\nclass T:",
+    "class T(NamedTuple):",
+)
+
+
+@pytest.mark.parametrize(
+    ("old", "value", "new", "expected"),
+    [
+        ("T = Enum('T', 'A C')", "T.C", "T = Enum('T', 'A B C')", "<T.C: 3>"),
+        ("T = Flag('T', 'A C')", "T.A | T.C", "T = Flag('T', 'A B C')", "<T.A|C: 5>"),
+        (
+            "T = Enum('T', 'A C')",
+            "T.C",
+            "T = Enum('T', 'A B')",
+            "T.C, a member that the enum lacks",
+        ),
+        (
+            f"{PLAIN} a: int",
+            "T(1)",
+            f"{PLAIN} a: int; b: list = field(default_factory=list)",
+            "b=[]",
+        ),
+        (f"{SLOTS} a: int", "T(1)", f"{SLOTS} a: int; b: int = 2", "T(a=1, b=2)"),
+        (f"{SLOTS} a: int", "T(1)", f"{SLOTS} b: int", "a T without the field b"),
+        (f"{SLOTS} a: int", "T(1)", f"{SLOTS} b: int = 2", "a T with the field a"),
+        (f"{TUPLE} a: int", "T(1)", f"{TUPLE} a: int; b: int = 2", "T(a=1, b=2)"),
+        (f"{TUPLE} a: int", "T(1)", f"{TUPLE} b: int = 2", "a T with the field a"),
+    ],
+)
+def test_value_of_a_changed_class_keeps_its_meaning(monkeypatch, old, value, new, expected):
+    def define(source):
+        monkeypatch.setitem(sys.modules, "changed", module := ModuleType("changed"))
+        imports = "from dataclasses import *; from enum import *; from typing import NamedTuple"
+        exec(f"{imports}\n{source}", vars(module))
+        return vars(module)
+
+    variables = define(old)
+    data = ValueCodec("changed").save(eval(value, variables))
+    define(new)
+    try:
+        found = repr(ValueCodec("changed").load(data, is_old=True))
+    except UnsupportedValue as error:
+        found = str(error)
+    assert expected in found
