@@ -8,6 +8,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed, UsageError
+from engine.kv.class_folder import class_folders
 from engine_cmd.flags import (
     CommandGroup,
     client_flags,
@@ -241,6 +242,10 @@ def _endpoints(flags: Namespace, socket: str) -> list[str]:
         from engine.kv.cluster_config import load_cluster
 
         return [replica.admin for replica in load_cluster(flags.cluster)]
+    if socket == "clients" and flags.cluster and class_folders(flags.cluster):
+        raise UsageError(
+            f"{flags.cluster} holds a replicated class: use `engine raft call CLASS METHOD`."
+        )
     return [
         replica if "://" in replica else f"ipc://{os.path.abspath(replica)}/{socket}"
         for replica in require_cluster(flags.cluster, "A,B,C").split(",")

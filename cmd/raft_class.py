@@ -4,10 +4,11 @@ keys."""
 from __future__ import annotations
 
 import os
+import re
 import sys
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import EngineError, UsageError
+from engine.errors import EngineError, RefusedError, UsageError
 from engine_cmd.flags import (
     Parser,
     connection_options,
@@ -22,14 +23,18 @@ if TYPE_CHECKING:
     from engine.replicated.definition import ReplicatedClass
 
 CLASS_HELP = "FILE.py:Class, or module:Class"
+OWN_FILES = r"\d+(\.log)?|up\.log|lock|lost\+found|\..*"
+"""Names in a folder that do not keep a group from it: an interrupted start may have left them."""
 CALL_EXAMPLES = """\
 examples:
   engine raft call app.py:Counter add 5
   engine raft call app.py:Bank transfer alice bob amount=10 --cluster data
   engine raft call app.py:Queue push "{'id': 7, 'tags': ('a', 'b')}"
 
-An argument is a Python literal, or else a text; NAME=VALUE is a keyword if the method has that
-parameter. The exit code is 1 if the method raises an exception.
+An argument is converted to the annotation of its parameter: 1.50 to a Decimal, a name or a value to
+a member of an enum, 2030-01-31 to a date, seconds to a timedelta, "{'sku': 'a'}" to a dataclass.
+Without an annotation it is a Python literal, or else a text. NAME=VALUE is a keyword if the method
+has that parameter. The exit code is 1 if the method raises an exception.
 """
 
 
@@ -79,7 +84,7 @@ def _default_folder(definition: ReplicatedClass) -> str:
 
 
 def _check_folder(definition: ReplicatedClass, folder: str) -> None:
-    """Raise RefusedError if a folder holds a store, or was written by other code."""
+    """Raise RefusedError if a folder holds a store or other files, or was written by other code."""
     from engine.kv.class_data import not_a_class
     from engine.kv.class_folder import class_folders
     from engine.kv.cluster_config import has_log, is_marked_as_sharded, read_cluster
@@ -89,7 +94,14 @@ def _check_folder(definition: ReplicatedClass, folder: str) -> None:
     fingerprint, marked = ReachedCode(definition).fingerprint(), class_folders(folder)
     for replica in marked:
         check_folder(fingerprint, replica, folder)
-    if marked or not os.path.exists(os.path.join(folder, "cluster.json")):
+    if marked:
+        return
+    if not os.path.exists(os.path.join(folder, "cluster.json")):
+        names = os.listdir(folder) if os.path.isdir(folder) and os.access(folder, os.R_OK) else []
+        if others := sorted(name for name in names if not re.fullmatch(OWN_FILES, name)):
+            raise RefusedError(
+                f"{folder} has other files, such as {others[0]}: name a new or an empty folder."
+            )
         return
     if is_marked_as_sharded(folder) or any(map(has_log, read_cluster(folder)[0])):
         raise not_a_class(folder)
@@ -124,7 +136,7 @@ def call(argv: list[str]) -> int:
             f"{definition.name} has no command or query {flags.method!r}: use {known}."
         )
     from engine.replicated.client import connect
-    from engine.replicated.json_values import to_json
+    from engine.replicated.json_values import short_repr, to_json
 
     arguments, keywords = _parse_arguments(definition, flags.method, flags.arguments)
     cluster = flags.cluster or _default_folder(definition)
@@ -138,8 +150,20 @@ def call(argv: list[str]) -> int:
         except EngineError:
             raise
         except Exception as error:
-            raise EngineError(f"{error!r} was {error.__notes__[-1]}.") from None
-    line = result if isinstance(result, str) else "" if result is None else repr(result)
+            raise EngineError(f"{short_repr(error)} was {error.__notes__[-1]}.") from None
+    try:
+        line = (
+            result
+            if isinstance(result, str)
+            else ""
+            if flags.json or result is None
+            else repr(result)
+        )
+    except Exception as error:
+        raise EngineError(
+            f"{definition.name}.{flags.method} was carried out, but the repr of its result failed"
+            f"{definition.place_of(error)} with {short_repr(error)}: use --json."
+        ) from None
     print_result(flags, {"result": to_json(definition.codec, result)}, line)
     return 0
 
@@ -148,25 +172,35 @@ def _parse_arguments(
     definition: ReplicatedClass, method: str, words: list[str]
 ) -> tuple[list[Any], dict[str, Any]]:
     """Return the arguments and keywords of a call. Raises UsageError if they do not fit."""
-    from ast import literal_eval
-    from inspect import signature
+    from inspect import formatannotation, signature
 
-    def value_of(text: str) -> Any:
-        try:
-            return literal_eval(text)
-        except (ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
-            return text
+    from engine.replicated.text_values import annotation_of, from_text
 
-    expected = signature(getattr(definition.cls, method))
+    function = getattr(definition.cls, method)
+    expected = signature(function)
     arguments, keywords = [], {}
     for word in words:
         name, equals, text = word.partition("=")
         if equals and name in expected.parameters:
-            keywords[name] = value_of(text)
+            keywords[name] = text
         else:
-            arguments.append(value_of(word))
+            arguments.append(word)
     try:
-        expected.bind(None, *arguments, **keywords)
+        bound = expected.bind(None, *arguments, **keywords)
     except TypeError as error:
         raise UsageError(f"{definition.name}.{method}{expected}: {error}.") from None
-    return arguments, keywords
+
+    def value_of(name: str, given: Any) -> Any:
+        if not isinstance(given, str):  # the words for `*name`, or none of the words
+            return tuple(value_of(name, one) for one in given) if type(given) is tuple else given
+        hint = annotation_of(function, name)
+        try:
+            return from_text(given, hint)
+        except ValueError:
+            raise UsageError(
+                f"{given!r} is no {formatannotation(hint)}, which {name} of {definition.name}."
+                f"{method} must be: `engine raft call --help` shows how to write values."
+            ) from None
+
+    bound.arguments.update({name: value_of(name, one) for name, one in bound.arguments.items()})
+    return list(bound.args[1:]), bound.kwargs

@@ -12,7 +12,7 @@ from engine.replicated.calls import Outcome, pack_arguments, result_of
 from engine.replicated.client import (
     Cluster,
     Proxy,
-    as_cluster,
+    checked_cluster,
     prepare_call,
     prepare_commands,
     wire_name,
@@ -97,7 +97,7 @@ def connect_async(
     """Return a client as `connect` does, whose methods are coroutines. If a task is cancelled
     during a command, the outcome is unknown."""
     definition = definition_of(cls)
-    store = AsyncStore(as_cluster(cluster), timeout=timeout, token=token, via=via)
+    store = AsyncStore(checked_cluster(cluster, timeout), timeout=timeout, token=token, via=via)
     methods, sender = definition.methods, CommandSender(store)
     commands = {name: wire_name(definition, name) for name in methods if methods[name] == COMMAND}
 

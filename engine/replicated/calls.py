@@ -17,8 +17,8 @@ encoded.
 
 from __future__ import annotations
 
-import sys
-from contextlib import redirect_stdout
+from contextlib import redirect_stderr, redirect_stdout
+from io import StringIO
 from typing import Any
 
 from engine.errors import EngineError, RefusedError, UsageError
@@ -67,9 +67,16 @@ def run_in_program(
     definition: ReplicatedClass, instance: Any, method: str, data: bytes, expected: str = ""
 ) -> Outcome:
     """Call a method outside of a replica, where Ctrl-C and a lack of memory are no outcomes unless
-    that exception is `expected`, and stdout has the program's results."""
-    with redirect_stdout(sys.stderr):
-        outcome = run_method(definition, instance, method, data)
+    that exception is `expected`, and what it prints or logs is dropped."""
+    import logging
+
+    level, dropped = logging.root.manager.disable, StringIO()
+    logging.disable()
+    try:
+        with redirect_stdout(dropped), redirect_stderr(dropped):
+            outcome = run_method(definition, instance, method, data)
+    finally:
+        logging.disable(level)
     for kind in (KeyboardInterrupt, MemoryError):
         if outcome[0] == kind.__name__ != expected:
             raise kind
@@ -90,7 +97,9 @@ def _raised(definition: ReplicatedClass, error: BaseException) -> Outcome:
     module = "" if kind.__module__ == definition.cls.__module__ else kind.__module__
     head = [module, text, definition.place_of(error)]
     try:
-        return kind.__qualname__, definition.codec.pack([*head, list(error.args), vars(error)])
+        has_files = isinstance(error, OSError) and module == "builtins"  # `args` lacks their names
+        arguments = error.__reduce__()[1] if has_files else error.args
+        return kind.__qualname__, definition.codec.pack([*head, list(arguments), vars(error)])
     except BaseException:
         return kind.__qualname__, definition.codec.pack([*head, None, None])
 

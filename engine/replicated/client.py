@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
+from numbers import Real
 from typing import Any, Self
 
-from engine.errors import RefusedError
+from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.response_errors import unwrap
@@ -21,8 +23,26 @@ Cluster = str | os.PathLike[str] | Sequence[str]
 _STORE_REFUSAL = commands.REFUSED, refusal(f"operation {CALL}")
 
 
-def as_cluster(cluster: Cluster) -> str | Sequence[str]:
-    return os.fspath(cluster) if isinstance(cluster, os.PathLike) else cluster
+def checked_cluster(cluster: Cluster, timeout: object) -> str | Sequence[str]:
+    """Return a cluster as the store's clients take it. Raises UsageError or NotFoundError."""
+    if not isinstance(timeout, Real | None):
+        raise UsageError(f"A timeout is a number of seconds or None, not {timeout!r:.60}.")
+    found = os.fspath(cluster) if isinstance(cluster, os.PathLike) else cluster
+    if not found or not isinstance(found, Sequence) or not all(isinstance(c, str) for c in found):
+        raise UsageError(
+            f"{cluster!r:.60} is no cluster: name the folder of the replicas, or their endpoints."
+        )
+    if isinstance(found, str) and "://" not in found:
+        from engine.kv.cluster_config import has_cluster_file
+
+        with suppress(OSError):  # the store's client explains it
+            is_missing = not os.path.lexists(found) or "cluster.json" not in os.listdir(found)
+            if is_missing and not has_cluster_file(found):
+                raise NotFoundError(
+                    f"{found} has no replicas: start them with `Replicas`, or with "
+                    "`engine raft up CLASS --dir`."
+                )
+    return found
 
 
 def wire_name(definition: ReplicatedClass, method: str) -> bytes:
@@ -97,7 +117,7 @@ def connect(
     EngineError if nothing was done.
     """
     definition = definition_of(cls)
-    store = Store(as_cluster(cluster), timeout=timeout, token=token, via=via)
+    store = Store(checked_cluster(cluster, timeout), timeout=timeout, token=token, via=via)
 
     def call(method: str, /, *arguments: Any, **keywords: Any) -> Any:
         data = pack_arguments(definition, method, arguments, keywords)

@@ -144,6 +144,8 @@ def load_class(name: str) -> ReplicatedClass:
     except UsageError:
         raise
     except (Exception, SystemExit) as error:
+        if is_file and isinstance(error, ImportError) and "relative import" in str(error):
+            raise UsageError(_package_advice(source, path)) from None
         place = _place_of(error, module_name)
         raise UsageError(
             f"Importing {source} failed{place}: {type(error).__name__}: {error}."
@@ -156,6 +158,15 @@ def load_class(name: str) -> ReplicatedClass:
     if not isinstance(found, type):
         raise NotFoundError(f"{source} has no class {path}.")
     return ReplicatedClass(found)
+
+
+def _package_advice(file: str, name: str) -> str:
+    root = os.path.dirname(os.path.dirname(os.path.abspath(file)))
+    while root != os.sep and os.path.isfile(os.path.join(root, "__init__.py")):
+        root = os.path.dirname(root)
+    module = os.path.relpath(file, root).removesuffix(".py").replace(os.sep, ".")
+    where = "" if root == os.getcwd() else f", in the folder {root}"
+    return f"{file} has relative imports: name the class as {module}:{name}{where}."
 
 
 def _module_name(path: str) -> str:
@@ -189,7 +200,8 @@ def _import_file(path: str, name: str) -> ModuleType:
 def _place_of(error: BaseException, home: str) -> str:
     place, step = "", error.__traceback__
     while step is not None:
-        if is_own_module(step.tb_frame.f_globals.get("__name__", ""), home):
-            place = f" at {os.path.basename(step.tb_frame.f_code.co_filename)}:{step.tb_lineno}"
+        file = os.path.basename(step.tb_frame.f_code.co_filename)
+        if is_own_module(step.tb_frame.f_globals.get("__name__", ""), home) and file[:1] != "<":
+            place = f" at {file}:{step.tb_lineno}"
         step = step.tb_next
     return place

@@ -16,6 +16,8 @@ from engine.errors import UsageError
 from engine.replicated.calls import Outcome, pack_arguments, run_in_program
 from engine.replicated.definition import QUERY, ReplicatedClass
 from engine.replicated.json_values import from_json, short_repr, to_json
+from engine.replicated.outside_state import OutsideState
+from engine.replicated.trail import CheckSchedule
 from engine.replicated.values import UnsupportedValue, attributes_of, set_attributes
 from engine.verify.history import Operation, check_row, is_int, parse_row
 from engine.verify.linearizable import LINEARIZABLE
@@ -80,7 +82,17 @@ class ClassModel:
     def __init__(self, definition: ReplicatedClass) -> None:
         self.definition = definition
         self._state_type = type("Saved", (SavedObject,), {"definition": definition})
+        self._outside, self._checks = OutsideState(definition), CheckSchedule()
         self.initial: Hashable = self._save(definition.create())
+
+    def _check_outside(self, method: str) -> None:
+        """Raise UsageError for state outside of the object, which a search cannot take back."""
+        if changes := self._outside.changes():
+            raise UsageError(
+                f"{self.definition.name} cannot be a model, since {method} changes {changes[0]}: "
+                "keep that state in an attribute of self."
+            )
+        self._checks.debt = self._outside.size
 
     def _save(self, instance: Any) -> Hashable:
         try:
@@ -97,7 +109,10 @@ class ClassModel:
 
     def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]:
         instance = self._load(state)
-        if not self._explains(self._run(instance, operation), operation):
+        outcome = self._run(instance, operation)
+        if self._checks.add_call(operation.kind) or self._checks.debt <= 0:
+            self._check_outside(operation.kind)
+        if not self._explains(outcome, operation):
             return False, state
         is_query = self.definition.methods[operation.kind] == QUERY
         return True, state if is_query else self._save(instance)
@@ -127,7 +142,9 @@ class ClassModel:
         if any(one.completed and one.argument.revision is None for one in operations):
             return None
         order = self.order_of(operations)
-        return None if self.first_problem([operations[n] for n in order]) else (LINEARIZABLE, order)
+        problem = self.first_problem([operations[n] for n in order])
+        self._check_outside("a method")
+        return None if problem else (LINEARIZABLE, order)
 
     def order_of(self, operations: Sequence[Operation]) -> list[int]:
         """Return the positions of the operations that have a revision, in that order."""

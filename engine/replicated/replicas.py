@@ -37,6 +37,8 @@ class Replicas:
             type(replicas) is not int or not 1 <= replicas <= REPLICAS_MAX
         ):
             raise UsageError(f"A group has 1 to {REPLICAS_MAX} replicas, not {replicas!r}.")
+        if not isinstance(folder, str | os.PathLike) or not folder:
+            raise UsageError(f"{folder!r:.60} is no folder: name one for the replicas.")
         self.folder = os.path.abspath(folder)
         self._arguments = [definition_of(cls).import_name(), "--dir", self.folder]
         self._arguments += ["--json"] if replicas is None else ["--json", f"--replicas={replicas}"]

@@ -16,7 +16,8 @@ type, its tag::
 `module` is "" for the module of the replicated class, whose name differs between processes. Sets
 are sorted, so equal values have equal bytes in every process. No type is converted to another one,
 since a replica that has loaded a snapshot must behave like one that has not. Decoding calls no
-constructor of the user, except for the default of a field that the data lacks, and only a saved state imports modules.
+constructor of the user, except for the default of a field that the data lacks, and only a
+saved state imports modules.
 
 Worked example: `(1, "a")` is 93 c7 00 05 01 a1 61.
 """

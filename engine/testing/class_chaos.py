@@ -67,10 +67,11 @@ class ClassChaosRun(ChaosRun):
 
     def run(self) -> bool:
         super().run()
-        if not self.stopped and not self.shared.violations:
-            self.shared.guard(self._check_history)
         if not self.stopped:
             self.shared.guard(self._replay)
+        # Only a class whose replays agree is a model: its methods have run in this process before.
+        if not self.stopped and not self.shared.violations:
+            self.shared.guard(self._check_history)
         if self.shared.thread_errors:
             raise self.shared.thread_errors[0]
         return self.verdict == "ok"

@@ -19,7 +19,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack, redirect_stdout
-from types import FrameType, FunctionType, ModuleType
+from types import FrameType
 from typing import Any
 
 from engine.kernels.checksum import crc32c
@@ -27,9 +27,9 @@ from engine.kernels.process import parent_death_signal
 from engine.record import Record
 from engine.replicated.calls import run_method
 from engine.replicated.definition import COMMAND, load_class
-from engine.replicated.json_values import short_repr
 from engine.replicated.model import ClassModel
-from engine.replicated.values import UnsupportedValue, attributes_of, is_own_module, set_attributes
+from engine.replicated.outside_state import OutsideState, encoded
+from engine.replicated.values import attributes_of, is_own_module, set_attributes
 from engine.verify.history import Operation
 
 HASH_SEEDS = ("1", "1", "2", "3")
@@ -135,14 +135,14 @@ class Replay:
     def run(self, *, observes: bool = False, reloads: bool = False) -> list[Step]:
         """Run all calls on a new object."""
         definition, profile = self.definition, self._on_call if observes else None
-        variables = self._variables() if observes else {}
+        outside = OutsideState(definition)
         sys.setprofile(profile)
         instance = definition.cls()
         sys.setprofile(None)
         steps: list[Step] = [["__init__", 0, self._checksums(attributes_of(instance))]]
         for number, call in enumerate(self._calls):
             if observes and number < CHECKED_CALLS:
-                variables = self._note_changes(variables)
+                self._note_changes(outside)
             self._method = call.kind
             sys.setprofile(profile if definition.methods[call.kind] == COMMAND else None)
             exception, data = run_method(definition, instance, call.kind, call.argument.data)
@@ -155,45 +155,25 @@ class Replay:
                 instance = set_attributes(object.__new__(definition.cls), saved)
         if observes:
             self._method = self._method if len(self._calls) <= CHECKED_CALLS else "a method"
-            self._note_changes(variables)
+            self._note_changes(outside)
         return steps
 
     def _checksums(self, values: dict[str, Any]) -> dict[str, int]:
-        checksums = {}
-        for name, value in values.items():
-            try:
-                checksums[name] = crc32c(self.definition.codec.pack(value))
-            except UnsupportedValue:
-                checksums[name] = crc32c(ascii(short_repr(value).partition(" at 0x")[0]).encode())
-        return checksums
+        return {name: crc32c(encoded(self.definition.codec, one)) for name, one in values.items()}
 
-    def _variables(self) -> dict[str, int]:
-        """Return the checksums of the global variables and class attributes of the user's code."""
-        values = {}
-        modules = [one for name, one in [*sys.modules.items()] if is_own_module(name, self._home)]
-        owners: list[tuple[str, Any]] = [("the global variable ", module) for module in modules]
-        for prefix, owner in owners:
-            for name, value in vars(owner).items():
-                if isinstance(value, type):
-                    if isinstance(owner, ModuleType) and value.__module__ == owner.__name__:
-                        owners.append((f"the class attribute {name}.", value))
-                elif not name.endswith("__") and not isinstance(value, ModuleType | FunctionType):
-                    values[prefix + name] = value
-        return self._checksums(values)
-
-    def _note_changes(self, before: dict[str, int]) -> dict[str, int]:
-        after = self._variables()
-        for name in after:
-            if before.get(name) != after[name]:
-                self.changes.setdefault(name, f"{self._method} changes {name}")
-        return after
+    def _note_changes(self, outside: OutsideState) -> None:
+        for name in outside.changes():
+            self.changes.setdefault(name, f"{self._method} changes {name}")
 
     def _on_call(self, frame: FrameType, event: str, function: Any) -> None:
         """Record a call of a compiled function whose result differs between processes."""
         if event != "c_call" or not (source := _source_of(function)):
             return
         caller: FrameType | None = frame
-        while caller and caller.f_globals.get("__name__") in ("random", "uuid", "secrets"):
+        while caller and (
+            caller.f_globals.get("__name__") in ("random", "uuid", "secrets")
+            or caller.f_code.co_filename.startswith("<")  # generated, as for a dataclass
+        ):
             caller = caller.f_back
         if caller and is_own_module(caller.f_globals.get("__name__", ""), self._home):
             place = f"{os.path.basename(caller.f_code.co_filename)}:{caller.f_lineno}"

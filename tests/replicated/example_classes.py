@@ -1,9 +1,11 @@
 """Replicated classes for the tests: correct ones, and some with a planted fault."""
 
 import enum
+import logging
 import random
 import sys
 import time
+import uuid
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -92,6 +94,11 @@ class Bank:
         return self.accounts[name].tags if name in self.accounts else None
 
 
+class Unprintable:
+    def __repr__(self):
+        return self.missing
+
+
 class Box:
     """Does what the caller asks for."""
 
@@ -113,6 +120,10 @@ class Box:
             self.items["before"] = (lambda f: f(f))(lambda f: f(f))
         if how == "result":
             return object()
+        if how == "file":
+            raise FileNotFoundError(2, "No such file", "rates.csv")
+        if how == "repr":
+            return Unprintable()
         if how == "large":
             return bytes(2 << 20)
         raise {"own": Overdrawn("ann", 5), "interrupt": KeyboardInterrupt()}.get(how, KeyError(how))
@@ -120,6 +131,10 @@ class Box:
     @command
     def keep_function(self):
         self.items["function"] = len
+
+    @query
+    def echo(self, name: str, amount: Decimal, *others: Priority, account: Account | None = None):
+        return name, amount, others, account
 
     @command
     def pad(self, size):
@@ -166,3 +181,28 @@ class WithGlobal(Counter):
         global issued
         issued += 1
         return issued
+
+
+class WithClassAttribute:
+    items = {}  # noqa: RUF012
+
+    @command
+    def put(self, key: str, value: int):
+        print(key)
+        logging.getLogger(__name__).warning("put %s", key)
+        self.items[key] = value
+
+    @query
+    def get(self, key: str):
+        return self.items.get(key)
+
+
+@dataclass
+class Ticket:
+    id: uuid.UUID = field(default_factory=uuid.uuid4)
+
+
+class WithRandomDefault:
+    @command
+    def issue(self):
+        self.ticket = Ticket()

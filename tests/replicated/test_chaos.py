@@ -44,6 +44,7 @@ def test_correct_class_passes_and_its_history_is_linearizable(tmp_path, seed):
     [
         ("WithClock", "touch", "touch reads the clock with time.time() at example_classes.py:"),
         ("WithSetOrder", "serve", "with another hash seed: it depends on the order of a set"),
+        ("WithRandomDefault", "issue", "issue draws random numbers at example_classes.py:"),
         ("WithGlobal", "ticket", "ticket changes the global variable issued"),
     ],
 )
@@ -70,6 +71,19 @@ def test_repeated_command_or_stale_query_is_found(tmp_path, switch, kinds):
     code, report = chaos(tmp_path, "Counter", *faults, "--unsafe", switch, "--i-am-testing")
     assert code == 1
     assert "not those of a single object" in report["violations"][0]
+
+
+def test_class_attribute_is_blamed_and_no_answer(tmp_path):
+    model = f"{CLASSES}:WithClassAttribute"
+    flags = *plan(tmp_path, "lead"), "--patience", str(min(100, 6 * TIME_FACTOR)), "--dir", "run"
+    ran = engine("chaos", model, *flags, seconds=400, cwd=tmp_path)
+    assert (ran.code, "single object" in ran.out, "put " in ran.err) == (1, False, False)
+    assert "put changes the class attribute WithClassAttribute.items" in ran.out
+    put = {"client": 1, "op": "put", "key": "a", "args": ["x", 1], "call": 1, "return": 2}
+    (tmp_path / "plain").write_text(json.dumps({**put, "result": None, "outcome": "ok"}))
+    for history in ("run/history.jsonl", "plain"):
+        ran = engine("verify", history, "--model", model, cwd=tmp_path)
+        assert (ran.code, "changes the class attribute" in ran.err) == (2, True)
 
 
 def test_run_in_which_every_command_raises_is_no_pass(tmp_path):

@@ -19,7 +19,7 @@ from documented_examples import blocks_of, matches, printed
 from processes.test_cluster_file_replicas import free_address
 from support import engine, eventually, is_running, run, scaled_timeout
 
-from engine.errors import ConnectionFailed, RefusedError, UsageError
+from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.kv.admin import backup
 from engine.kv.admin.cluster_control import current_leader, get_statuses
 from engine.kv.admin.endpoints import resolve_cluster
@@ -81,6 +81,7 @@ def test_values_arrive_with_their_types(box):
     [
         ("key", KeyError, r"'key'\nraised by Box.fail at example_classes.py:\d+"),
         ("own", examples.Overdrawn, "ann lacks 5"),
+        ("file", FileNotFoundError, "No such file: 'rates.csv'"),
         ("exit", MethodFailed, r"Box.fail raised SystemExit\('3'\)"),
         ("interrupt", MethodFailed, "KeyboardInterrupt"),
         ("recursion", RecursionError, "recursion"),
@@ -128,7 +129,13 @@ def test_shell_calls_take_literals_and_keywords(box_folder):
 
     assert call("put", "a=b", "value=(1, {2})") == (0, "(1, {2})\n", "")
     assert json.loads(call("get", "a=b", "--json").out)["result"]["$python"] == "(1, {2})"
+    assert call("echo", "007", "1.50", "HIGH", "1", "account={'balance': 0.10}").out == (
+        "('007', Decimal('1.50'), (<Priority.HIGH: 2>, <Priority.LOW: 1>), "
+        "Account(balance=Decimal('0.10'), tags=set()))\n"
+    )
     for words, code, text in (
+        (["echo", "7", "much"], 2, "'much' is no decimal.Decimal, which amount of Box.echo"),
+        (["fail", "repr"], 1, "the repr of its result failed at example_classes.py:"),
         (["fail", "key"], 1, "KeyError('key') was raised by Box.fail"),
         (["put", "a"], 2, "missing a required argument"),
         (["putt"], 2, "has no command or query 'putt'"),
@@ -136,6 +143,27 @@ def test_shell_calls_take_literals_and_keywords(box_folder):
         ran = call(*words)
         assert (ran.code, ran.out, ran.err.count("\n")) == (code, "", 1)
         assert text in ran.err
+
+
+def test_wrong_argument_gets_one_sentence(tmp_path, box_folder):
+    for attempt, text in (
+        (lambda: connect(examples.Box, box_folder, timeout="3"), "number of seconds"),
+        (lambda: connect_async(examples.Box, None), "None is no cluster"),
+        (lambda: connect(examples.Box, tmp_path / "missing"), "engine raft up"),
+        (lambda: Replicas(examples.Box, None), "None is no folder"),
+    ):
+        with pytest.raises(EngineError, match=text):
+            attempt()
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/stock.py").write_text("from .models import Item")
+    for words, text in (
+        (["chaos", "shop/stock.py:Stock"], "name the class as shop.stock:Stock."),
+        (["raft", "up", f"{CLASSES}:Box", "--dir", "shop"], "other files, such as stock.py"),
+        (["raft", "submit", "a", "--cluster", box_folder], "engine raft call"),
+    ):
+        ran = engine(*words, cwd=tmp_path)
+        assert (text in ran.err, ran.err.count("\n")) == (True, 1), ran.err
+    assert os.listdir(tmp_path / "shop") == ["stock.py"]
 
 
 def test_commands_take_effect_once_while_leaders_are_killed(tmp_path):

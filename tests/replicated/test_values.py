@@ -19,6 +19,7 @@ from support import run
 
 from engine.replicated.definition import load_class
 from engine.replicated.json_values import from_json, to_json
+from engine.replicated.text_values import from_text
 from engine.replicated.values import UnsupportedValue, ValueCodec
 
 CLASSES = Path(__file__).with_name("example_classes.py")
@@ -171,3 +172,28 @@ def test_value_of_a_changed_class_keeps_its_meaning(monkeypatch, old, value, new
     except UnsupportedValue as error:
         found = str(error)
     assert expected in found
+
+
+@pytest.mark.parametrize(
+    ("text", "hint", "value"),
+    [
+        ("7", str, "7"),
+        ("None", str | None, None),
+        ("7", str | int, 7),
+        ("false", bool, False),
+        ("2030-01-02", date, date(2030, 1, 2)),
+        ("90", timedelta, timedelta(seconds=90)),
+        ("I|M", re.RegexFlag, re.IGNORECASE | re.MULTILINE),
+        ("(1, 2)", examples.Point, examples.Point(1, 2)),
+        ("{'1': [0.10]}", dict[str, list[Decimal]], {"1": [Decimal("0.10")]}),
+        ("['1', 1]", list, ["1", 1]),
+        *[("1.5", int, ValueError), ("(1, 2, 3)", examples.Point, ValueError)],
+        *[("URGENT", examples.Priority, ValueError), ("[]", random.Random, ValueError)],
+    ],
+)
+def test_word_is_converted_to_its_annotation(text, hint, value):
+    if value is ValueError:
+        with pytest.raises(ValueError, match=re.escape(text)):
+            from_text(text, hint)
+    else:
+        assert repr(from_text(text, hint)) == repr(value)

@@ -1,0 +1,99 @@
+"""Values of arguments from the words of a command line, by the annotations of their parameters."""
+
+from __future__ import annotations
+
+import ast
+import typing
+from collections import abc, deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import is_dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum, Flag
+from fractions import Fraction
+from functools import reduce
+from inspect import get_annotations
+from operator import or_
+from os import fsencode
+from types import NoneType, UnionType
+from typing import Any
+from uuid import UUID
+
+_FROM_TEXT: dict[Any, Callable[[str], Any]] = {
+    **{kind: kind for kind in (str, int, float, complex, Decimal, Fraction, UUID)},
+    **{kind: kind.fromisoformat for kind in (date, datetime, time)},
+    timedelta: lambda text: timedelta(seconds=float(text)),
+    bool: lambda text: {"true": True, "false": False}[text.lower()],
+    NoneType: lambda text: {"None": None}[text],
+    bytes: lambda text: ast.literal_eval(text) if text[:2] in ("b'", 'b"') else fsencode(text),
+}
+_COLLECTIONS = {abc.Sequence: list, abc.Iterable: list, abc.Collection: list, abc.Set: set}
+
+
+def annotation_of(function: Any, name: str) -> Any:
+    """Return the type of a parameter, or `Any` if it has none that can be evaluated."""
+    with suppress(Exception):  # a name may be imported only for a type checker
+        holder = type("Holder", (), {"__annotations__": {name: get_annotations(function)[name]}})
+        variables = getattr(function, "__wrapped__", function).__globals__
+        return typing.get_type_hints(holder, variables, {})[name]
+    return Any
+
+
+def from_text(text: str, hint: Any) -> Any:
+    """Return the value of a type that a text stands for. Raises ValueError."""
+    try:
+        return _convert(text, getattr(hint, "__supertype__", hint))
+    except Exception as error:  # also of the user's constructor
+        raise ValueError(text) from error
+
+
+def _convert(text: str, hint: Any) -> Any:
+    origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+    if origin in (Any, object) or isinstance(origin, typing.TypeVar):
+        try:
+            return ast.literal_eval(text)
+        except (ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
+            return text
+    if origin in _FROM_TEXT:
+        return _FROM_TEXT[origin](text)
+    if origin in (typing.Union, UnionType):
+        for one in sorted(arguments, key=lambda one: one in (str, bytes)):  # which take any text
+            with suppress(ValueError):
+                return from_text(text, one)
+        raise ValueError(text)
+    if origin is typing.Literal:
+        return {str(getattr(one, "name", one)): one for one in arguments}[text]
+    if issubclass(origin, Enum):
+        members = {str(one.value): one for one in origin} | dict(origin.__members__)
+        names = text.split("|") if issubclass(origin, Flag) else [text]
+        return reduce(or_, [members[name] for name in names])
+    return _convert_display(text.strip(), _COLLECTIONS.get(origin, origin), arguments)
+
+
+def _convert_display(text: str, kind: Any, arguments: tuple[Any, ...]) -> Any:
+    """Convert `[…]`, `(…)` or `{…}`. Each item keeps its own text, so `1.10` is no float first."""
+
+    def item(node: Any, hint: Any) -> Any:
+        is_quoted = isinstance(node, ast.Constant) and isinstance(node.value, str)
+        if is_quoted and hint in (Any, object):
+            return node.value
+        return from_text(str(node.value if is_quoted else ast.get_source_segment(text, node)), hint)
+
+    tree: Any = ast.parse(text, mode="eval").body
+    if is_dataclass(kind) or hasattr(kind, "_fields") or typing.is_typeddict(kind):
+        hints, build = typing.get_type_hints(kind), typing.cast("Any", kind)
+        if not isinstance(tree, ast.Dict):
+            fields = zip(tree.elts, [*hints.values()][: len(tree.elts)], strict=True)
+            return build(*[item(node, hint) for node, hint in fields])
+        values = dict(zip([item(key, str) for key in tree.keys], tree.values, strict=True))
+        return build(**{name: item(node, hints.get(name, Any)) for name, node in values.items()})
+    if kind in (dict, abc.Mapping):
+        key_hint, hint = arguments or (Any, Any)
+        pairs = zip(tree.keys, tree.values, strict=True)
+        return {item(key, key_hint): item(node, hint) for key, node in pairs}
+    if kind is tuple and arguments and ... not in arguments:
+        return tuple(item(node, hint) for node, hint in zip(tree.elts, arguments, strict=True))
+    if kind not in (list, set, frozenset, tuple, deque):
+        raise ValueError(text)
+    return kind([item(node, arguments[0] if arguments else Any) for node in tree.elts])
