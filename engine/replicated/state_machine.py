@@ -80,6 +80,8 @@ class ClassStateMachine(KvStateMachine):
         """Set if the object was encoded without an error after the last command."""
         self._saved: bytes | None = None
         """The object as it was after the last command, if a query has needed that."""
+        self._kept: dict[int, Any] = {}
+        """The unsupported values to which `_saved` refers."""
 
     def _by_wire_name(self, methods: Iterable[str]) -> dict[bytes, str]:
         return {f"{self.definition.name}.{name}".encode(): name for name in methods}
@@ -210,19 +212,20 @@ class ClassStateMachine(KvStateMachine):
 
     def _run_query(self, method: str, arguments: bytes) -> Outcome:
         """Run a query, and if it is checked, undo its changes."""
-        checks = self._query_checks
+        checks, codec = self._query_checks, self.definition.codec
         is_due = checks.add_call(method) or checks.debt <= 0
         if is_due and self._saved is None:
-            self._saved = self._save()
-            checks.debt = len(self._saved or b"") or UNSUPPORTED_DEBT
+            self._kept = {}
+            self._saved = codec.capture(attributes_of(self.instance), self._kept)
         outcome = self._run(method, arguments)
         if not is_due or self._saved is None:
             self.unchecked_queries.add(method)
             return outcome
         checks.debt = len(self._saved)
-        if self._save() == self._saved:
+        if codec.capture(attributes_of(self.instance), dict(self._kept)) == self._saved:
             return outcome
-        self.instance = self._load(self._saved, object.__new__(self.definition.cls))
+        attributes = codec.load(self._saved, self._kept)
+        self.instance = set_attributes(object.__new__(self.definition.cls), attributes)
         names = " or ".join(sorted({method, *self.unchecked_queries}))
         text = f"The query {self.definition.name}.{names} has changed the object, which was undone"
         return failure(self.definition, f"{text}: mark it with @command, or let it only read.")
@@ -236,12 +239,9 @@ class ClassStateMachine(KvStateMachine):
         except UnsupportedValue:
             return None
 
-    def _load(self, data: bytes, target: Any) -> Any:
-        return set_attributes(target, self.definition.codec.load(data))
-
     def snapshot_chunks(self) -> Iterator[bytes]:
         """Capture the object at once, and yield a snapshot. Raises SnapshotPostponed."""
-        data = self._saved or self._save()
+        data = self._saved if self._saved and not self._kept else self._save()
         if data is None:
             raise SnapshotPostponed(self.definition.state_problem(self.instance))
         checks = self._command_checks
@@ -270,7 +270,8 @@ class ClassStateMachine(KvStateMachine):
         definition = self.definition
         target = object.__new__(definition.cls) if self.binding.name else definition.create()
         try:
-            self.instance = self._load(b"".join(parts), target)
+            attributes = definition.codec.load(b"".join(parts), is_old=not self.binding.name)
+            self.instance = set_attributes(target, attributes)
         except (UnsupportedValue, TypeError) as error:
             raise RefusedError(
                 f"{definition.name} cannot load the snapshot: it has {error}."

@@ -7,7 +7,6 @@ import typing
 from collections import abc, deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
@@ -81,13 +80,13 @@ def _convert_display(text: str, kind: Any, arguments: tuple[Any, ...]) -> Any:
         return from_text(str(node.value if is_quoted else ast.get_source_segment(text, node)), hint)
 
     tree: Any = ast.parse(text, mode="eval").body
-    if is_dataclass(kind) or hasattr(kind, "_fields") or typing.is_typeddict(kind):
-        hints, build = typing.get_type_hints(kind), typing.cast("Any", kind)
+    if any(hasattr(kind, mark) for mark in ("__dataclass_fields__", "_fields", "__total__")):
+        hints = typing.get_type_hints(kind)
         if not isinstance(tree, ast.Dict):
             fields = zip(tree.elts, [*hints.values()][: len(tree.elts)], strict=True)
-            return build(*[item(node, hint) for node, hint in fields])
+            return kind(*[item(node, hint) for node, hint in fields])
         values = dict(zip([item(key, str) for key in tree.keys], tree.values, strict=True))
-        return build(**{name: item(node, hints.get(name, Any)) for name, node in values.items()})
+        return kind(**{name: item(node, hints.get(name, Any)) for name, node in values.items()})
     if kind in (dict, abc.Mapping):
         key_hint, hint = arguments or (Any, Any)
         pairs = zip(tree.keys, tree.values, strict=True)

@@ -150,6 +150,35 @@ def test_unsupported_attribute_postpones_snapshots_until_it_is_removed():
     assert replica.call("get", "function") == 1
 
 
+@pytest.mark.parametrize("unsupported", [range(3), "cycle"])
+def test_query_is_checked_while_an_attribute_is_unsupported(unsupported):
+    replica = Replica("Box")
+    replica.call("put", "a", 1)
+    instance = replica.machine.instance
+    if unsupported == "cycle":
+        unsupported = instance.other = []
+        unsupported.append(unsupported)
+    else:
+        instance.other = instance.items["other"] = unsupported
+    with pytest.raises(MethodFailed, match=r"query Box\.take has changed the object"):
+        replica.call("take", "a")
+    assert replica.call("get", "a") == 1
+    assert replica.machine.instance.other is unsupported
+    with pytest.raises(SnapshotPostponed):
+        replica.machine.snapshot_chunks()
+
+
+def test_only_a_restored_backup_gets_the_defaults_of_missing_fields():
+    replica = Replica("Bank")
+    replica.call("deposit", "ann", 1)
+    del replica.machine.instance.accounts["ann"].tags
+    replica.restart()
+    assert not hasattr(replica.machine.instance.accounts["ann"], "tags")
+    machine, (_, *backup) = replica.new_machine(), replica.machine.snapshot_chunks()
+    machine.restore(filter(None, backup))
+    assert machine.instance.accounts["ann"].tags == set()
+
+
 @pytest.mark.parametrize(
     "request_",
     [
