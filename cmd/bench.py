@@ -46,7 +46,7 @@ def kv(argv: list[str]) -> int:
 
 
 def _measure(kind: str, argv: list[str]) -> int:
-    from engine.runtime.termination import Termination
+    from engine.runtime.termination import Hangup, Termination
 
     command = import_module(f"engine_cmd.bench_{kind}")
     parser = BENCH.parser(kind, "")
@@ -54,7 +54,7 @@ def _measure(kind: str, argv: list[str]) -> int:
     report_flags(parser, kind)
     flags = parser.parse_args(argv)
     check_page_path(flags)
-    with Termination():
+    with Termination(), Hangup():
         code: int = command.run(flags)
     return code
 

@@ -52,14 +52,14 @@ def _run(argv: list[str]) -> int:
     flags = _parser().parse_args(argv)
     import secrets
 
-    from engine.runtime.termination import Termination
+    from engine.runtime.termination import Hangup, Termination
     from engine.storage.files import remove_tree
     from engine.testing.job_chaos.runner import JobChaos, check_request
 
     request = make_request(flags)
     check_request(request, flags.dir)
     seed = secrets.randbelow(1_000_000) if flags.seed is None else flags.seed
-    with Termination():
+    with Termination(), Hangup():
         folder = _create_folder(flags.dir, flags.scratch)
         try:
             _progress(f"seed {seed}")

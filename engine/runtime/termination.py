@@ -71,6 +71,26 @@ def _terminate(signum: int, frame: object) -> None:
     raise Terminated
 
 
+class Hangup:
+    """Context in which SIGHUP unwinds the stack too, unless it is ignored, as after `nohup`."""
+
+    def __enter__(self) -> None:
+        self._is_set = is_main_thread() and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL
+        if self._is_set:
+            signal.signal(signal.SIGHUP, _hang_up)
+
+    def __exit__(self, *error: object) -> None:
+        if self._is_set:
+            signal.signal(signal.SIGHUP, signal.SIG_DFL)
+
+
+def _hang_up(signum: int, frame: object) -> None:
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the shell and the terminal may each send one
+    end = Terminated()
+    end.exit_code = 128 + signum
+    raise end
+
+
 class _Fork:
     """Gives forked processes the handler of SIGTERM that was set before `Termination`.
 

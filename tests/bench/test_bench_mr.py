@@ -187,7 +187,7 @@ def test_wrong_argument_gets_one_sentence(folder, arguments, code, text):
     assert text in sentence
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_signal_leaves_no_process(folder, tmp_path, number):
     job = ["jobs.py:Endless", "lines.txt", "--set", "started=started"]
     command = [sys.executable, "-m", "engine_cmd.main", "bench", "mr", *job]
