@@ -81,6 +81,8 @@ class TemporaryStore(Closeable):
     ) -> None:
         _check_count("replicas", replicas, 1, REPLICAS_MAX)
         _check_count("groups", groups, 0, GROUPS_MAX)
+        if seed is not None and (type(seed) is not int or seed < 0):
+            raise UsageError(f"seed must be an integer of 0 or more, not {seed!a}.")
         self.seed = choose_seed() if seed is None else seed
         self._rng, self._lock, self._owner = Random(self.seed), RLock(), process_identity()
         self.groups: dict[int, StoreGroup] = {}
@@ -167,9 +169,12 @@ class TemporaryStore(Closeable):
     # --- addresses and state ---------------------------------------------------------------------
 
     def client(self, **options: Any) -> Store:
-        """Return a new `Store` with these options, which is closed with the temporary store."""
+        """Return a new `Store` with these options, which is closed with the temporary store; a
+        forked child closes its own."""
         from engine.kv.client.store import Store
 
+        if process_identity() != self._owner and self._close.alive:
+            return Store(self.cluster, **options)
         with self._in_use():
             return self._resources.enter_context(Store(self.cluster, **options))
 

@@ -205,6 +205,8 @@ def test_wrong_arguments_are_refused(store: TemporaryStore, tmp_path: Path) -> N
     for call, message in (
         (lambda: TemporaryStore(0), "replicas must be a number from 1 to 9, not 0"),
         (lambda: TemporaryStore(groups=True), "groups must be a number from 0 to 16, not True"),
+        (lambda: TemporaryStore(seed="x"), "seed must be an integer of 0 or more, not 'x'"),
+        (lambda: TemporaryStore(seed=1.5), "seed must be an integer"),
         (lambda: TemporaryStore(dir=tmp_path / "none"), "No folder can be created in .*none"),
         (lambda: store.kill(1, 4), "A replica must be a number from 1 to 3, not 4"),
         (lambda: store.restart([1]), r"not \[1\]"),
@@ -287,6 +289,8 @@ from engine.testing import TemporaryStore
 store = TemporaryStore(redis=True)
 if not os.fork():
     store.close()
+    with store.client(timeout=None) as client:
+        client.put("from", "child")
     try:
         store.kill(1)
     except UsageError:
