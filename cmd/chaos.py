@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
-from engine_cmd.flags import Parser, non_negative_int, print_json, to_float
+from engine_cmd.flags import Parser, int_between, non_negative_int, print_json, to_float
 from engine_cmd.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ def _parser() -> Parser:
     parser.option("--calls", "FUNCTION", help_text, default="")
     parser.option("--dir", "DIR", "a new folder, on a disk", default="")
     help_text = "duration of the faults (default: 60)"
-    parser.option("--seconds", "S", help_text, type=_seconds, default=0)
+    parser.option("--seconds", "S", help_text, type=int_between(1, SECONDS_MAX), default=0)
     parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
     help_text = "number of replicas: 3, 5 or 7 (default: 5)"
     parser.option("--replicas", "N", help_text, type=non_negative_int, default=0)
@@ -130,14 +130,8 @@ def _parser() -> Parser:
 
 
 def patience_flag(parser: Parser) -> None:
-    parser.option("--patience", "X", "multiply all timeouts", type=_factor, default=1.0)
-
-
-def _seconds(text: str) -> int:
-    value: int = non_negative_int(text)
-    if not 1 <= value <= SECONDS_MAX:
-        raise ArgumentTypeError(f"{text} seconds: use 1 to {SECONDS_MAX}")
-    return value
+    help_text = "multiply all timeouts by X, from 1 to 100"
+    parser.option("--patience", "X", help_text, type=_factor, default=1.0)
 
 
 def _fault_seconds(text: str) -> float:

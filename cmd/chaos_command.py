@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import sys
 from argparse import Namespace
+from contextlib import suppress
 from math import inf
 from threading import Event
 from typing import TYPE_CHECKING, Any
@@ -52,7 +54,7 @@ def run(flags: Namespace, command: list[str]) -> int:
             if flags.dir:
                 with open(os.path.join(flags.dir, LOG_FILE), "x", encoding="utf-8") as file:
                     print(store.logs(), file=file)
-    verdict, sentence = _verdict(program)
+    verdict, sentence = _verdict(program, kinds)
     if flags.json:
         report = {"verdict": verdict, "seed": seed, "command": command, **_figures(program)}
         print_json({**report, "error": None if verdict == "ok" else sentence})
@@ -77,11 +79,12 @@ def _check(flags: Namespace, command: list[str]) -> None:
             raise UsageError(f"{name} cannot be combined with a command.")
     if flags.replicas not in (0, *REPLICAS):
         raise UsageError(f"A run has 3, 5 or 7 replicas, not {flags.replicas}.")
-    if shutil.which(command[0]) is None:
+    if (path := shutil.which(command[0])) is None:
         raise NotFoundError(
             f"{command[0]!r} is not an executable file, nor a program in PATH: for a script, give "
             "its interpreter first, as in `engine chaos -- python app.py`."
         )
+    _check_interpreter(path)
     if flags.dir:
         try:
             os.makedirs(flags.dir, exist_ok=True)
@@ -91,7 +94,18 @@ def _check(flags: Namespace, command: list[str]) -> None:
             raise UsageError(f"{flags.dir} cannot be created: {error.strerror}.") from None
 
 
-def _verdict(program: ProgramRun) -> tuple[str, str]:
+def _check_interpreter(path: str) -> None:
+    """Raise NotFoundError if a script lacks its interpreter; the kernel would blame the script."""
+    with suppress(OSError), open(path, "rb") as file:
+        line = re.match(rb"#![ \t]*([^ \t\n\0]+)", file.read(256))
+        if line and not os.path.exists(line[1]):
+            raise NotFoundError(
+                f"The interpreter {os.fsdecode(line[1])!r} does not exist: correct the first line "
+                f"of {path}."
+            )
+
+
+def _verdict(program: ProgramRun, kinds: list[str]) -> tuple[str, str]:
     """Return the verdict, and a sentence about it."""
     code, faults = program.exit_code or 0, program.faults
     hits = sum(fault.requests > 0 for fault in faults)
@@ -104,7 +118,9 @@ def _verdict(program: ProgramRun) -> tuple[str, str]:
     if hits:
         return "ok", f"the program succeeded, and {hits} of {len(faults)} faults hit it"
     advice = "let it work longer"
-    if not any(program.requests.values()):
+    if set(kinds) == {"quiet"}:
+        advice = "quiet injects none, so add another kind to --only"
+    elif not any(program.requests.values()):
         advice = "it sent no request to the store in $ENGINE_CLUSTER and $REDIS_URL"
     return "undecided", f"undecided: the program succeeded, but no fault hit it: {advice}"
 

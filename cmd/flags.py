@@ -167,7 +167,7 @@ def seconds(text: str) -> float | None:
 
 def non_negative_int(text: str) -> int:
     if not text.isdecimal():
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number without sign or fraction")
     return int(text)
 
 

@@ -43,8 +43,9 @@ def plan(tmp_path: Path) -> str:
     ("arguments", "code", "message"),
     [
         ([], 2, "give --dir DIR, a new folder"),
-        (["--dir", "d", "--seconds", "0"], 2, "use 1 to 86400"),
-        (["--dir", "d", "--seconds", "86401"], 2, "use 1 to 86400"),
+        (["--dir", "d", "--seconds", "-1"], 2, "not a number from 1 to 86,400"),
+        (["--dir", "d", "--seed", "-1"], 2, "not a number without sign"),
+        (["--dir", "d", "--seconds", "86401"], 2, "not a number from 1 to 86,400"),
         (["--dir", "d", "--replicas", "4"], 2, "A run has 3, 5 or 7 replicas, not 4."),
         (["--dir", "d", "--only", "flood"], 2, "Unknown fault 'flood': use one of quiet,"),
         (["--dir", "d", "--only", "kill:peers"], 2, "kill needs a target: leader, one,"),

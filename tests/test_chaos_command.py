@@ -110,6 +110,18 @@ def test_faults_while_the_program_is_idle_do_not_count() -> None:
     assert out.endswith("no fault hit it: let it work longer\n")
 
 
+def test_run_with_only_quiet_says_that_it_has_no_faults() -> None:
+    ran = engine("chaos", "--only", "quiet", "--", "true")
+    assert (ran.code, "add another kind to --only" in ran.out) == (5, True), ran
+
+
+def test_missing_interpreter_of_a_script_is_named(tmp_path: Path) -> None:
+    (tmp_path / "app").write_text("#!/absent/python -u\n")
+    (tmp_path / "app").chmod(0o755)
+    ran = engine("chaos", "--", "./app", cwd=tmp_path)
+    assert (ran.code, "interpreter '/absent/python' does not exist" in ran.err) == (3, True), ran
+
+
 FAMILY = """
 import os, signal, subprocess, sys
 signal.signal(signal.SIGINT, lambda *_: print("interrupted", flush=True))
@@ -165,7 +177,8 @@ def test_seed_fixes_the_faults_and_the_first_one_kills_the_leader() -> None:
         (["--"], 2, "No command follows --"),
         (["--", "app.py"], 3, "'app.py' is not an executable file, nor a program in PATH"),
         (["--", "./app.py", "--json"], 3, "give its interpreter first"),
-        (["--only", "power-loss", "--", "true"], 2, "power-loss is no fault for a command"),
+        (["--only", "power-loss", "--", "true"], 2, "'power-loss' is no fault for a command"),
+        (["--only", "foo", "--", "true"], 2, "'foo' is no fault for a command: use kill, pause,"),
         (["--only", "resets:clients", "--", "true"], 2, "is no fault for a command"),
         (["--plan", "app.py", "--", "true"], 2, "--plan cannot be combined with a command"),
         (["--replicas", "2", "--", "true"], 2, "3, 5 or 7 replicas, not 2"),

@@ -49,9 +49,9 @@ def program_kinds(only: Sequence[str], *, sharded: bool) -> list[str]:
     kinds = ["resets:peers" if kind == "resets" else kind for kind in only]
     allowed = (*KINDS, *FURTHER_KINDS)
     for kind in kinds:
-        check_kind(kind, target_required=False)
         if kind not in allowed and kind.partition(":")[0] not in allowed:
-            raise UsageError(f"{kind} is no fault for a command: use {', '.join(allowed)}.")
+            raise UsageError(f"{kind!a} is no fault for a command: use {', '.join(allowed)}.")
+        check_kind(kind, target_required=False)
     return kinds or [*KINDS, *["move"] * sharded]
 
 
