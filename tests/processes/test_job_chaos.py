@@ -132,22 +132,22 @@ def test_seed_is_printed_and_repeats_the_plan(texts):
 
 PLANTED = [
     ("Year", "clock", "map", "chaos_jobs.py, line"),
+    ("MailDate", "clock", "map", "chaos_jobs.py, line"),
     ("Sample", "random", "map", "another seed of `random`"),
     ("RarelyDifferent", "not-deterministic", None, "nothing changed"),
     ("SetOrder", "set-order", "map", "PYTHONHASHSEED="),
     ("GlobalCounter", "state", "map", "the global lines_seen"),
     ("FirstDocument", "state", "map", "self.first"),
-    ("MeanOfMeans", "combine", "combine", "For 'length', combine gave"),
     ("SetInReduce", "set-order", "reduce", "reduce gave"),
 ]
 MORE_PLANTED = [
+    ("Compressed", "clock", "map", "chaos_jobs.py, line"),
     ("Unique", "not-deterministic", "map", "UUID("),
     ("Clock", "clock", "map", "400 days ahead"),
     ("Today", "clock", "map", "datetime.date("),
     ("LateFault", "clock", "map", "map of step 2"),
     ("OwnCounter", "state", "map", "self.number"),
     ("Heading", "state", "map", "self.heading"),
-    ("CountsItsStart", "state", "map", "self.has_begun"),
     ("FloatSum", "combine", "combine", "not associative"),
     ("ReliesOnCombine", "combine", "combine", "not called"),
     ("RandomReduce", "random", "reduce", "reduce gave"),
@@ -166,6 +166,26 @@ def test_planted_fault_is_found_and_explained(texts, job, cause, method, detail)
     assert detail in " ".join([report["error"], *found["evidence"]])
     assert difference["key"] or difference["counter"]
     assert difference["expected"] != difference["found"]
+
+
+@pytest.mark.parametrize(
+    ("job", "cause", "evidence", "advice", "wrong_advice"),
+    [
+        ("NumberedFiles", "state", "self.number", "in reduce", '"files"'),
+        ("Buffered", "state", "Buffered.buffer", '"files"', "random"),
+        ("CountsItsStart", "state", "The counter 'starts' changes", "count only", "increment"),
+        ("OwnGenerator", "state", "generator in OwnGenerator.generator", "Random(line)", "reduce"),
+        ("SeedsOnce", "state", "generator of the module random", "Random(line)", "reduce"),
+        ("MeanOfMeans", "combine", "For 'length', combine gave", "For a mean", "filter"),
+        ("Frequent", "combine", "yields nothing for a part", "filter in reduce", "mean"),
+    ],
+)
+def test_advice_fits_the_fault(texts, job, cause, evidence, advice, wrong_advice):
+    found = chaos(job, texts, code=1, plant=NO_FAULTS)["cause"]
+    assert found["name"] == cause
+    assert evidence in " ".join(found["evidence"])
+    assert advice in found["advice"]
+    assert wrong_advice not in found["advice"]
 
 
 def test_text_names_faults_first_key_and_cause(texts, tmp_path, monkeypatch):
@@ -194,6 +214,7 @@ def test_first_key_of_a_parquet_output_is_named(texts):
 def test_command_that_numbers_its_lines_is_found(texts):
     report = chaos("stream", texts, "--set", "map=cat -n", code=1, plant=NO_FAULTS)
     assert report["cause"]["name"] == "state"
+    assert "no line numbers" in report["cause"]["advice"]
 
 
 def test_kills_alone_find_an_effect_outside_the_job(texts, tmp_path):
@@ -260,15 +281,17 @@ def test_hanging_run_is_no_pass(texts):
     assert "hangs" in chaos("wordcount", texts, "--seed", 1, code=5, plant=plant)["error"]
 
 
-def test_input_that_changes_gives_no_verdict(texts):
+@pytest.mark.parametrize("name", ["a.txt", "new.txt"])
+def test_input_that_changes_gives_no_verdict(texts, name):
     plant = (
         "from engine.testing.job_chaos import runner\n"
         "def plan(*arguments, plan=runner.plan_faults):\n"
-        "    open('texts/a.txt', 'w').close()\n"
+        f"    open('texts/{name}', 'w').write('other')\n"
         "    return plan(*arguments)\n"
         "runner.plan_faults = plan\n"
     )
-    assert "changed during the test" in chaos("wordcount", texts, code=70, plant=plant)["error"]
+    error = chaos("wordcount", texts, code=70, plant=plant)["error"]
+    assert f"{name} changed during the test" in error
 
 
 @pytest.mark.parametrize(
@@ -295,7 +318,7 @@ def test_wrong_argument_gets_one_sentence(texts, tmp_path, arguments, code, word
 # --- signals -------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_end_of_the_command_leaves_no_paused_process(texts, tmp_path, number):
     plant = (
         "from engine.testing.job_chaos import fault_plan, runner\n"

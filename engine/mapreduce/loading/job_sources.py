@@ -37,6 +37,11 @@ def is_user_file(path: str | None) -> bool:
     return path.startswith(APPS_FOLDER) or not path.startswith((_STANDARD_LIBRARY, ENGINE_FOLDER))
 
 
+def is_standard_library(path: str) -> bool:
+    """Return whether a source file belongs to Python itself."""
+    return path.startswith(_STANDARD_LIBRARY) and f"-packages{os.sep}" not in path
+
+
 def is_built_in(module: ModuleType) -> bool:
     """Return whether a module is that of a built-in job, given by its name, module or file."""
     return (getattr(module, "__file__", None) or "").startswith(APPS_FOLDER)

@@ -9,6 +9,7 @@ their functions. In the order of reading:
 * `job_run`: one run. It starts the coordinator, sends the signals, and resumes a killed job.
 * `hooks`: the other side, in coordinator and workers, which stop at each point.
 * `experiments`: runs that change one condition each, and the cause that a difference shows.
+* `findings`: the evidence and the advice for such a cause.
 * `variation`, `virtual_clock`: these changes, in a worker.
 * `call_trace`, `differences`: the call of a method and the row of the output that differ first.
 """

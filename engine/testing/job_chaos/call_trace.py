@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import reprlib
 import sys
 from collections import Counter
@@ -23,6 +24,10 @@ METHODS = ("map", "combine", "partition", "reduce", "line")
 CLOCK, STATE, HAS_COMBINE = "clock", "state", "has combine"
 """Values of `Call.method` for a place that reads a clock, for a variable that has changed, and for
 a job that has a `combine`."""
+RECORDS, DROPPED = "records", "dropped"
+"""The same for the job's kind of records, and for a key of which `combine` has dropped a part."""
+GENERATOR = "the random generator "
+"""Beginning of the name of a variable that is one."""
 CALLS_MAX = 20_000
 """Calls of each method that a worker records."""
 ITEMS_MAX = 10_000
@@ -51,6 +56,10 @@ class Call(Record):
 
 def shorten(text: str) -> str:
     return text if len(text) <= SHOWN_MAX else f"{text[: SHOWN_MAX - 1]}…"
+
+
+def subject_of(value: Any) -> str:
+    return shorten(_repr(value))
 
 
 def digest_of(value: Any) -> str:
@@ -84,8 +93,8 @@ class TraceWriter:
         self._file.write(json.dumps(Call(self._step, *fields)).encode() + b"\n")
 
     def note(self, kind: str, subject: str) -> None:
-        """Record a `CLOCK`, `STATE` or `HAS_COMBINE`, once."""
-        if (kind, subject) not in self._notes:
+        """Record something other than a call, once."""
+        if (kind, subject) not in self._notes and len(self._notes) < CALLS_MAX:
             self._notes.add((kind, subject))
             self._write(kind, subject)
 
@@ -104,7 +113,7 @@ class TraceWriter:
             ):
                 return function(*arguments)
             is_record = method == "map" and job.records != "pairs"
-            subject = shorten(_repr(arguments[is_record]))
+            subject = subject_of(arguments[is_record])
             fields = method, subject, digest_of((is_record and job.input_name, arguments))
             result = function(*arguments)
             if method in ("partition", "line"):
@@ -128,18 +137,22 @@ class TraceWriter:
         self._write(*fields, digest_of(result), digest_of(content), shown)
 
 
-def variables_of(job: Job) -> dict[str, str]:
-    """Return a short text for each attribute of a job, and for each global of its modules."""
+def variables_of(job: Job, *, is_seeded: bool) -> dict[str, str]:
+    """Return a short text for each attribute of a job and each global of its modules, and for the
+    generator of `random` if the job has seeded it."""
     spaces = [("self.", vars(job))]
     spaces += [(f"{cls.__name__}.", dict(vars(cls))) for cls in type(job).__mro__[:-2]]
     modules = user_modules(sys.modules[type(job).__module__]).values()
     spaces += [("the global ", vars(module)) for module in modules]
-    return {
-        f"{prefix}{name}": f"{_repr(value, reprlib.repr)} {sys.getsizeof(value, 0)}"
-        for prefix, space in spaces
-        for name, value in list(space.items())
-        if not name.startswith(("__", "_engine_")) and not callable(value)
-    }
+    texts = {f"{GENERATOR}of the module random": _repr(random.getstate())} if is_seeded else {}
+    for prefix, space in spaces:
+        for name, value in list(space.items()):
+            if issubclass(type(value), random.Random):
+                state = _repr(value, lambda generator: repr(generator.getstate()))
+                texts[f"{GENERATOR}in {prefix}{name}"] = state
+            elif not name.startswith(("__", "_engine_")) and not callable(value):
+                texts[prefix + name] = f"{_repr(value, reprlib.repr)} {sys.getsizeof(value, 0)}"
+    return texts
 
 
 # --- reading -------------------------------------------------------------------------------------

@@ -10,12 +10,11 @@ the shuffle, is no finding.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import zip_longest
 from typing import Any
 
 from engine.record import Record
 from engine.testing.job_chaos import variation
-from engine.testing.job_chaos.call_trace import CLOCK, HAS_COMBINE, STATE, Call, differing_calls
+from engine.testing.job_chaos.call_trace import CLOCK, HAS_COMBINE, Call
 from engine.testing.job_chaos.fault_plan import KILL, WORKER, Fault
 
 DAY_NS = 86_400 * 10**9
@@ -64,9 +63,12 @@ SET_ORDER = Cause(
 KEEPS_STATE = Cause(
     "state",
     "{method} keeps state between records",
-    "Workers share records differently in each run: count in reduce or with self.increment, or "
-    'read whole files with records = "files".',
+    "Workers share records differently in each run: count, compare or collect them in reduce.",
     "map",
+)
+COMMAND_KEEPS_STATE = KEEPS_STATE._replace(
+    advice="The command starts anew for each block of lines, so it must treat each line by itself: "
+    "no line numbers (NR in awk), no head and no uniq."
 )
 REDUCE_KEEPS_STATE = Cause(
     "state",
@@ -82,7 +84,7 @@ KEEPS_STATE_OF_TASKS = Cause(
 NOT_ASSOCIATIVE = Cause(
     "combine",
     "{method} is not associative",
-    "For a mean, yield a sum and a count; for floats, leave combine out and use math.fsum.",
+    "Yield values that can be combined again in any grouping, such as sums and counts.",
     "combine",
 )
 NEEDS_COMBINE = Cause(
@@ -134,7 +136,7 @@ def experiments(
     if is_stream:  # a command has a new process for each block, with its own seeds and clock
         yield from (REPEAT._replace(name=f"repeat-{number}") for number in range(2, SEEDS + 1))
         condition = "when the map command gets fewer lines at a time"
-        yield changing(variation.REORDER_MAP, condition, KEEPS_STATE)
+        yield changing(variation.REORDER_MAP, condition, COMMAND_KEEPS_STATE)
         return
     if any(call.method == CLOCK for call in control):
         for direction, days in CLOCK_SHIFT_DAYS.items():
@@ -171,36 +173,3 @@ def hash_seed_alone(experiment: Experiment) -> Experiment | None:
     if (seed := experiment.changes.get("hash_seed")) is None:
         return None
     return Experiment("hash-seed", f"with PYTHONHASHSEED={seed}", SET_ORDER, {"hash_seed": seed})
-
-
-def explain(
-    experiment: Experiment, control: list[Call], varied: list[Call], steps: int, key: str
-) -> dict[str, Any]:
-    """Return the finding of an experiment whose output has differed, with details from traces.
-
-    `key` is that of the first row that differs, or "".
-    """
-    cause = experiment.cause
-    comparable = [call for call in control if cause.method in ("", call.method)]
-    calls = differing_calls(comparable, varied, key)
-    method = cause.method or (calls[0].method if calls else None)
-    evidence = [f"The output changes {experiment.condition}."]
-    if calls:
-        first, second = (call.shown for call in calls)
-        pairs = (two for two in zip_longest(first, second, fillvalue="nothing") if two[0] != two[1])
-        results = next((f"{one} in one run and {two} in the other" for one, two in pairs), None)
-        evidence.append(f"For {calls[0].subject}, {method} gave {results or 'different results'}.")
-    noticed = {CLOCK: "The job reads the clock in", STATE: "While it runs, the job changes"}
-    subjects = dict.fromkeys(call.subject for call in control if call.method == cause.name)
-    if subjects and cause.name in noticed:
-        evidence.append(f"{noticed[cause.name]} {' and '.join(list(subjects)[:3])}.")
-    step = calls[0].step if calls else 1 if steps == 1 else None
-    subject = f"{method} of step {step}" if method and step and steps > 1 else method or "the job"
-    return {
-        "name": cause.name,
-        "method": method,
-        "step": step,
-        "text": cause.claim.format(method=subject),
-        "evidence": evidence,
-        "advice": cause.advice,
-    }

@@ -15,7 +15,6 @@ from functools import cache
 from typing import Any
 
 from engine.errors import EngineError
-from engine.kernels.checksum import crc32c
 from engine.mapreduce import client, messages, runners
 from engine.mapreduce.apps.stream import Stream
 from engine.mapreduce.environments import coordinator
@@ -33,6 +32,8 @@ from engine.testing.job_chaos.variation import Variation, VariedWorker
 
 SETTINGS = "_ENGINE_JOB_CHAOS"
 """Variable through which the workers of a step get the settings of their run."""
+DEFINITION = "definition"
+"""File of a run in which the coordinator passes `JobRun.definition`, which may exceed a packet."""
 PACKET_BYTES_MAX = 1 << 17
 TEXT_MAX = 4000
 """Characters of an error's message and of its traceback that are sent."""
@@ -64,9 +65,11 @@ def _reach(point: str, amount: int = 1, **details: Any) -> None:
 def run_coordinator(request: Request, channel: int, variation: Variation | None) -> None:
     """Run a job in this process, which ends afterwards; send its error, if any, to the command."""
 
+    definition = os.path.join(os.path.dirname(request.out), DEFINITION)
+
     def run_step(step: Request, *arguments: Any) -> Summary:
         settings = {"channel": channel, "step": step.step[0], "variation": variation}
-        os.environ[SETTINGS] = json.dumps(settings)
+        os.environ[SETTINGS] = json.dumps(settings | {"definition": definition})
         return _run_local(step, *arguments)
 
     os.set_inheritable(channel, True)
@@ -91,11 +94,13 @@ class ReportingEnvironment(coordinator.CoordinatorEnvironment):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         extra = dict(self.plan.planned.extra)
-        digest = crc32c(ascii((extra.get("source"), extra.get("modules"))).encode())
+        definition: dict[str, Any] = {"": (extra.get("source"), extra.get("modules"))}
         for entry in self.plan.inputs:
             if is_local(entry.path) or not entry.is_stream:
-                digest = crc32c(ascii(entry[:2]).encode(), digest)
-        _reach("plan journaled", definition=digest, is_stream=isinstance(self.plan.job, Stream))
+                definition[entry.path] = entry.identity
+        with open(json.loads(os.environ[SETTINGS])["definition"], "w", encoding="ascii") as file:
+            json.dump(definition, file)
+        _reach("plan journaled", is_stream=isinstance(self.plan.job, Stream))
 
     def poll(self, frames: int, size: int) -> list[Event]:
         events = super().poll(frames, size)

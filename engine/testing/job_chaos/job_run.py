@@ -26,7 +26,7 @@ from engine.record import Record
 from engine.runtime.child_setup import become_child
 from engine.runtime.termination import flush_streams
 from engine.testing.job_chaos.fault_plan import COORDINATOR, KILL, Fault
-from engine.testing.job_chaos.hooks import PACKET_BYTES_MAX, TEXT_MAX, run_coordinator
+from engine.testing.job_chaos.hooks import DEFINITION, PACKET_BYTES_MAX, TEXT_MAX, run_coordinator
 from engine.testing.job_chaos.variation import Variation
 
 EXIT_SECONDS = 10.0
@@ -66,8 +66,8 @@ class JobRun:
         """Error with which the job has ended."""
         self.splits: defaultdict[int, set[int]] = defaultdict(set)
         """The splits that were read, by step."""
-        self.definitions: set[int] = set()
-        """Digest of the job's code and inputs, as each coordinator has found them."""
+        self.definition: dict[str, Any] = {}
+        """Identity of each input by its path; the empty path has checksums of the job's code."""
         self.steps = 1
         self.has_only_commands = True
         """All steps are of the type `Stream`."""
@@ -194,11 +194,12 @@ class JobRun:
             self._workers[pid] = step, packet["node"]
         if packet.get("split") is not None:
             self.splits[step].add(packet["split"])
-        if "definition" in packet:
+        if "is_stream" in packet:
             self.steps = step
             self.has_only_commands &= packet["is_stream"]
             if step == 1:
-                self.definitions.add(packet["definition"])
+                with open(os.path.join(self.folder, DEFINITION), "rb") as file:
+                    self.definition = json.load(file)
         self._passed[step, point] += packet["amount"]
         passed = self._passed[step, point]
         here = (one for one in self.pending if (one.step, one.point) == (step, point))
@@ -240,7 +241,7 @@ class JobRun:
 
 @contextmanager
 def _uninterrupted() -> Iterator[None]:
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM})
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM, signal.SIGHUP})
     try:
         yield
     finally:

@@ -11,7 +11,7 @@ from typing import Any
 
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.inputs.input_files import public_name
+from engine.mapreduce.inputs.input_files import check_unchanged, public_name
 from engine.mapreduce.outputs.output_committer import read_manifest
 from engine.mapreduce.request import Request, default_memory
 from engine.mapreduce.store_url import is_store_url
@@ -23,6 +23,7 @@ from engine.testing.job_chaos.call_trace import Call, read_trace
 from engine.testing.job_chaos.differences import RunResult, first_difference, result_of
 from engine.testing.job_chaos.experiments import CONTROL, REPEAT, Experiment
 from engine.testing.job_chaos.fault_plan import Fault, plan_faults
+from engine.testing.job_chaos.findings import explain
 from engine.testing.job_chaos.job_run import JobRun, RunTimedOut, run_all
 from engine.testing.job_chaos.variation import Variation
 
@@ -119,8 +120,9 @@ class JobChaos:
         for run in runs:
             error = str(run.error or "").lower()
             has_changed = "changed while the job ran" in error or "changed since" in error
-            if has_changed or run.definitions - self._reference.definitions:
-                raise JobFailed("There is no verdict: the job or an input changed during the test.")
+            if has_changed or run.definition not in ({}, self._reference.definition):
+                name = _changed_file(self._request.app, self._reference.definition, run.definition)
+                raise JobFailed(f"There is no verdict: {name} changed during the test.")
             if "no space left" in error:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), run.folder)
         return [result_of(run) for run in runs]
@@ -218,8 +220,8 @@ class JobChaos:
             difference["runs"] = [os.path.basename(run.folder) for run in self._differing]
             cause = UNEXPLAINED
             if self._finding is not None:
-                steps, key = self._reference.steps, difference["key"] or ""
-                cause = experiments.explain(self._finding[0], control, varied, steps, key)
+                steps = self._reference.steps
+                cause = explain(self._finding[0], control, varied, steps, difference)
         return {
             "verdict": "failed" if difference else "undecided" if self._undecided else "ok",
             "workers": self._workers,
@@ -234,6 +236,19 @@ class JobChaos:
             "cause": cause,
             "undecided": self._undecided,
         }
+
+
+def _changed_file(app: str, before: dict[str, Any], now: dict[str, Any]) -> str:
+    """Return the name of what has changed since the definition `before`; `now` may be empty."""
+    for name, identity in (before | now).items():
+        if now and before.get(name) != now.get(name):
+            return f"the input {public_name(name)}" if name else f"the code of {app}"
+        try:
+            if name:
+                check_unchanged(name, tuple(identity))
+        except JobFailed:
+            return f"the input {name}"
+    return "the job or an input"
 
 
 def _outcome(is_equal: bool) -> str:

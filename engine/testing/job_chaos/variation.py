@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from copy import deepcopy
 from functools import partial
-from itertools import pairwise
+from itertools import count, pairwise
 from time import monotonic_ns
 from typing import Any
 
@@ -26,10 +26,13 @@ from engine.mapreduce.messages import JobConfig, Map
 from engine.record import Record
 from engine.testing.job_chaos.call_trace import (
     CLOCK,
+    DROPPED,
     HAS_COMBINE,
     METHODS,
+    RECORDS,
     STATE,
     TraceWriter,
+    subject_of,
     variables_of,
 )
 from engine.testing.job_chaos.virtual_clock import VirtualClock
@@ -38,6 +41,8 @@ REORDER_MAP, REPEAT_REDUCE = "reorder-map", "repeat-reduce"
 SKIP_COMBINE, NEST_COMBINE, COMMIT_SPLITS = "skip-combine", "nest-combine", "new-workers"
 STREAM_PIECES = 7
 """Commands that get the lines of one block, with `REORDER_MAP`."""
+COMPARED_CALLS = (2, 3, 30)
+"""Calls before which the variables are compared: a buffer may be empty again when a task ends."""
 _IMMUTABLE = {str, bytes, int, float, bool, type(None)}
 
 
@@ -67,7 +72,9 @@ class VariedWorker:
         trace = TraceWriter(os.path.join(variation.folder, "trace"), step)
         VirtualClock(variation.clock_ns, variation.tick_ns, partial(trace.note, CLOCK)).install()
         random.seed(variation.random_seed)
+        generator = random.getstate()
         executor = self.executor = make_executor(config, page)
+        is_seeded = random.getstate() != generator
         job = self._job = executor.job
         # The real rule depends on the time that the splits have taken.
         vars(executor)["should_commit"] = lambda: variation.change == COMMIT_SPLITS
@@ -77,6 +84,7 @@ class VariedWorker:
             if variation.change == REORDER_MAP:
                 vars(executor)["_map_records"] = partial(_map_in_pieces, executor._map_records)
             return
+        trace.note(RECORDS, str(job.records))
         if job.combine is not None:
             trace.note(HAS_COMBINE, "")
         has_map = getattr(job.map, "__func__", None) is not Job.map
@@ -88,23 +96,40 @@ class VariedWorker:
             job.combine = None
         elif variation.change == NEST_COMBINE and job.combine is not None:
             table = GroupTable(1, config.memory)
-            job.combine = partial(_combine_nested, job.combine, table, variation.share)
+            combine = job.combine
+            if variation.is_traced:
+                combine = partial(_note_drops, combine, trace)
+            job.combine = partial(_combine_nested, combine, table, variation.share)
         if variation.is_traced:
             for method in METHODS:
                 if getattr(job, method) is not None and (has_map or method != "map"):
                     vars(job)[method] = trace.traced(job, method)
-            self._note_changed_variables(trace)
+            self._note_changed_variables(trace, is_seeded)
 
-    def _note_changed_variables(self, trace: TraceWriter) -> None:
-        before = variables_of(self._job)
+    def _note_changed_variables(self, trace: TraceWriter, is_seeded: bool) -> None:
+        variables = partial(variables_of, self._job, is_seeded=is_seeded)
+        before = variables()
+
+        def compare() -> None:
+            for name, text in variables().items():
+                if before.get(name) != text:
+                    trace.note(STATE, name)
 
         def call_and_compare(function: Callable[..., Any], *arguments: Any) -> Any:
             report = function(*arguments)
-            for name, text in variables_of(self._job).items():
-                if before.get(name) != text:
-                    trace.note(STATE, name)
+            compare()
             return report
 
+        def compare_and_call(
+            function: Callable[..., Any], calls: Iterator[int], *arguments: Any
+        ) -> Any:
+            if next(calls) in COMPARED_CALLS:
+                compare()
+                self._restart_record_timeout()
+            return function(*arguments)
+
+        for name in vars(self._job).keys() & {"map", "reduce"}:
+            vars(self._job)[name] = partial(compare_and_call, getattr(self._job, name), count(1))
         for name in ("commit", "reduce"):
             vars(self.executor)[name] = partial(call_and_compare, getattr(self.executor, name))
 
@@ -178,6 +203,14 @@ def _map_in_pieces(
     cuts = [start + (end - start) * piece // STREAM_PIECES for piece in range(STREAM_PIECES + 1)]
     for first, last in pairwise(cuts):
         map_records(task, block, lines, first, last)
+
+
+def _note_drops(
+    combine: Callable[..., Any], trace: TraceWriter, key: Any, values: list[Any]
+) -> list[Pair]:
+    if not (pairs := list(map(_copy, combine(key, values)))):
+        trace.note(DROPPED, subject_of(key))
+    return pairs
 
 
 def _combine_nested(

@@ -1,22 +1,28 @@
 """Virtual clock for the user's own code: the same readings in every run, or chosen other ones.
 
 Installed packages and the engine keep the real clock, since they sign requests and wait with it.
-The functions must be replaced before the job is imported.
+The standard library gets the virtual date when the user's code calls it, but measures its timeouts
+with the real clocks. The functions must be replaced before the job is imported.
 """
 
 from __future__ import annotations
 
 import datetime
 import gc
+import os
 import sys
 import time
 from collections.abc import Callable
 from functools import cache
 from typing import Any
 
-from engine.mapreduce.loading.job_sources import is_user_file
+from engine.mapreduce.loading.job_sources import is_standard_library, is_user_file
 
 _SECONDS = ("time", "monotonic", "perf_counter", "process_time", "thread_time")
+_TIMERS = (*_SECONDS[1:], "sleep")
+"""Functions that have nothing to do with the date."""
+_REAL_DATE = ("logging", "http")
+"""Packages of the standard library that keep the real date, for log lines and for cookies."""
 _is_user_file = cache(is_user_file)
 
 
@@ -58,7 +64,8 @@ class VirtualClock:
 
     def _replace(self, name: str, count: int, virtual: Callable[..., Any]) -> None:
         """Replace a function of `time` for the user's calls with `count` arguments."""
-        setattr(time, name, _Function(getattr(time, name), count, virtual))
+        is_date = name.removesuffix("_ns") not in _TIMERS
+        setattr(time, name, _Function(getattr(time, name), count, virtual, is_date))
 
     def _replace_method(self, cls: type, name: str, constructor: str) -> None:
         """Replace a method in the type itself: with a subclass, checks of types would fail."""
@@ -67,7 +74,7 @@ class VirtualClock:
         real = vars(cls)[name]
 
         def method(owner: type, *arguments: Any, **named: Any) -> Any:
-            if _is_called_by_user():
+            if _is_called_by_user(is_date=True):
                 return getattr(owner, constructor)(self._read() / 1e9, *arguments, **named)
             return real(owner, *arguments, **named)
 
@@ -78,11 +85,13 @@ class VirtualClock:
 class _Function:
     """Replacement of a built-in function, which as an attribute of a class is no method either."""
 
-    def __init__(self, real: Callable[..., Any], count: int, virtual: Callable[..., Any]) -> None:
-        self._real, self._count, self._virtual = real, count, virtual
+    def __init__(
+        self, real: Callable[..., Any], count: int, virtual: Callable[..., Any], is_date: bool
+    ) -> None:
+        self._real, self._count, self._virtual, self._is_date = real, count, virtual, is_date
 
     def __call__(self, *arguments: Any) -> Any:
-        if len(arguments) == self._count and _is_called_by_user():
+        if len(arguments) == self._count and _is_called_by_user(is_date=self._is_date):
             return self._virtual(self._real, *arguments)
         return self._real(*arguments)
 
@@ -90,6 +99,13 @@ class _Function:
         return getattr(self._real, name)
 
 
-def _is_called_by_user() -> bool:
+@cache
+def _reads_date_for_caller(path: str) -> bool:
+    return is_standard_library(path) and os.path.basename(os.path.dirname(path)) not in _REAL_DATE
+
+
+def _is_called_by_user(*, is_date: bool) -> bool:
     caller = sys._getframe(1).f_back
+    while is_date and caller is not None and _reads_date_for_caller(caller.f_code.co_filename):
+        caller = caller.f_back
     return caller is not None and _is_user_file(caller.f_code.co_filename)

@@ -1,11 +1,16 @@
 """Jobs for `engine mr chaos`: correct ones that look suspicious, and ones with a planted fault."""
 
 import datetime
+import email.utils
+import gzip
+import logging
 import math
 import os
+import queue
 import random
 import time
 import uuid
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 
@@ -50,6 +55,9 @@ class Suspicious(Job):
     def map(self, document, line):
         self.calls += 1
         print(datetime.datetime.now(), time.strftime("%X"), random.random(), self.calls)
+        logging.getLogger("job").warning("%s at %s", line, email.utils.formatdate())
+        with suppress(queue.Empty):
+            queue.Queue().get(timeout=0.001)
         place = Place(document, datetime.datetime(2020, 1, 1 + len(line) % 28))
         for word in set(line.split()):
             self.value[:] = [random.Random(line).randrange(9), place]
@@ -138,6 +146,16 @@ class Today(Lines):
         return datetime.date.today()
 
 
+class MailDate(Lines):
+    def value(self, line):
+        return email.utils.formatdate()[:16]
+
+
+class Compressed(Lines):
+    def value(self, line):
+        return gzip.compress(line.encode()).hex()
+
+
 class Sample(Lines):
     def value(self, line):
         return random.random() < 0.2
@@ -199,6 +217,46 @@ class FirstDocument(Lines):
 
     def value(self, text):
         return vars(self).setdefault("first", self.input_name)
+
+
+class NumberedFiles(OwnCounter):
+    records = "files"
+
+
+class OwnGenerator(Lines):
+    generator = random.Random(42)
+
+    def value(self, line):
+        return self.generator.random()
+
+
+class SeedsOnce(Lines):
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        random.seed(42)
+
+    def value(self, line):
+        return random.random()
+
+
+class Buffered(Lines):
+    """Its buffer is empty again after the last line."""
+
+    buffer = []
+
+    def value(self, line):
+        self.buffer.append(line)
+        if len(self.buffer) == 5:
+            self.buffer.clear()
+        return len(self.buffer)
+
+
+class Frequent(Count):
+    def combine(self, word, counts):
+        if sum(counts) >= 3:
+            yield word, sum(counts)
+
+    reduce = combine
 
 
 class MeanOfMeans(Job):
