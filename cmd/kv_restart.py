@@ -73,7 +73,7 @@ def serve_restartable(
     def create_handler(state: KvStateMachine, quarantine: Quarantine) -> KvRequestHandler:
         handler: KvRequestHandler
         if served_class is not None:
-            handler = served_class.create_handler(state.group, quarantine)
+            handler = served_class.create_handler(state.group, quarantine, flags.accept_replay)
         else:
             handler = ShardRequestHandler(state, quarantine)
             handler.listed_controllers = listed_controllers

@@ -45,6 +45,8 @@ def serve(argv: list[str]) -> int:
     store_flags(parser)
     help_text = "replicate this class instead of keys, as `engine raft up` does: FILE.py:Class"
     parser.option("--class", "CLASS", help_text, dest="class_name", default="")
+    help_text = "with --class: accept a replay of the log that gives other results than before"
+    parser.flag("--accept-replay", help_text)
     parent_flag(parser)
     kv_restart.check_flag(parser)
     parser.flag("--json", "one JSON object when it serves")

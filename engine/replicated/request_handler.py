@@ -89,13 +89,15 @@ class ServedClass:
         self.fingerprint = ReachedCode(self.definition).fingerprint()
         check_folder(self.fingerprint, folder, folder)
 
-    def create_handler(self, group: int, quarantine: Callable[[str], None]) -> KvRequestHandler:
+    def create_handler(
+        self, group: int, quarantine: Callable[[str], None], accepts_replay: bool
+    ) -> KvRequestHandler:
         """Create the object and its handler, and mark a folder that has no data yet."""
         is_new = False
         with suppress(OSError):  # the replica reports the problem with its folder
             if is_new := not os.listdir(os.path.join(self._folder, "log")):
                 self._mark_folder(b"")
-        last = LastDigest(self._folder, self.definition.name, is_new=is_new)
+        last = LastDigest(self._folder, self.definition.name, is_new=is_new or accepts_replay)
         machine = ClassStateMachine(group, self.definition, self.definition.create(), self.bind)
         return ClassRequestHandler(machine, quarantine, self, last)
 

@@ -58,7 +58,8 @@ class ClassChaosRun(ChaosRun):
     ) -> None:
         super().__init__(config, on_progress)
         self.definition, self._import_name, self._calls = definition, import_name, calls
-        self.serve_flags = "--class", import_name
+        # A replica whose replay differs has to run, so that the others can name the command.
+        self.serve_flags = "--class", import_name, "--accept-replay"
         self.history = self.folder / "history.jsonl"
         self.raised: Counter[str] = Counter()
         """Number of calls that ended with an exception, by method."""

@@ -52,8 +52,7 @@ def test_planted_fault_is_found_and_explained(tmp_path, name, method, cause):
     faults = plan(tmp_path, "snapshot:all", "kill:leader", "quiet", "quiet")
     code, report = chaos(tmp_path, name, *faults, env={**os.environ, "PYTHONHASHSEED": "0"})
     assert (code, report["verdict"]) == (1, "failed")
-    signs = f"its group has halted: {method} (command ", "than it gave before"  # after a restart
-    assert any(sign in report["violations"][0] for sign in signs), report
+    assert f"its group has halted: {method} (command " in report["violations"][0]
     assert report["cause"].startswith(method)
     assert cause in report["cause"]
     assert (Path(report["dir"]) / "history.jsonl").exists()
