@@ -8,14 +8,15 @@ numbers from 1 on, each once. Each round starts new groups, one at a time.
 
 engine syncs an entry on a majority before it answers, and its tasks are in a client process.
 PySyncObj never syncs its journal and has no client, so its tasks run inside the leader. Its
-defaults allow 10 to 20 rounds of calls a second; it runs with each of `TUNINGS`, and the best one
-is compared. The exit code is 1 if engine is not `TARGET` times as fast.
+defaults allow 10 to 20 rounds of calls a second, so it runs with each of `TUNINGS`, and the best is
+compared. The exit code is 1 if engine is not `TARGET` times as fast.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import subprocess
 import sys
 import tempfile
@@ -33,6 +34,7 @@ from engine.runtime.tcp_ports import bind_socket
 TARGET = 2.0
 WARM_UP_SHARE = 0.2
 TUNINGS: dict[str, dict[str, Any]] = {
+    "defaults": {},
     "no batches": {"appendEntriesUseBatch": False},
     "batches of 1 ms": {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.001},
     "batches of 1 ms, ticks in the event loop": {"appendEntriesPeriod": 0.001, "autoTick": False},
@@ -109,6 +111,7 @@ def run_node(
             self.value += amount
             return self.value
 
+    logging.disable()  # with short batches, followers warn about each entry that is sent again
     # Followers wake up when a message arrives, so they need no ticks that take the processor.
     options = {"raftMinTimeout": 300, "raftMaxTimeout": 301, "connectionTimeout": 302}
     configuration = SyncObjConf(

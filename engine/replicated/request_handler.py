@@ -40,7 +40,7 @@ HALTED = "halted"
 """Figure of the status that is 1 after the replicas were found to differ."""
 
 
-@register_message(230)
+@register_message(229)
 class CommandTrail(Record):
     """Rows of `engine.replicated.trail` up to command `last`, from a replica that differs."""
 

@@ -48,8 +48,8 @@ is 250 and::
 
 Kinds: 1-15 `engine.wire.endpoint`; 16-79 `engine.mapreduce`; 80-95 `engine.locks`; 96-111
 `engine.views`; 112-127 `engine.backup`; 128-143 `engine.raft`; 144-159 `engine.replica`;
-160-183 `engine.kv`; 184-203 and 220-229 sharded stores; 204-209 restarts; 210-215 moved members;
-216-219 the first start of a replica. Tests use those from 230 on.
+160-183 `engine.kv`; 184-203 and 220-228 sharded stores; 204-209 restarts; 210-215 moved members;
+216-219 the first start of a replica; 229 `engine.replicated`. Tests use those from 230 on.
 """
 
 from __future__ import annotations
