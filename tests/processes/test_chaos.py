@@ -8,6 +8,7 @@ same faults must not harm an unmodified store.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -183,8 +184,11 @@ def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
     assert report["verdict"] == "failed", "nothing was noticed"
     assert any(isinstance(one, expected) for one in chaos.shared.violations), report["violations"]
     assert (tmp_path / "run" / "plan.json").exists()
-    linear = [one for one in report["violations"] if "not linearizable" in one]
-    assert (overall_verdict(check_history_file(tmp_path / "run")) == LINEARIZABLE) == (not linear)
+    is_linearizable = overall_verdict(check_history_file(tmp_path / "run")) == LINEARIZABLE
+    if any("not linearizable" in one for one in report["violations"]):
+        assert not is_linearizable
+    else:  # a text with a lost or repeated token is reported as that, without a search
+        assert is_linearizable or any(re.match(r"t\d+: <", one) for one in report["violations"])
 
 
 @pytest.mark.parametrize("switch", ci_or_full(["no-fsync"], ["no-fsync", "skip-crc"]))
