@@ -16,7 +16,7 @@ import os
 import resource
 import shutil
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
 from time import monotonic
 from typing import Any
@@ -101,6 +101,7 @@ class CurveServer:
         """Descriptors of connections that sent a message. `_closed_fds` are those of closed
         ones."""
         self._closed_fds: list[int] = []
+        self._accepted_keys: set[str] = set()
         self._failed = False
         self._port = 0
         self._next_check = 0.0
@@ -202,6 +203,8 @@ class CurveServer:
                 code, text = b"%d" % STATUS_FULL, b"too many connections"
             if reason:
                 self.count_refused(reason)
+            elif not self._test_key:
+                self._accepted_keys.add(key)
             request_id = frames[1] if len(frames) > 1 else b""
             self.zap.send_multipart([b"1.0", request_id, code, text, key.encode(), b""])
 
@@ -323,8 +326,9 @@ class CurveServer:
         """Return whether it is time to check the list of allowed keys."""
         return monotonic() >= self._next_check
 
-    def revoked_links(self) -> list[int]:
-        """Return links whose keys are no longer allowed, and close their connections."""
+    def revoked_links(self, down: Container[int]) -> list[int]:
+        """Return links whose keys are no longer allowed, and close the connections of such keys.
+        `down` are the links without a connection."""
         self._next_check = monotonic() + REVOCATION_CHECK_SECONDS
         allowed = self.keyring.allowed
         allowed.reload_if_changed()
@@ -335,6 +339,12 @@ class CurveServer:
             entry = allowed.find(key)
             if entry is None or role not in ROLE_PERMISSIONS[entry.role]:
                 revoked.append(number)
+                self.close_connection(fd)
+        if lost := {key for key in self._accepted_keys if self.rejection_reason(key)}:
+            self._accepted_keys -= lost
+            # libzmq does not tell whose a silent connection is. Allowed clients connect again.
+            linked = {fd for number, (_, _, fd) in self._links.items() if number not in down}
+            for fd in self._open_fds - linked:
                 self.close_connection(fd)
         self._counts["dismissed"] = self._counts.get("dismissed", 0) + len(revoked)
         return revoked

@@ -338,14 +338,15 @@ class Listener(Closeable):
             self._accept(route, hello, name)
 
     def _drop_revoked(self, curve_server: CurveServer) -> None:
-        """Answer authentication requests, and drop links whose keys are no longer allowed."""
-        curve_server.handle_auth_requests()
+        """Drop links whose keys are no longer allowed, and answer authentication requests: in this
+        order, so that the monitor has reported each connection whose key was accepted."""
         if curve_server.check_due:
-            for number in curve_server.revoked_links():
+            for number in curve_server.revoked_links(self._down_since):
                 peer = self._peers[number]
                 self._remove_link(number)
                 if peer.up:
                     self._events.append(LinkChanged(peer.link, False))
+        curve_server.handle_auth_requests()
 
     def _accept(self, route: bytes, hello: handshake.Hello, principal: str = "") -> None:
         number = self._number_of_nonce.get((hello.role, hello.nonce))

@@ -244,6 +244,28 @@ def test_revoked_key_is_disconnected_at_once(people: KeyFolders, serve: Serve) -
         assert raw.is_accepted() is False
 
 
+def test_revoked_key_without_a_link_is_disconnected(people: KeyFolders, serve: Serve) -> None:
+    """One connection has sent nothing, and the hello of the other was refused."""
+    service = serve(roles=("client", "replica"))
+    options = curve_options(people.ring("client"), people.public["n1"])
+    with (
+        RawDealer(service.address, **options) as silent,
+        RawDealer(service.address, **options) as refused,
+        Dialer(service.address, role="replica", token=people.path("n2")) as other,
+    ):
+        link = other.connect(scaled_timeout(10))
+        assert silent.is_accepted()
+        assert refused.is_accepted()
+        refused.socket.send(encode_frame(Hello("replica", 1, 0, bytes(16)), 0, 0))
+        refused.socket.recv()
+        people.allow("n1", client="revoked")
+        # Each was disconnected, and has tried again.
+        assert (silent.is_accepted(), refused.is_accepted()) == (False, False)
+        assert exchange(other, 1) == Stop("1")
+        assert other.link == link
+    assert len([up for _, _, up in service.links() if up]) == 1
+
+
 def test_changed_role_ends_links_of_old_role(people: KeyFolders, serve: Serve) -> None:
     service = serve(roles=("client", "worker"))
     with Dialer(service.address, role="client", token=people.path("client")) as dialer:

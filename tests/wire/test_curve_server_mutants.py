@@ -48,7 +48,7 @@ def _sender_not_checked(patch: pytest.MonkeyPatch) -> None:
 
 
 def _revoked_links_kept(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(CurveServer, "revoked_links", lambda self: [])
+    patch.setattr(CurveServer, "revoked_links", lambda self, down: [])
 
 
 def _ignore_rejection(patch: pytest.MonkeyPatch, why: str) -> None:
