@@ -59,8 +59,8 @@ def compare(options: argparse.Namespace, job: list[str], workers: int, work: Pat
 
 
 def main() -> int:
-    parser = harness.make_parser(__doc__, rounds=5)
-    parser.add_argument("--runs", type=int, default=5, help="of each tool in a round")
+    parser = harness.make_parser(__doc__, rounds=15)
+    parser.add_argument("--runs", type=int, default=3, help="of each tool in a round")
     parser.add_argument("--size", type=inputs.parse_size, default="512M", help="of the text")
     counts = tuple(sorted({1, usable_cores()}))
     parser.add_argument("--workers", type=harness.parse_counts, default=counts, help="such as 1,8")
