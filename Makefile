@@ -49,7 +49,7 @@ define all_tests
 	exit $$failed
 endef
 
-test: $(VENV)/.ready $(VENV)/.extras  ## the tests of CI but `lowest`, `releases` and `readme`: about 20 minutes on two cores
+test: $(VENV)/.ready $(VENV)/.extras  ## the tests of CI but `lowest`, `releases` and `readme`: about 40 minutes on two cores
 	$(call all_tests,$${ENGINE_DOSE:-ci},600,--ignore tests/releases --ignore tests/test_readme.py)
 
 releases: $(VENV)/.ready  ## upgrades from the earlier releases, which are built from the history
