@@ -245,7 +245,7 @@ def test_revoked_key_is_disconnected_at_once(people: KeyFolders, serve: Serve) -
 
 
 def test_revoked_key_without_a_link_is_disconnected(people: KeyFolders, serve: Serve) -> None:
-    """One connection has sent nothing, and the hello of the other was refused."""
+    """Revocation also closes connections that have sent no hello, or whose hello was refused."""
     service = serve(roles=("client", "replica"))
     options = curve_options(people.ring("client"), people.public["n1"])
     with (
