@@ -33,10 +33,11 @@ examples:
 DIR must be new, and on a disk. It keeps everything needed to examine a failure: plan.json,
 history.jsonl (engine verify DIR/history.jsonl --model store), and the replicas' stderr in
 replicas/*.log. The exit code is 0 if the store kept its guarantees, 1 if it broke one, 5 if some
-of them could not be checked, 70 if the run itself failed; docs/chaos.md lists the guarantees.
+of them could not be checked, 70 if the run itself failed;
+docs/instruments/chaos.md lists the guarantees.
 
 A CLASS runs on 3 replicas for 20 seconds by default, and without DIR only a failure leaves a
-folder; see docs/library.md.
+folder; see docs/store/library.md.
 
 A COMMAND finds the store in $ENGINE_CLUSTER and $REDIS_URL. The store has 3 replicas by default,
 faults continue until the program ends, and DIR is optional: it gets the replicas' logs. The exit

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 CLIENT_ENDPOINTS = "the folders or client endpoints of its replicas: A,B,C"
 ADMIN_ENDPOINTS = "the folders or admin endpoints of its replicas: A,B,C"
 EXAMPLES = """\
-examples, for a class of your own (docs/library.md):
+examples, for a class of your own (docs/store/library.md):
   engine raft up app.py:Counter --detach    three replicas, in the folder Counter.raft
   engine raft call app.py:Counter add 5
   engine raft down --dir Counter.raft

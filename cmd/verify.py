@@ -30,9 +30,10 @@ examples:
   some-program | engine verify - --model lock --json
   engine verify --trace traces/*.jsonl
 
-A history is JSON lines: {client, op, key, args, call, return, result, outcome}; docs/verify.md
-describes it, and the models. The exit code is 0 if it is linearizable, 1 if it is not, and 5 if the
-time or memory limit was reached without a verdict. If the check itself fails, the code is 70.
+A history is JSON lines: {client, op, key, args, call, return, result, outcome};
+docs/instruments/verify.md describes it, and the models. The exit code is 0 if it is linearizable, 1
+if it is not, and 5 if the time or memory limit was reached without a verdict. If the check itself
+fails, the code is 70.
 
 The traces are those of all members of one Raft group, one file each; their grammar is in
 `engine/replica/event_trace.py`. The exit code is 0 if all safety rules hold, 1 if one is broken.

@@ -19,7 +19,7 @@ from engine.shards.group_client import GroupClient
 from engine.storage.member_dir import create_member_dir
 from engine_cmd import main as program
 
-PAGE = ROOT / "docs/from-locks-to-consensus.md"
+PAGE = ROOT / "docs/internals/from-locks-to-consensus.md"
 EXAMPLES = re.findall(r"^\$ engine (sim .+)\n((?:.+\n)+?)```$", PAGE.read_text(), re.MULTILINE)
 
 
@@ -52,7 +52,7 @@ def code_blocks(page: str, heading: str) -> list[str]:
 
 
 def test_store_examples_in_python_work(tmp_path: Path) -> None:
-    one, many = code_blocks("docs/store.md", "From Python")
+    one, many = code_blocks("docs/store/using.md", "From Python")
     try:
         assert engine("kv", "up", "--dir", "store", "--detach", cwd=tmp_path).code == 0
         ran = run([sys.executable, "-c", one], cwd=tmp_path)
@@ -75,8 +75,8 @@ def test_store_examples_in_python_work(tmp_path: Path) -> None:
 
 # --- writing jobs --------------------------------------------------------------------------------
 
-JOBS_PAGE = (ROOT / "docs/writing-jobs.md").read_text()
-BLOCKS = blocks_of(ROOT / "docs/writing-jobs.md")
+JOBS_PAGE = (ROOT / "docs/jobs/writing.md").read_text()
+BLOCKS = blocks_of(ROOT / "docs/jobs/writing.md")
 CODE = [block for language, block in BLOCKS if language == "python"]
 JOB_FILES = [path.read_text() for path in (ROOT / "tests/mapreduce/jobs").glob("*.py")]
 MISTAKES = re.findall(r"^\| `(.+?)` \| (.+) \|$", JOBS_PAGE.split("## Mistakes")[1], re.MULTILINE)
@@ -97,7 +97,7 @@ def test_documented_jobs_equal_the_job_files() -> None:
 def test_example_jobs_print_the_documented_output(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run_page(ROOT / "docs/writing-jobs.md", capsys, left_out=JOB_FILES)
+    run_page(ROOT / "docs/jobs/writing.md", capsys, left_out=JOB_FILES)
     tests = [value for name, value in run_path("examples.py").items() if name.startswith("test_")]
     assert tests
     for test in tests:
@@ -107,7 +107,7 @@ def test_example_jobs_print_the_documented_output(
 def test_counting_examples_print_the_documented_output(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run_page(ROOT / "docs/counting.md", capsys)
+    run_page(ROOT / "docs/jobs/counting.md", capsys)
 
 
 @pytest.mark.parametrize(("code", "message"), MISTAKES, ids=[code for code, _ in MISTAKES])
@@ -128,7 +128,7 @@ def test_job_mistakes_print_the_documented_message(
 
 TERMS = re.findall(
     r"^\| ([\w -]+) \| `([\w.]+):([\w.]+)` \|$",
-    (ROOT / "docs/architecture.md").read_text(),
+    (ROOT / "docs/internals/architecture.md").read_text(),
     re.MULTILINE,
 )
 
@@ -151,8 +151,8 @@ def test_term_is_in_the_docstring_of_its_code(term: str, module: str, name: str)
 
 
 def test_names_in_architecture_links_exist() -> None:
-    text = (ROOT / "docs/architecture.md").read_text()
-    links = re.findall(r"\[`([\w.]+)`\]\(\.\./([\w/.]+)\)", text)
+    text = (ROOT / "docs/internals/architecture.md").read_text()
+    links = re.findall(r"\[`([\w.]+)`\]\(\.\./\.\./([\w/.]+)\)", text)
     assert links
     for name, path in links:
         pattern = rf"(def|class) {name.rpartition('.')[2]}\b"
@@ -161,7 +161,7 @@ def test_names_in_architecture_links_exist() -> None:
 
 # --- links ---------------------------------------------------------------------------------------
 
-PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("benchmarks/*.md")]
+PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("benchmarks/*.md")]
 
 
 def anchors(page: Path) -> set[str]:

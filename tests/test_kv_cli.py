@@ -1082,8 +1082,8 @@ def flip_bit(data: bytes, at: int) -> bytes:
 
 
 def test_a_rolling_restart_loses_nothing(tmp_path: Path) -> None:
-    """The procedure of docs/operations.md: transfer leadership, stop the replica, wait for its
-    restart."""
+    """The procedure of docs/store/maintenance.md: transfer leadership, stop the replica, wait for
+    its restart."""
     with cluster(tmp_path) as made, Store(made.dir, timeout=scaled_timeout(30)) as store:
         for number in (1, 2, 3):
             store.append("k", str(number))

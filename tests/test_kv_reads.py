@@ -194,7 +194,7 @@ def test_value_from_before_the_history_can_be_read_after_a_mistake(store: Store,
 def test_documented_reads_work(
     store: Store, folder: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    (example,) = code_blocks("docs/store.md", "Reads")
+    (example,) = code_blocks("docs/store/using.md", "Reads")
     exec(example.replace('"store"', repr(folder)), {})
     printed = capsys.readouterr().out.splitlines()[1:]
     assert printed == ["b'done' None b'report/03' [b'report/02', b'report/03']", "b'done'"]

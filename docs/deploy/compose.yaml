@@ -1,4 +1,4 @@
-# Three replicas of the store on one Docker host. docs/running.md describes how to use them.
+# Three replicas of the store on one Docker host. docs/store/deploying.md describes how to use them.
 name: engine
 
 x-engine: &engine

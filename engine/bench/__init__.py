@@ -1,4 +1,4 @@
-"""Benchmarks of jobs and stores: `engine bench` (docs/measuring.md).
+"""Benchmarks of jobs and stores: `engine bench` (docs/instruments/measuring.md).
 
 * Both produce a `results.Report`, which `page` draws and `compare` compares with another.
   `machine` describes the computer.

@@ -3,7 +3,7 @@ it.
 
 The methods run without the engine: `list(MyJob().map("a.txt", "some line"))` is a unit test. The
 same class runs in one process and on workers, with identical output. The manual, with examples, is
-`docs/writing-jobs.md`.
+`docs/jobs/writing.md`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Job:
     records: ClassVar[str] = "lines"
     """Type of the records for `map`: "lines" (a str without its line end), "files" (a whole text),
     "csv", "jsonl", "parquet", "auto" (by the name of each file), "fixed" (`record_bytes` bytes) or
-    "pairs" (of another job, for `map(key, value)`). See `docs/inputs.md`."""
+    "pairs" (of another job, for `map(key, value)`). See `docs/jobs/inputs.md`."""
     record_bytes: ClassVar[int] = 0
     """Size of a record if `records` is "fixed"."""
     csv_delimiter: ClassVar[str] = ""
@@ -62,9 +62,9 @@ class Job:
     csv_comment: ClassVar[str] = ""
     """Beginning of the lines that are left out."""
     csv_columns: ClassVar[Sequence[str]] = ()
-    """Names of the columns of files without a header. See `docs/csv.md`."""
+    """Names of the columns of files without a header. See `docs/jobs/csv.md`."""
     parquet_columns: ClassVar[Sequence[str]] = ()
-    """Columns of Parquet inputs that are read; empty: all. See `docs/parquet.md`."""
+    """Columns of Parquet inputs that are read; empty: all. See `docs/jobs/parquet.md`."""
     partition_columns: ClassVar[bool] = False
     """Add the folders of an input that are named like `day=1` to its records, as columns."""
     keys: ClassVar[str] = "any"
@@ -80,7 +80,7 @@ class Job:
     shipped_files: ClassVar[Sequence[str]] = ()
     """Files and folders that the job reads, relative to its own file; see `shipped_path`."""
     output_format: ClassVar[str] = "text"
-    """Format of the output unless `--format` names one. See `docs/outputs.md`."""
+    """Format of the output unless `--format` names one. See `docs/jobs/outputs.md`."""
     output_columns: ClassVar[Sequence[str] | Mapping[str, type]] = ()
     """Names of the columns of CSV, JSON lines and Parquet outputs, optionally with their types."""
     parquet_structs: ClassVar[bool] = False

@@ -1,4 +1,4 @@
-"""Raft as a library: a plain Python class as a replicated service (docs/library.md).
+"""Raft as a library: a plain Python class as a replicated service (docs/store/library.md).
 
     class Counter:
         value = 0

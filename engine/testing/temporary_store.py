@@ -1,4 +1,5 @@
-"""`TemporaryStore`: a real store for the kill tests of a program; docs/kill-tests.md is its manual.
+"""`TemporaryStore`: a real store for the kill tests of a program; docs/instruments/kill-tests.md is
+its manual.
 
 The replicas are children of a keeper (`engine.testing.chaos.keeper`), which removes them and their
 files when the owner of the store ends in any way. Messages between replicas pass the fault proxy;

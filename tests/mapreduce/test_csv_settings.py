@@ -55,7 +55,7 @@ def read(text: str | bytes, name: str = "a.csv", job=Rows, **flags) -> tuple[lis
 
 
 def test_examples_of_the_manual(capsys):
-    run_page(Path(__file__).parents[2] / "docs" / "csv.md", capsys)
+    run_page(Path(__file__).parents[2] / "docs/jobs/csv.md", capsys)
 
 
 # --- settings ------------------------------------------------------------------------------------

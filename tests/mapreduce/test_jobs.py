@@ -1,4 +1,4 @@
-"""The example jobs of docs/writing-jobs.md, on one and two workers, compared with plain Python."""
+"""The example jobs of docs/jobs/writing.md, on one and two workers, compared with plain Python."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Other programs read the outputs: with the lines of docs/outputs.md, and as whole folders."""
+"""Other programs read the outputs: with the lines of docs/jobs/outputs.md, and as whole folders."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from spark_cluster import JVM_FLAGS, START_SECONDS, spark_home
 from support import import_or_skip
 
 FORMATS = ("text", "csv", "jsonl", "parquet")
-PAGE = (ROOT / "docs" / "outputs.md").read_text()
+PAGE = (ROOT / "docs/jobs/outputs.md").read_text()
 IMPORTS = "\n".join(re.findall(r"`((?:import|from) [\w ,]+)`", PAGE))
 ROWS = [
     ["null", 1, 2],

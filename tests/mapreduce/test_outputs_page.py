@@ -1,4 +1,4 @@
-"""The examples of docs/outputs.md."""
+"""The examples of docs/jobs/outputs.md."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from documented_examples import run_page
 from support import engine, import_or_skip
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "outputs.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/jobs/outputs.md"
 
 
 def test_examples(tmp_path, monkeypatch, capsys):

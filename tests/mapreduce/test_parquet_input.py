@@ -28,7 +28,7 @@ def arrow(tmp_path, monkeypatch):
 
 
 def test_examples_of_the_manual(capsys):
-    run_page(Path(__file__).resolve().parents[2] / "docs" / "parquet.md", capsys)
+    run_page(Path(__file__).resolve().parents[2] / "docs/jobs/parquet.md", capsys)
     assert Path("examples.py").exists()
 
 

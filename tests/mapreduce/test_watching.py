@@ -28,7 +28,7 @@ from engine.mapreduce.request import Summary
 from engine.web.job_report import default_report_path
 from engine_cmd import main as program
 
-PAGE = Path(__file__).parents[2] / "docs" / "watching.md"
+PAGE = Path(__file__).parents[2] / "docs/jobs/running.md"
 
 
 @pytest.fixture(autouse=True)

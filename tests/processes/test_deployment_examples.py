@@ -1,4 +1,5 @@
-"""The commands and probes of docs/deploy and docs/running.md, run without systemd and Docker.
+"""The commands and probes of docs/deploy and docs/store/deploying.md, run without systemd and
+Docker.
 
 Only paths, host names and ports are replaced.
 """
@@ -18,7 +19,7 @@ from harness import programs
 from service_manager import NotifySocket, free_ports, wait_for_probe
 from support import engine, eventually, run, scaled_timeout
 
-PAGE = (ROOT / "docs/running.md").read_text()
+PAGE = (ROOT / "docs/store/deploying.md").read_text()
 UNIT = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / "docs/deploy/engine-kv.service").read_text(), re.M))
 COMPOSE = (ROOT / "docs/deploy/compose.yaml").read_text()
 STATE, PORT = "/var/lib/engine", "7080"

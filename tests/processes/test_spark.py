@@ -334,7 +334,7 @@ def test_input_that_executors_cannot_reach(cluster, project):
 
 def test_documented_examples(cluster, tmp_path, monkeypatch, capsys):
     settings = cluster.settings() | SETTINGS
-    text = (ROOT / "docs/spark.md").read_text()
+    text = (ROOT / "docs/jobs/spark.md").read_text()
     text = text.replace("--on spark://master:7077", shlex.join(flags_of(cluster)))
     text = text.replace('"spark://master:7077"', f"{cluster.address!r}, conf={settings!r}")
     page = tmp_path / "spark.md"

@@ -363,7 +363,7 @@ def test_benchmark_counts_every_command(tmp_path):
     assert float(ran.out) > 0
 
 
-BLOCKS = blocks_of(ROOT / "docs/library.md")
+BLOCKS = blocks_of(ROOT / "docs/store/library.md")
 EXAMPLE = BLOCKS[0][1]
 
 

@@ -96,7 +96,7 @@ def test_differences_of_counts(output: dict[str, bytes], difference: str) -> Non
 
 
 def test_printed_commands_work_until_ctrl_c(tmp_path: Path) -> None:
-    shown = blocks_of(ROOT / "docs/playground.md")[0][1].splitlines()
+    shown = blocks_of(ROOT / "docs/instruments/playground.md")[0][1].splitlines()
     with programs(tmp_path) as start:
         program = start(*shown[0].split()[2:])
         eventually(lambda: "Ctrl-C" in program.stdout())

@@ -14,7 +14,9 @@ from support import CommandResult, engine, run
 
 pytestmark = pytest.mark.processes
 
-EXAMPLES = [text for kind, text in blocks_of(ROOT / "docs/kill-tests.md") if kind == "python"]
+EXAMPLES = [
+    text for kind, text in blocks_of(ROOT / "docs/instruments/kill-tests.md") if kind == "python"
+]
 FAILING = """
 import pytest
 from engine.testing import TemporaryStore

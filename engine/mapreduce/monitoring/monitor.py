@@ -2,7 +2,7 @@
 
 Passed as `Request.monitor`, it sees the inputs and outputs of the scheduler in every step of a
 pipeline, and changes nothing. `status` returns plain data of bounded size, whose keys are
-documented in `docs/watching.md`. It is used by one thread, that of the job.
+documented in `docs/jobs/running.md`. It is used by one thread, that of the job.
 """
 
 from __future__ import annotations

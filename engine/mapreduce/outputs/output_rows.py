@@ -1,6 +1,6 @@
 """Rows of CSV, JSON lines and Parquet outputs: the columns of a pair, and its values as text.
 
-`docs/outputs.md` states the rules. Functions that are called for a pair raise TypeError or
+`docs/jobs/outputs.md` states the rules. Functions that are called for a pair raise TypeError or
 ValueError if it does not fit, so that the executor can name its key or skip it.
 """
 

@@ -1,7 +1,8 @@
 """Types of the columns of a Parquet output: declared ones, and those that hold given values.
 
 A column's type is called its *kind* here, and a value that is ready for a column a *cell*. Every
-cell fits into "str", so a column of mixed values becomes text. `docs/parquet.md` has the rules.
+cell fits into "str", so a column of mixed values becomes text. `docs/jobs/parquet.md` has the
+rules.
 
 Only functions about Arrow's types import pyarrow, so a coordinator forks its workers without.
 """

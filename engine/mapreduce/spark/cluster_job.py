@@ -3,7 +3,7 @@
 Spark replaces the scheduler and the transport of the shuffle, and nothing else, so the output has
 the bytes of a local run. Its parts: `session` starts the `driver`, which runs `tasks` on the
 executors from the `archive`, each under a `supervisor`. This process only receives the
-reports of the tasks. The manual is `docs/spark.md`.
+reports of the tasks. The manual is `docs/jobs/spark.md`.
 """
 
 from __future__ import annotations

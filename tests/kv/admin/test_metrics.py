@@ -206,7 +206,7 @@ def test_dashboard_panels_are_valid_for_grafana() -> None:
 
 
 def test_the_documentation_has_every_name() -> None:
-    page = (ROOT / "docs/page.md").read_text()
+    page = (ROOT / "docs/store/monitoring.md").read_text()
     endpoints = re.findall(r"`(peers|clients|admin)_…_total`", page)
     assert len(endpoints) == 3
     for name in sorted(query.removeprefix(PREFIX) for query in metric_names()):

@@ -1,7 +1,7 @@
 """Mutants for Raft and its log: the classic implementation mistakes, each as a small patch.
 
-`docs/raft.md` has the same list. The invariant checker finds them from outside; the core's own
-`check` is off.
+`docs/internals/raft.md` has the same list. The invariant checker finds them from outside; the
+core's own `check` is off.
 """
 
 from __future__ import annotations
