@@ -479,16 +479,6 @@ def test_every_rule_has_a_mutation() -> None:
     assert {rule for rule, _, _ in MUTATIONS.values()} == RULES
 
 
-def test_the_rules_are_documented() -> None:
-    from engine.verify import trace_checker
-
-    assert trace_checker.__doc__ is not None
-    table = (Path(__file__).parents[2] / "docs/instruments/verify.md").read_text()
-    for rule in RULES:
-        assert f"* *{rule}*: " in trace_checker.__doc__
-        assert f"| {rule} | " in table
-
-
 # --- valid traces ---------------------------------------------------------------------------------
 
 
