@@ -68,7 +68,7 @@ def test_documented_examples_print_the_documented_output(
     monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{os.environ['PATH']}")
     with cluster(tmp_path, "--replicas", "1") as empty:
         monkeypatch.setenv("ENGINE_CLUSTER", empty.dir)
-        run_page(ROOT / "docs/store/commands.md", capfd)
+        run_page(ROOT / "docs/store/using.md", capfd)
 
 
 def test_verbs_work_in_a_sharded_store(kv: Kv, tmp_path: Path, start: Start) -> None:

@@ -1,4 +1,4 @@
-"""Log lines of a replica for its operator; docs/store/deploying.md lists them."""
+"""Log lines of a replica for its operator; docs/store/monitoring.md explains them."""
 
 from __future__ import annotations
 

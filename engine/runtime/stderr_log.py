@@ -1,7 +1,7 @@
 """Log lines on stderr, for processes that must continue even if stderr cannot be written.
 
-An event is one line, `engine: TIME LEVEL TEXT`, with the time in UTC. docs/store/deploying.md lists
-the texts.
+An event is one line, `engine: TIME LEVEL TEXT`, with the time in UTC. docs/store/monitoring.md
+explains the main texts.
 """
 
 from __future__ import annotations

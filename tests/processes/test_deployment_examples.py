@@ -95,7 +95,8 @@ def test_compose_file_starts_a_store(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 def test_documented_log_messages_are_in_the_source() -> None:
     code = "".join(one.text for one in sources() if python_files("engine", "cmd")(one.path))
-    cells = re.findall(r"^\| (?:INFO|WARNING|ERROR)[A-Z, ]* \| (.+?) \|", PAGE, re.M)
+    page = (ROOT / "docs/store/monitoring.md").read_text()
+    cells = re.findall(r"^\| (?:INFO|WARNING|ERROR)[A-Z, ]* \| (.+?) \|", page, re.M)
     beginnings = re.findall(r"(?:^|, )`([a-z ]+?)(?: N\b|[:,`])", "\n".join(cells), re.M)
     assert {"leader elected", "disk full", "slow fsync"} <= set(beginnings)
     assert [text for text in beginnings if f'"{text}' not in code] == []

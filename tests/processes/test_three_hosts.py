@@ -1,4 +1,4 @@
-"""The five commands of docs/store/maintenance.md on three hosts, and hosts whose addresses
+"""The five commands of docs/store/deploying.md on three hosts, and hosts whose addresses
 change."""
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class Site:
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Site, CommandResult]]:
     need_namespaces()
-    _, commands = blocks_of(ROOT / "docs/store/maintenance.md")[0]
+    _, commands = blocks_of(ROOT / "docs/store/deploying.md")[0]
     assert len(commands.splitlines()) == 5
     with Hosts(tmp_path_factory.mktemp("hosts"), SPARE) as hosts:
         site = Site(hosts)
@@ -160,7 +160,7 @@ def test_replica_moves_to_another_host(started: tuple[Site, CommandResult]) -> N
 
 def test_five_documented_commands_start_a_sharded_store(tmp_path: Path) -> None:
     need_namespaces()
-    blocks = [text for _, text in blocks_of(ROOT / "docs/store/maintenance.md")]
+    blocks = [text for _, text in blocks_of(ROOT / "docs/store/deploying.md")]
     (commands,) = [text for text in blocks if text.startswith("engine shards init")]
     assert len(commands.splitlines()) == 5
     with Hosts(tmp_path, SPARE) as hosts:

@@ -220,7 +220,7 @@ def test_script_commands_reply_as_in_redis(clients: Pair) -> None:
 
 
 def test_documented_examples(clients: Pair) -> None:
-    page = (ROOT / "docs/store/redis-scripts.md").read_text()
+    page = (ROOT / "docs/store/redis.md").read_text()
     examples = re.findall(r"^\$ redis-cli (.+)\n(.+)$", page, re.MULTILINE)
     assert examples
     for command, shown in examples:

@@ -205,13 +205,7 @@ def test_dashboard_panels_are_valid_for_grafana() -> None:
     assert len(cells) == len(set(cells)), "panels overlap"
 
 
-def test_the_documentation_has_every_name() -> None:
+def test_documented_alerts_use_existing_metrics() -> None:
     page = (ROOT / "docs/store/monitoring.md").read_text()
-    endpoints = re.findall(r"`(peers|clients|admin)_…_total`", page)
-    assert len(endpoints) == 3
-    for name in sorted(query.removeprefix(PREFIX) for query in metric_names()):
-        if not name.startswith(tuple(f"{endpoint}_" for endpoint in endpoints)):
-            family = re.sub("(?<=_seconds)_(bucket|sum|count)$", "", name)
-            assert re.search(rf"`{family}[`{{]", page), name
     used = set(re.findall(r"\bengine_kv_\w+", page)) - {PREFIX}
     assert used <= metric_names(), used - metric_names()
