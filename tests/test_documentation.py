@@ -19,7 +19,7 @@ from engine.shards.group_client import GroupClient
 from engine.storage.member_dir import create_member_dir
 from engine_cmd import main as program
 
-PAGE = ROOT / "docs/internals/from-locks-to-consensus.md"
+PAGE = ROOT / "docs/internals/labs.md"
 EXAMPLES = re.findall(r"^\$ engine (sim .+)\n((?:.+\n)+?)```$", PAGE.read_text(), re.MULTILINE)
 
 

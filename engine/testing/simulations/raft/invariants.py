@@ -7,7 +7,8 @@ committed entries, and the leader of each term. It does not rely on the nodes' v
 term are equal up to it · 4 a leader has all committed entries · 5 all nodes apply the same entries
 · 6 committed entries are on the disks of a quorum · 7 messages promise only durable state · 8
 acknowledged entries are never lost · 9 one membership change at a time, with overlapping quorums ·
-10 a snapshot equals a replay of the log (1 to 5 as in figure 3.2 of Ongaro's thesis).
+10 a snapshot equals a replay of the log (1 to 5 as in figure 3.2 of Ongaro's thesis). The
+simulation checks 11: a read sees everything that was acknowledged before it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Mutants for Raft and its log: the classic implementation mistakes, each as a small patch.
 
-`docs/internals/raft.md` has the same list. The invariant checker finds them from outside; the
-core's own `check` is off.
+The invariant checker finds them from outside; the core's own `check` is off.
 """
 
 from __future__ import annotations
