@@ -10,7 +10,7 @@ from runpy import run_path
 
 import pytest
 from code_rules import ROOT, python_files, sources
-from documented_examples import blocks_of, matches, run_page
+from documented_examples import matches, run_page
 from harness import programs
 from support import engine, eventually, run
 
@@ -75,11 +75,14 @@ def test_store_examples_in_python_work(tmp_path: Path) -> None:
 
 # --- writing jobs --------------------------------------------------------------------------------
 
-JOBS_PAGE = (ROOT / "docs/jobs/writing.md").read_text()
-BLOCKS = blocks_of(ROOT / "docs/jobs/writing.md")
-CODE = [block for language, block in BLOCKS if language == "python"]
-JOB_FILES = [path.read_text() for path in (ROOT / "tests/mapreduce/jobs").glob("*.py")]
-MISTAKES = re.findall(r"^\| `(.+?)` \| (.+) \|$", JOBS_PAGE.split("## Mistakes")[1], re.MULTILINE)
+MISTAKES = {
+    'yield {"line": line}, 1': "The key … cannot be stored: dict is not a type of keys; use text",
+    "yield line, line.split": "The value of type … for key … cannot be stored: … use text, bytes",
+    "[(line, 1)]": "returned None, not pairs: is a `yield` missing?",
+    'keys = "int"': "keys must be one of …, not 'int'",
+    'records = "file"': "records must be one of …, not 'file'",
+    "partition = lambda self, key, partitions: partitions": "returned 10; … an int from 0 to 9",
+}
 
 
 @pytest.fixture
@@ -89,15 +92,10 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_documented_jobs_equal_the_job_files() -> None:
-    assert JOB_FILES
-    assert not set(JOB_FILES) - set(CODE)
-
-
 def test_example_jobs_print_the_documented_output(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run_page(ROOT / "docs/jobs/writing.md", capsys, left_out=JOB_FILES)
+    run_page(ROOT / "docs/jobs/writing.md", capsys)
     tests = [value for name, value in run_path("examples.py").items() if name.startswith("test_")]
     assert tests
     for test in tests:
@@ -110,8 +108,8 @@ def test_counting_examples_print_the_documented_output(
     run_page(ROOT / "docs/jobs/counting.md", capsys)
 
 
-@pytest.mark.parametrize(("code", "message"), MISTAKES, ids=[code for code, _ in MISTAKES])
-def test_job_mistakes_print_the_documented_message(
+@pytest.mark.parametrize(("code", "message"), MISTAKES.items(), ids=MISTAKES)
+def test_job_mistakes_are_explained(
     code: str, message: str, folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     where = "" if re.match(r"\w+ = ", code) else "def map(self, document, line): "

@@ -39,7 +39,6 @@ def given(*inputs: str) -> list[str]:
 
 
 def test_examples_of_the_page_print_what_it_shows(capsys):
-    import_or_skip("pyarrow", "parquet")
     run_page(Path(__file__).parents[2] / "docs/jobs/inputs.md", capsys)
 
 

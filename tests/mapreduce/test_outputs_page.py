@@ -6,14 +6,12 @@ import os
 from pathlib import Path
 
 from documented_examples import run_page
-from support import engine, import_or_skip
+from support import engine
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/jobs/outputs.md"
 
 
 def test_examples(tmp_path, monkeypatch, capsys):
-    import_or_skip("pyarrow", "parquet")
-    import_or_skip("pandas", "spark")
     monkeypatch.chdir(tmp_path)
     try:
         run_page(PAGE, capsys)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from documented_examples import run_page
+from documented_examples import blocks_of, run_page
 from harness import digest, programs
 from mapreduce.watched_jobs import JOBS, Gate, address_of, status_at
 from support import eventually, is_running
@@ -52,10 +52,24 @@ def report(path="r.json"):
 
 def test_documented_examples_and_keys(capsys):
     run_page(PAGE, capsys)
-    status = report("sums.json")
+    status = report("counts.json")
     keys = {*status, *status["steps"][0], *status["workers"][0], *status["timeline"][0]}
     keys |= status["processes"][0].keys()
     assert [key for key in keys if f"`{key}`" not in PAGE.read_text()] == []
+
+
+@pytest.mark.processes
+def test_documented_worker_joins_with_keys(folder):
+    """The coordinator's host is replaced by the loopback interface."""
+    text = "".join(text for language, text in blocks_of(PAGE) if language == "sh")
+    *keys, coordinator, worker = (line.split()[1:] for line in text.splitlines())
+    assert [program.run(command) for command in keys] == [0] * len(keys)
+    os.rename("in", "texts")
+    with programs(folder) as start:
+        job = start(*coordinator[:-1], "tcp://127.0.0.1:*")
+        address = eventually(lambda: re.search(r"--join (\S+) --keys", job.stderr()))[1]
+        start(*worker[:-1], address).succeed()
+        assert "9 words, 4 distinct" in job.succeed().stdout()
 
 
 # --- progress line -------------------------------------------------------------------------------
