@@ -1,7 +1,7 @@
 """Reading of files, pipes and JSON within limits of size and nesting.
 
 Input may be endless, like `/dev/zero`, so nothing here reads far beyond its limit.
-`docs/guarantees.md` lists the limit of each reader.
+`docs/reference.md` lists the limit of each reader.
 """
 
 from __future__ import annotations
