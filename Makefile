@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test releases readme lint newest lowest compat bench figures soak fuzz lab kernels clean help
+.PHONY: wordcount test releases readme docs lint newest lowest compat bench figures soak fuzz lab kernels clean help
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
@@ -58,6 +58,10 @@ releases: $(VENV)/.ready  ## upgrades from the earlier releases, which are built
 readme: $(VENV)/.ready  ## the commands of the README, in a new virtual environment
 	$(PY) -m pytest tests/test_readme.py $(PYTEST_ARGS)
 
+docs: $(VENV)/.ready  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
+	$(PY) $(PIP_INSTALL) 'mkdocs>=1.6,<2'
+	$(PY) -m mkdocs build --strict
+
 lint: $(VENV)/.ready  ## style, types, kernels
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check .
@@ -70,7 +74,7 @@ NEWEST := build/newest
 newest:  ## test and lint the last commit with the newest release of every tool
 	rm -rf $(NEWEST)
 	git clone --quiet . $(NEWEST)
-	$(MAKE) -C $(NEWEST) CONSTRAINTS= kernels $(VENV)/.extras
+	$(MAKE) -C $(NEWEST) CONSTRAINTS= kernels docs $(VENV)/.extras
 	$(NEWEST)/.venv/bin/python $(NEWEST)/.ci/constraints.py
 	$(MAKE) -C $(NEWEST) CONSTRAINTS= test lint
 
