@@ -1,7 +1,8 @@
 """Runs the examples of a page of the documentation, and compares their output with the page.
 
 The blocks of Python together are the file `examples.py`. In other blocks, a line that begins with
-`$ ` is a command, and the lines after it are its output, in which `…` matches any text.
+`$ ` is a command, and the lines after it are its output, in which `…` matches any text. A line
+that has only `…` stands for one or more lines.
 """
 
 from __future__ import annotations
@@ -22,6 +23,15 @@ def matches(line: str, shown: str) -> bool:
     """Return whether the line equals the shown one, in which `…` matches any text."""
     parts = [re.escape(part.strip()) for part in shown.split("…")]
     return re.match(r".*".join(parts), line.strip()) is not None
+
+
+def all_match(lines: list[str], shown: list[str]) -> bool:
+    """Return whether the lines equal the shown ones, where a lone `…` matches one or more lines."""
+    if not lines or not shown:
+        return not lines and not shown
+    if shown[0] == "…":
+        return any(all_match(lines[skip + 1 :], shown[1:]) for skip in range(len(lines)))
+    return matches(lines[0], shown[0]) and all_match(lines[1:], shown[1:])
 
 
 def blocks_of(page: Path) -> list[tuple[str, str]]:
@@ -53,5 +63,4 @@ def run_page(page: Path, capsys: pytest.CaptureFixture[str], left_out: Container
         for text in sessions:
             for command, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", text, re.MULTILINE):
                 lines = printed(command, capsys)
-                assert len(lines) == shown.count("\n"), (command, lines)
-                assert all(map(matches, lines, shown.splitlines())), (command, lines)
+                assert all_match(lines, shown.splitlines()), (command, lines)
