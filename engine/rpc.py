@@ -64,7 +64,7 @@ class RetryingCall:
         """Handle that a server connected or disconnected."""
 
     def timeout_text(self) -> str:
-        """Return the begin of the error message for a timeout: which server did not answer."""
+        """Return the start of a timeout's error message, which names the silent server."""
         raise NotImplementedError
 
     def send(self, address: str, message: Any, *, read_only: bool = False) -> None:

@@ -69,7 +69,7 @@ def decode(text: bytes) -> tuple[str, list[int]]:
 
 
 def word_spans(characters: str, rule: str) -> Iterator[tuple[int, int]]:
-    """Yield the begin and end of each word."""
+    """Yield the start and end of each word."""
     begin = end = -1
     for at, character in enumerate([*characters, " "]):
         if character in letter_set():

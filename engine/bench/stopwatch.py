@@ -40,7 +40,7 @@ class Measurement(Record):
     """One run of a command, in seconds and bytes."""
 
     wall: float
-    """From before its start to after its exit."""
+    """Time from before the command's start to after its exit."""
     user: float
     system: float
     """CPU time of all its processes, orphans included."""

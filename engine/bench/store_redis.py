@@ -97,8 +97,8 @@ def _reason(error: Exception) -> str:
 
 
 class RedisTarget(Target):
-    """The server of a URL. With `replicas`, WAIT for so many follows each write. Raises EngineError
-    unless the server answers."""
+    """The server of a URL. With `replicas`, each write is followed by a WAIT for that many
+    replicas. Raises EngineError unless the server answers."""
 
     def __init__(self, url: str, *, timeout: float = 10.0, replicas: int = 0) -> None:
         self._address, self._timeout = RedisAddress(url), timeout

@@ -24,8 +24,8 @@ def json_field(data: ReadableBuffer, path: tuple[str, ...], separator: bytes) ->
     """Return the strings at the nested keys `path` in whole JSON lines.
 
     Byte-order marks at the beginning of a line are ignored, and a line of only spaces, tabs and CRs
-    is no record. The field is missing unless it is a string; `first_missing` is the offset of the
-    line. The last of equal keys wins, and a lone surrogate becomes U+FFFD.
+    is not a record. The field is missing unless it is a string; `first_missing` is the offset of
+    the line. The last of equal keys wins, and a lone surrogate becomes U+FFFD.
 
     Returns None if `json.loads` refuses a line, for more than 200 levels of nesting, for an integer
     of more than 640 digits, and if a key of `path` contains U+FFFD or a surrogate.
@@ -42,7 +42,7 @@ def csv_field(
 ) -> _FieldText | None:
     """Return the field `column`, counted from 0, of whole CSV rows that have `width` fields.
 
-    Empty lines and rows of only empty fields are no records. Spaces after a delimiter are part of
+    Empty lines and rows of only empty fields are not records. Spaces after a delimiter are part of
     the field. No field is missing: an empty one is an empty text.
 
     Returns None for a row of another width, for wrong quotes, for a CR outside of quotes that no LF

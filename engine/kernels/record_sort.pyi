@@ -2,7 +2,7 @@
 
 A line is all bytes up to a newline or the end of the file; no byte is removed or replaced. In a
 run, a record is a key of kind `GROUPS` whose one value is the number of its copies, so
-`engine.kernels.shuffle.merge_to_section` serves for multi-pass merges.
+`engine.kernels.count_merge.merge_to_section` serves for multi-pass merges.
 """
 
 from collections.abc import Sequence

@@ -159,7 +159,7 @@ class ReduceLoop:
     def groups(self) -> int: ...
     key: Any
     method: str
-    """After an exception: "reduce" or "line" if it came from there, else ""."""
+    """The method that raised the last exception: "reduce", "line", or "" for neither."""
     result: Any
     """What `reduce` has returned for `key`."""
     pair: Any

@@ -223,7 +223,7 @@ class Map(Record):
     path: str
     start: int
     end: int
-    """With `start`: bytes of a range or of all files of a batch, or numbers of chunks."""
+    """`start` and `end` count the bytes of a range or of a batch's files, or else chunks."""
     identity: tuple[int, int, int]
     skip: tuple[int, ...]
     location: str = ""

@@ -60,7 +60,7 @@ class LuaJob(Record):
 
 
 class Deferred(Record):
-    """Result of a transaction that had no effect and belongs into a later batch, which also has to
+    """Result of a transaction that had no effect and belongs in a later batch, which also has to
     read these `keys`, and times to live if `uses_ttl`."""
 
     keys: Sequence[bytes] = ()

@@ -2,8 +2,8 @@
 its own store lease, in the shard of the key.
 
 This replica does not have the state of all shards. So it asks a shard whether a lease has lost its
-key: first after a few seconds, then with doubled intervals. A lease that has no key any more is
-revoked, after at most twice the time for which it had one.
+key: first after a few seconds, then with doubled intervals. A lease without keys is revoked, after
+at most twice the time for which it had keys.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ ends a life, is ignored. Grammar, version 1::
     read     context, last: it was confirmed as of this entry
     take     a snapshot of the applied state was started
     taken    last: it is on the disk, and ends with this entry
-    hear     term: of a message with a later term, which ends the own term
+    hear     term: of a message with a later term, which ends the member's term
     end      the process was shut down
 
     record   = ["state", term, vote] | ["base", index, term, voters, outgoing]

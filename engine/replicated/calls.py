@@ -66,8 +66,8 @@ def run_method(definition: ReplicatedClass, instance: Any, method: str, data: by
 def run_in_program(
     definition: ReplicatedClass, instance: Any, method: str, data: bytes, expected: str = ""
 ) -> Outcome:
-    """Call a method outside of a replica, where Ctrl-C and a lack of memory are no outcomes unless
-    that exception is `expected`, and what it prints or logs is dropped."""
+    """Call a method outside of a replica, and drop what it prints or logs. KeyboardInterrupt and
+    MemoryError are raised instead of returned, unless that exception is `expected`."""
     import logging
 
     level, dropped = logging.root.manager.disable, StringIO()

@@ -119,7 +119,7 @@ class ReachedCode:
         return reached
 
     def _value_classes(self) -> Iterator[Place]:
-        """Yield the classes of values in the module of the class, and in the own modules that it
+        """Yield the classes of values in the module of the class, and in the user's modules that it
         imports or takes a class from."""
         modules = [self._home]
         for module in modules:
@@ -168,7 +168,7 @@ class ReachedCode:
         return module if self._paths[module].endswith("/__init__.py") else module.rpartition(".")[0]
 
     def _imports(self, module: str, nodes: Iterable[ast.AST]) -> Iterator[str]:
-        """Yield the own modules that nodes of a module import."""
+        """Yield the user's modules that these syntax nodes of a module import."""
         for node in nodes:
             for name, path in own_imports(node, self._package(module), self._home):
                 self._paths.setdefault(name, path)
@@ -263,8 +263,8 @@ class ReachedCode:
 
 
 def _by_name(body: list[ast.stmt]) -> dict[str, list[ast.AST]]:
-    """Return the statements of a module or class by the names that they set. An import is divided,
-    so that another name in it is no change."""
+    """Return the statements of a module or class by the names that they set. An import counts for
+    each of its names separately, so adding a name to it changes nothing for the others."""
     found: dict[str, list[ast.AST]] = {}
     for statement in body:
         if isinstance(statement, ast.Import | ast.ImportFrom):

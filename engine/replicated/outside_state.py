@@ -22,7 +22,7 @@ def encoded(codec: ValueCodec, value: Any) -> bytes:
 
 
 class OutsideState:
-    """The variables of the own modules that are imported. `size` is that of their encodings."""
+    """The variables of the user's imported modules. `size` is the size of their encodings."""
 
     def __init__(self, definition: ReplicatedClass) -> None:
         self._codec, home = definition.codec, definition.cls.__module__

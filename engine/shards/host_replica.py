@@ -1,4 +1,4 @@
-"""What a replica in the folder of a host does because its store is sharded."""
+"""Additional steps of a replica in the folder of a host, if its store is sharded."""
 
 from __future__ import annotations
 

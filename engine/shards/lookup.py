@@ -13,7 +13,7 @@ from engine.shards.deployment import Deployment
 def find_deployment(
     location: str, token: str | None = None, via: Mapping[str, str] | None = None
 ) -> Deployment | None:
-    """Return the sharded store in a folder or a cluster file; None if that is no sharded store.
+    """Return the sharded store in a folder or a cluster file; None if the store is not sharded.
     Raises EngineError."""
     if has_cluster_file(location):
         from engine.kv.cluster_file import read_cluster_file

@@ -92,7 +92,7 @@ class StoreProcess:
 
     @property
     def has_ended(self) -> bool:
-        """Whether this process has started the store, and it is down."""
+        """Return whether this process started the store and it has exited since."""
         return self._process is not None and self._process.poll() is not None
 
     def stop(self) -> None:

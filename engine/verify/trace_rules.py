@@ -78,7 +78,7 @@ class GroupState:
     # --- restarts ---------------------------------------------------------------------------------
 
     def on_start(self, row: dict[str, Any]) -> ReplicaState:
-        """Start a member with what it found on its disk, and check that."""
+        """Start a member with the state that it found on its disk, and check that state."""
         if sum(max(0, count) for _, count in row["terms"]) > START_ENTRIES_MAX:
             path, line = self.location
             raise UsageError(

@@ -348,7 +348,7 @@ def readable(poller: Poller) -> set[int]:
 
 
 def test_pause_doubles_under_contention_up_to_its_limit() -> None:
-    """The longest one, in nanoseconds, does not fit a C int."""
+    """The longest pause, in nanoseconds, does not fit a C int."""
     pauses = [100_000_000]
     for _ in range(7):
         pauses.append(next_pause(pauses[-1], contended=True))

@@ -176,7 +176,7 @@ def test_primary_fail_7(lab: LockServers) -> None:
 
 
 def test_primary_fail_8(lab: LockServers) -> None:
-    """Neither does a retried unlock that returned False."""
+    """A retried unlock that returned False does not release another client's lock either."""
     fail_8(lab)
 
 

@@ -129,7 +129,7 @@ def test_many_join_leave(lab: ShardLab, unreliable: bool) -> None:
 
 
 def test_shutdown(lab: ShardLab) -> None:
-    """All groups are killed and restart, also those that are no members."""
+    """All groups are killed and restart, also those that are not members."""
     records = Records(lab, KEYS)
     lab.join(2)
     lab.restart_groups(*lab.groups)

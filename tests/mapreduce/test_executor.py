@@ -219,7 +219,7 @@ def test_values_keep_input_order_when_runs_are_merged_in_groups(
 def test_damaged_run_is_named(
     words: Executor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_once: int, harm: str
 ) -> None:
-    """Also if its index was read and cached before the damage."""
+    """The run is named even if its index was read and cached before the damage."""
     monkeypatch.setattr(shuffle_reader, "open_runs_max", lambda: at_once)
     found = commit_runs(words, tmp_path, ["A b cc D e ff"] * 5)
     assert reduce_to_text(words, found, 0)

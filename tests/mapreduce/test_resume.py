@@ -165,7 +165,7 @@ def test_inline_job_of_a_program_starts_over(folder, monkeypatch):
 
 
 def test_job_on_workers_starts_over_when_program_values_changed(folder, monkeypatch):
-    """Also if they change by themselves, such as the program's start time."""
+    """This includes values that change by themselves, such as the program's start time."""
     from engine.mapreduce.loading.job_loader import find_job_class, job_name_of
 
     monkeypatch.syspath_prepend(str(folder))

@@ -241,7 +241,7 @@ def start_reducing(**settings: int) -> Scheduler:
 
 @pytest.mark.parametrize(("allowed", "outcome"), [(2, True), (1, False)])
 def test_skipped_keys_count_towards_the_skip_limit(allowed: int, outcome: bool) -> None:
-    """Also those of the last partition, after which a job can no longer fail."""
+    """This includes the keys of the last partition, after which a job can no longer fail."""
     scheduler = start_reducing(skip_bad=allowed)
     scheduler.step(0, [Received(LINK, m.Reduced(FIRST + 2, "p", 1, 2, 3, 4, 2, ("k", "l")))])
     ready = scheduler.ready()

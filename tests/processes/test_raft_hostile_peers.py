@@ -209,7 +209,7 @@ def test_wrong_kinds(folder: Path) -> None:
 
 @parallel_case
 def test_garbage_does_not_disturb_group(folder: Path) -> None:
-    """Sends random bytes, frames that are no messages, and incomplete connections."""
+    """Sends random bytes, frames that are not messages, and incomplete connections."""
     rng = random.Random(11)
     context: zmq.Context[Any] = zmq.Context()
 

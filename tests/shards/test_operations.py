@@ -142,7 +142,7 @@ def test_group_that_is_down_with_shards_is_not_removed(commands: Commands) -> No
 
 
 def test_removed_group_stays_down_and_its_number_stays_used(commands: Commands) -> None:
-    """Also without its folder and without the part list."""
+    """This holds even without the group's folder and without the part list."""
     folder = commands.folder
     for group in (3, 4):
         moves = commands.json("join", "--replicas", "1", *WAIT)["moves"]

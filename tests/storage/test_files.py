@@ -138,7 +138,7 @@ def test_sync_passes_errors_on(tmp_path: Path) -> None:
 
 
 def test_read_at_and_write_at_use_offsets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also if the system reads or writes only a part at a time."""
+    """This holds even if the system reads or writes only a part at a time."""
     monkeypatch.setattr(files, "_READ_BYTES", 1000)
     pwrite, data = os.pwrite, random.Random(5).randbytes(4500)
     monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: pwrite(fd, data[:700], offset))

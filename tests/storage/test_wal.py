@@ -538,7 +538,7 @@ def test_log_survives_full_real_disk(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("seed", range(ci_or_full(40, 2000)))
 def test_deferred_writes_give_same_files(seed: int) -> None:
-    """Also with other batches, syncs, watermarks, maintenance steps and reads in between."""
+    """Other batches, syncs, watermarks, maintenance steps and reads may come in between."""
     folders = MemoryDirectory(), MemoryDirectory()
     logs = [opened(folder, seed=seed) for folder in folders]
     rng = random.Random(seed)

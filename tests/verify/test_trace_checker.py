@@ -1,5 +1,5 @@
 """The trace checker: a valid trace of three members, a mutation of it for each way to break a rule,
-files that are no traces, and `engine verify --trace`."""
+files that are not traces, and `engine verify --trace`."""
 
 from __future__ import annotations
 

@@ -796,7 +796,7 @@ def test_unsupported_annotation_is_rejected(hint: Any) -> None:
 
 
 def test_rejected_class_leaves_no_partial_schema() -> None:
-    """Nor do the classes that it contains, because they may contain the rejected one."""
+    """The classes that it contains leave none either, since they may contain the rejected one."""
     inner = record("Inner", f=list)
     outer = record("Outer", good=record("Good", f=int), bad=inner)
     before = dict(schema.schemas)

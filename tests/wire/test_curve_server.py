@@ -282,7 +282,7 @@ def test_changed_role_ends_links_of_old_role(people: KeyFolders, serve: Serve) -
 
 
 def test_messages_of_revoked_connection_are_dropped(people: KeyFolders, serve: Serve) -> None:
-    """Also if the connection could not be closed."""
+    """They are dropped even if the connection could not be closed."""
     service = serve()
     guard = service.listener._curve
     assert guard is not None
@@ -502,7 +502,7 @@ def test_client_disconnects_from_revoked_server(people: KeyFolders, serve: Serve
 
 
 def test_worker_disconnects_from_revoked_server(people: KeyFolders) -> None:
-    """Also a worker that only waits for its next message."""
+    """This includes a worker that only waits for its next message."""
     people.allow("n1", n1="coordinator")
     service = ListenerThread(people.path("n1"))
     try:

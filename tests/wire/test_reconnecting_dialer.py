@@ -278,7 +278,7 @@ def test_lost_hello_is_repeated_until_answered(scene: Endpoints, raw_listener: R
 
 
 def test_repeated_hello_creates_one_link(scene: Endpoints) -> None:
-    """Also if the first one arrived, and its answer did not."""
+    """The dialer repeats a hello that has arrived if the response to it was lost."""
     it, dialer = scene.listen(), scene.dial()
     sent: list[Hello] = []
 
@@ -457,7 +457,7 @@ def test_foreign_protocol_is_reported_and_retried_after_delay(
 def test_dialer_without_token_gets_refusal(
     scene: Endpoints, token: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Even one that answers any challenge cannot prove anything."""
+    """A dialer that responds to any challenge still cannot prove that it has the token."""
     other = str(tmp_path / "other")
     token_auth.make_token(other)
     it = scene.listen("tcp://127.0.0.1:*", token=token)

@@ -337,8 +337,7 @@ def compact(revision: int) -> PreparedRequest:
 
 
 def in_shard_of(key: Text | None, request: PreparedRequest) -> PreparedRequest:
-    """Return a request about a lease that was granted in the shard of a key only; None stands for
-    all shards."""
+    """Restrict a request about a lease to the shard of `key`; with None it goes to all shards."""
     return request._replace(key=as_optional_bytes(key))
 
 

@@ -1,4 +1,4 @@
-"""Errors that the result codes of the store stand for."""
+"""Conversion of the store's result codes into errors."""
 
 from __future__ import annotations
 

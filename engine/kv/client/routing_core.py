@@ -217,8 +217,9 @@ class RoutingCore:
             self._probe = self.plain.submit(READ, info, None, self.now, deduplicate=False)
 
     def _check_undecided(self, probe: PendingRequest) -> None:
-        """End the waiting requests whose deadline has passed. Send or reject the others if the
-        probe was answered, which shows that the store is not sharded."""
+        """Handle the requests that wait to learn whether the store is sharded. They time out at
+        their deadline. Once the probe has a response, the store is not sharded, so they are
+        sent, or refused if they name a revision of a sharded store."""
         undecided, self._undecided = self._undecided, []
         for request in undecided:
             if request.done:  # the caller has given up

@@ -217,7 +217,7 @@ class _Starter:
         if not own.later:
             founders = [one for one in cluster.replicas if one.founder and not one.later]
             return len(founders) + 1 != cluster.next_id
-        # A controller that is younger than the group is no witness.
+        # A controller that is younger than the group cannot know whether the group has run.
         controllers = cluster.replicas_of(CONTROLLER) if own.group != CONTROLLER else ()
         is_younger = any(one.later and one.id > own.id for one in controllers)
         return is_younger or not all(one.founder for one in self._own_group)

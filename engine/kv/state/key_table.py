@@ -1,7 +1,7 @@
 """Ordered key table: keys, each with an encoded record, and consistent iteration for snapshots.
 
-A *record* is a byte string, stored in a `kernels.table.Table`. Reading a record copies it, so
-callers that need only its head or its length read only that. Grammar, little-endian::
+A *record* is a byte string, stored in a `kernels.key_table.OrderedHashTable`. Reading a record
+copies it, so callers that need only its head or its length read only that. Grammar, little-endian::
 
     record = create:u64 mod:u64 version:u64 lease:u64? value
 

@@ -201,7 +201,7 @@ def _extract_column(data: bytes, layout: Layout, column: int, separator: bytes) 
 def _parse_at_once(block: Block) -> list[dict[str, str]]:
     layout = layout_from(block.document.layout)
     names, width = layout.names, layout.required
-    # Rows that are no records have an empty first field or that of the header.
+    # A row that is not a record begins with an empty field or with the header's first one.
     unusual = {"", *layout.header[:1], *(f"\ufeff{name}" for name in layout.header[:1])}
     records = []
     text = blank_comments(block.data, layout.dialect).decode("utf-8", "replace")

@@ -32,7 +32,7 @@ from engine.mapreduce.store_url import is_store_url
 from engine.static_typing import BinaryIO
 
 BUNDLE = "bundle"
-"""In place of a format: the data of the block are members of a tar archive; see `expand`."""
+"""Format name of a block whose data are members of a tar archive; see `expand`."""
 BUNDLE_BYTES_MAX = 512 << 10
 
 

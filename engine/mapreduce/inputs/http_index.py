@@ -52,7 +52,7 @@ class _Links(HTMLParser):
 
 
 def read_index(url: str) -> IndexPage:
-    """Return the page at the URL of a folder. Raises NotFoundError if that is no HTML page."""
+    """Return the page at the URL of a folder. Raises NotFoundError if it is not an HTML page."""
     links, size = _Links(), 0
     with closing(Reply(url)) as reply:
         if not reply.info["is_page"]:

@@ -79,7 +79,8 @@ def _check_not_array(block: Block) -> None:
 
 
 def _check_not_document(path: str, first_line: str) -> None:
-    """Raise UsageError if the first line, which is no JSON value, begins one of several lines."""
+    """Raise UsageError if the first line, which is not a JSON value, begins one of several
+    lines."""
     if first_line in ("[", "{") or re.fullmatch(r"\[\s*\{(.*,)?", first_line):
         what, selector = ("array", ".[]") if first_line[0] == "[" else ("document", ".")
         raise UsageError(

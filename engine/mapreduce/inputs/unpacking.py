@@ -42,7 +42,7 @@ class OpenInput(Record):
     tail: bytes = b""
     """Last bytes of the file, if they are known."""
     bundle_depth: int = 0
-    """If it is a bundle of the archive at `path`: the number of archives around its members."""
+    """Number of archives around the members, if this is a bundle of the archive at `path`."""
 
 
 def open_data(path: str, data: bytes) -> OpenInput:

@@ -25,7 +25,7 @@ class WordReader(RecordReader):
     counts_lines = False
 
     def record_end(self, document: Document, data: bytes, size: int) -> int:
-        """Return the position after the first ASCII character that is no letter."""
+        """Return the position after the first ASCII character that is not a letter."""
         found = _separator.search(data, size - 1)
         return found.end() if found else 0
 

@@ -26,8 +26,8 @@ application of MIT's labs does so in every third call, whatever the record, and 
 same. The chance of fifteen in a row is one in 14 million; of four it would be one in 81."""
 BAD_FILES_MAX = 5
 """Limit of missing or damaged accepted files per task, during the life of one coordinator. A disk
-that loses more would not keep the output either. Files that a power failure has lost do not count,
-since the coordinator ends with it."""
+that loses more would not keep the output either. Files lost in a power failure do not count, since
+that also ends the coordinator."""
 SPAWN_FAILURES_MAX = 5
 """Processes in a row that end before they join: the job cannot be imported, or there is no memory.
 """

@@ -26,7 +26,8 @@ from engine.mapreduce.scheduling.scheduler_types import SchedulerConfig
 from engine.sansio import Nanos
 
 STOPPED_PROBES, STOPPED_WINDOW = 3, 4
-"""A worker counts as stopped if so many of its last probes found it stopped."""
+"""A worker counts as stopped if `STOPPED_PROBES` of its last `STOPPED_WINDOW` probes found it
+stopped."""
 STARVED_WINDOW = 25
 """Probes over which a worker's share of a core is averaged: many time slices of the kernel."""
 STARVED_FACTOR = 3

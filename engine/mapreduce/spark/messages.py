@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 PROBE, MAP, REDUCE, FAILED = "probe", "map", "reduce", "failed"
 """Kinds of tasks and of their reports."""
 STATUS, DONE = "status", "done"
-"""With `FAILED`, the kinds of the driver's messages."""
+"""Kinds of the driver's messages, besides `FAILED`."""
 
 SHARED_STORAGE = (
     "on Spark, the inputs, --out and --scratch must be on storage that all executors reach under "

@@ -28,7 +28,7 @@ from engine.testing.job_chaos.job_run import JobRun, RunTimedOut, run_all
 from engine.testing.job_chaos.variation import Variation
 
 TIMEOUT_SECONDS, TIMEOUT_FACTOR = 120.0, 30
-"""Time limit of a run: this, plus so many times the undisturbed run on all of its workers."""
+"""A run may take the seconds, plus the factor times the undisturbed run for each worker."""
 UNEXPLAINED: dict[str, Any] = {
     "name": "unknown",
     "method": None,

@@ -89,7 +89,7 @@ def test_commands_without_a_key_go_to_all_shards() -> None:
 
 
 def test_transaction_needs_keys_of_one_slot() -> None:
-    """Also if they are in the same shard now: a store can have any number of shards."""
+    """Sharing a shard is not enough, since a store can have any number of shards."""
     one, other = [b"%d" % n for n in range(99) if shard_of(b"%d" % n, 2) == 0][:2]
     compare = c.compare(one, c.VERSION, c.EQUAL, 0)
     for transaction in (

@@ -38,7 +38,7 @@ def test_majority_identifies_corrupt_replicas(
 
 
 def test_learner_digests_do_not_count() -> None:
-    """But it can be found corrupt itself, since it may become a voter."""
+    """A learner can still be found corrupt itself, since it may become a voter."""
     checker = checker_with(DIGEST_INTERVAL, {1: 7, 2: 7, 8: 9, 9: 9})
     assert not checker.find_mismatch(1, (1, 2, 3))
     assert checker.find_mismatch(9, (1, 2, 3)) == DIGEST_INTERVAL

@@ -281,7 +281,7 @@ class MapReduceCluster(CoordinatorHost):
             self.queue.schedule(1, worker.exit, -9)
 
     def probe_workers(self, nodes: list[int]) -> tuple[Activity, ...]:
-        """Probe workers. Unless one may crawl, the joined ones run on other hosts."""
+        """Probe the supervised workers, and joined ones only if the plan lets a worker crawl."""
         workers = [self.workers[node] for node in nodes if node in self.workers]
         return tuple(one.activity() for one in workers if one.supervised or self.plan["crawl"])
 
