@@ -13,7 +13,8 @@ import sys
 from pathlib import Path
 
 from Cython.Build import cythonize
-from setuptools import Extension, setup
+from setuptools import Extension, find_packages, setup
+from setuptools.command.build_py import build_py
 
 if sys.platform == "win32":
     sys.exit("engine needs POSIX processes, signals and ipc sockets: use Linux, macOS or WSL 2.")
@@ -54,4 +55,23 @@ if sys.platform == "linux":
     )
     extensions.append(preloaded)
 
-setup(ext_modules=extensions, options={"build_ext": {"parallel": os.cpu_count()}})
+
+class BuildCurrentModules(build_py):
+    """Leaves out the modules of an earlier build in this folder, which may have moved since."""
+
+    def run(self) -> None:
+        for path in list(Path(self.build_lib).rglob("*.py")):
+            path.unlink()
+        super().run()
+
+
+packages = ["engine_datasets"]
+for name, folder in (("engine", "engine"), ("engine_cmd", "cmd")):
+    packages += [name, *(f"{name}.{inner}" for inner in find_packages(folder))]
+
+setup(
+    packages=packages,
+    ext_modules=extensions,
+    cmdclass={"build_py": BuildCurrentModules},
+    options={"build_ext": {"parallel": os.cpu_count()}},
+)

@@ -10,12 +10,12 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-from engine.old_names import MODULES, RENAMED
+from engine.old_names import MODULES, MOVED, RENAMED
 from engine.static_typing import TYPE_CHECKING, Any, Callable
 
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
-    from types import ModuleType
+    from types import CodeType, ModuleType
 
 _prepared: set[str] = set()
 """Modules whose classes and functions have their old names."""
@@ -77,26 +77,35 @@ def _add_module_names(module: ModuleType, home: str) -> None:
 
 
 def find_old_module(name: str) -> ModuleSpec | None:
-    """Return the import specification of a module of `MODULES`, or None for any other."""
+    """Return the import specification of a module of `MODULES` or `MOVED`, or None."""
     from importlib.machinery import ModuleSpec
 
-    if name not in MODULES:
+    if name not in MODULES and name not in MOVED:
         return None
-    is_package = any(other.startswith(f"{name}.") for other in MODULES)
+    is_package = any(other.startswith(f"{name}.") for other in MODULES | MOVED)
     loader: Any = _OldModuleLoader()
     return ModuleSpec(name, loader, is_package=is_package)
 
 
 class _OldModuleLoader:
-    """Loader of the modules of `MODULES`."""
+    """Loader of the modules of `MODULES` and `MOVED`."""
 
     def create_module(self, _: ModuleSpec) -> None:
         """Let Python create an empty module."""
 
+    def get_code(self, name: str) -> CodeType:
+        """Return what `python -m` runs. A running server starts its children by their old names."""
+        home = (MODULES | MOVED)[name]
+        warn_renamed(name, home)
+        text = f"import runpy; runpy.run_module({home!r}, run_name='__main__', alter_sys=True)"
+        return compile(text, name, "exec")
+
     def exec_module(self, module: ModuleType) -> None:
-        home = MODULES[module.__name__]
+        home = (MODULES | MOVED)[module.__name__]
         warn_renamed(module.__name__, home)
-        if hasattr(module, "__path__"):
+        if module.__name__ in MOVED:
+            sys.modules[module.__name__] = import_module(home)
+        if module.__name__ in MOVED or hasattr(module, "__path__"):
             return
         # Objects of the fault tools lead to those of many other modules. Programs that do not use
         # the old paths do not pay for their old names.

@@ -3,6 +3,17 @@
 _CHAOS, _SIMULATOR = "engine.testing.chaos", "engine.testing.simulator"
 _SUBSTITUTES = "engine.testing.old_interfaces"
 
+_MOVES = {
+    ("engine.locks", "engine.testing.simulations"): "trial=locks",
+    ("engine.raft", "engine.testing"): "trial_explorer=model_checker",
+}
+MOVED = {
+    f"{old}.{name.partition('=')[0]}": f"{new}.{name.rpartition('=')[2]}"
+    for (old, new), names in _MOVES.items()
+    for name in names.split()
+}
+"""Modules that have another path today. The old one imports and runs the same module."""
+
 MODULES = {
     "engine.contract": "engine.sansio",
     "engine.faults": _CHAOS,

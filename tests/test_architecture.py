@@ -46,11 +46,6 @@ UPWARD = {
     # A job file that is run by itself is a user of the command line.
     ("engine.mapreduce", "engine_cmd.main"),
 }
-ALIASES = {
-    # Documented names of earlier releases.
-    "engine.locks.trial",
-    "engine.raft.trial_explorer",
-}
 INSTRUMENTS = (
     "engine.bench",
     "engine.testing",
@@ -118,7 +113,7 @@ def upward_imports(files: dict[str, Source]) -> Iterator[str]:
         for target in targets:
             theirs = LEVEL[placed(target)]
             allowed = theirs < level or package(target) == package(module)
-            if not allowed and (module, target) not in UPWARD and module not in ALIASES:
+            if not allowed and (module, target) not in UPWARD:
                 yield f"{module} (layer {level}) imports {target} (layer {theirs})"
 
 
@@ -156,7 +151,7 @@ def test_packages_of_mapreduce_import_only_those_before_them() -> None:
 
 def imports_of_testing(files: dict[str, Source]) -> Iterator[str]:
     for module, targets in graph(files, typing_too=True).items():
-        if module.startswith(INSTRUMENTS) or module in ALIASES:
+        if module.startswith(INSTRUMENTS):
             continue
         yield from (
             f"{module} imports {one}" for one in targets if one.startswith("engine.testing")

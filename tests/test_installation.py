@@ -91,7 +91,7 @@ def test_source_folder_without_kernels_is_no_bug(tmp_path: Path) -> None:
 
 def test_no_advice_names_an_extra_of_engine() -> None:
     """The name is not published, so pip would find nothing, or a package of another project."""
-    patterns = ("README.md", "SECURITY.md", "docs/**/*.md", "engine/**/*.py", "cmd/*.py")
+    patterns = ("README.md", "SECURITY.md", "docs/**/*.md", "engine/**/*.py", "cmd/**/*.py")
     paths = [path for pattern in patterns for path in ROOT.glob(pattern)]
     assert len(paths) > 500
     assert not [path for path in paths if re.search(r"\bengine\[", path.read_text())]

@@ -5,14 +5,11 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-import tomllib
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from code_rules import ROOT
-
-LAYOUT_SENTENCE = "`ext/x.pyx` is `engine.kernels.x`, `cmd/x.py` is `engine_cmd.x`"
 
 
 def unpaired_kernels(root: Path) -> list[str]:
@@ -41,32 +38,9 @@ def shadowing_commands(root: Path) -> list[str]:
     ]
 
 
-def unlisted_packages(root: Path) -> list[str]:
-    """Return packages missing in pyproject.toml, which would be missing in the wheel."""
-    tool = tomllib.loads((root / "pyproject.toml").read_text("utf-8"))["tool"]["setuptools"]
-    mapped = {name for name, folder in tool["package-dir"].items() if name != folder}
-    there = {
-        ".".join(path.parent.relative_to(root).parts) for path in (root / "engine").rglob("*.py")
-    }
-    return [
-        f"{name}: listed or there, not both" for name in set(tool["packages"]) ^ (there | mapped)
-    ]
-
-
-def undocumented_layout(root: Path) -> list[str]:
-    """Return the files that lack the sentence about the layout of ext/ and cmd/."""
-    return [
-        name
-        for name in ("README.md", "setup.py", "engine/kernels/__init__.py")
-        if LAYOUT_SENTENCE not in " ".join((root / name).read_text("utf-8").split())
-    ]
-
-
 TREE_RULES = {
     unpaired_kernels: ("ext/planted.pyx", ""),
     shadowing_commands: ("cmd/queue.py", ""),
-    unlisted_packages: ("engine/planted/__init__.py", ""),
-    undocumented_layout: ("README.md", "Nothing about it."),
 }
 
 
@@ -81,8 +55,6 @@ def test_tree_rule_detects_a_violation(rule: Callable[[Path], list[str]], tmp_pa
         shutil.copytree(
             ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("*.so", "__pycache__")
         )
-    for name in ("README.md", "setup.py", "pyproject.toml"):
-        shutil.copy(ROOT / name, tmp_path)
     before = rule(tmp_path)
     path, text = TREE_RULES[rule]
     (tmp_path / path).parent.mkdir(exist_ok=True)
