@@ -90,8 +90,8 @@ def _run_once(flags: Namespace, store: Store, number: int) -> None:
 
 def _keep_alive(flags: Namespace, store: Store, number: int) -> None:
     """Print the first renewal, and after that only where a series of failures begins and ends."""
-    from engine.locks.lease_renewal import renewals
-    from engine.locks.signals import SignalQueue
+    from engine.kv.locks.lease_renewal import renewals
+    from engine.kv.locks.signals import SignalQueue
 
     was_failing = False
     with SignalQueue() as signals:

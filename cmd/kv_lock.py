@@ -45,8 +45,8 @@ def lock(argv: list[str]) -> int:
 
 
 def _hold(flags: Namespace, command: list[str]) -> int:
-    from engine.locks.fenced import FencedLock
-    from engine.locks.locked_command import LockHolder
+    from engine.kv.locks.fenced import FencedLock
+    from engine.kv.locks.locked_command import LockHolder
 
     if flags.ttl <= 0:
         raise UsageError("The ttl of a lease is a positive number of seconds.")
@@ -79,7 +79,7 @@ def _this_process() -> str:
 
 def _print_holder(flags: Namespace) -> None:
     from engine.kv.client.json_bytes import bytes_to_json
-    from engine.locks.fenced import FencedLock
+    from engine.kv.locks.fenced import FencedLock
 
     with connect(flags) as store:
         found = FencedLock(store, flags.name).holder()

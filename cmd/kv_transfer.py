@@ -42,7 +42,7 @@ def export(argv: list[str]) -> int:
     if flags.file.endswith("/"):
         raise UsageError(f"{flags.file} is not a file name; --prefix {flags.file} selects keys.")
     from engine.kv.client.key_export import KeyExport
-    from engine.locks.signals import SignalQueue
+    from engine.kv.locks.signals import SignalQueue
 
     sys.set_int_max_str_digits(0)  # the revisions of thousands of shards are one long number
     with SignalQueue(), _connect(flags) as store:  # after SIGTERM, the unfinished file is removed

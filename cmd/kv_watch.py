@@ -80,8 +80,8 @@ def _print_fields(revision: int, kind: str, key: bytes, value: bytes) -> None:
 
 
 def _run_commands(flags: Namespace, arguments: list[str]) -> None:
-    from engine.locks.event_command import EventCommand
-    from engine.locks.signals import SignalQueue
+    from engine.kv.locks.event_command import EventCommand
+    from engine.kv.locks.signals import SignalQueue
 
     command = EventCommand(arguments)
     with SignalQueue() as signals, connect(flags) as store:

@@ -4,6 +4,8 @@ _CHAOS, _SIMULATOR = "engine.testing.chaos", "engine.testing.simulator"
 _SUBSTITUTES = "engine.testing.old_interfaces"
 
 _MOVES = {
+    ("engine.locks", "engine.kv.locks"): "child_command event_command fenced lease_renewal "
+    "locked_command signals terminal",
     ("engine.locks", "engine.testing.simulations"): "trial=locks",
     ("engine.raft", "engine.testing"): "trial_explorer=model_checker",
 }
@@ -56,7 +58,7 @@ RENAMED = {
     "TXN_MOST=TXN_OPS_MAX UNEQUAL=NOT_EQUAL after=next_key lease_alive=lease_keep_alive "
     "slot_of=engine.kernels.request_frames:slot_of",
     "engine.kv.commands:new_session": "chance=random_bytes",
-    "engine.locks.fenced": "ALIVE_SHARE=RENEW_BELOW_SHARE",
+    "engine.kv.locks.fenced": "ALIVE_SHARE=RENEW_BELOW_SHARE",
     "engine.verify.linearizable": "Judged=KeyResult RIGHT=LINEARIZABLE by_key=group_by_key "
     "Undecided=SearchLimitReached WRONG=NOT_LINEARIZABLE overall=overall_verdict "
     "stuck=blocked_operations unlinearizable=find_nonlinearizable_key",

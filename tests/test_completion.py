@@ -9,7 +9,7 @@ from argparse import SUPPRESS, ArgumentParser
 from pathlib import Path
 
 import pytest
-from locks.pseudo_terminal import terminal
+from kv.locks.pseudo_terminal import terminal
 from support import IN_CI, eventually
 
 from engine_cmd.command_tree import CommandTree

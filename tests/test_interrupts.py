@@ -10,8 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from kv.locks.pseudo_terminal import terminal
 from kv.running_cluster import cluster
-from locks.pseudo_terminal import terminal
 from support import eventually, run, scaled_timeout
 
 pytestmark = pytest.mark.processes

@@ -22,7 +22,7 @@ from support import CommandResult, eventually, is_running, scaled_timeout, statu
 
 from engine.kv import commands
 from engine.kv.client.store import Store
-from engine.locks.fenced import FencedLock, NotAcquired
+from engine.kv.locks.fenced import FencedLock, NotAcquired
 from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes

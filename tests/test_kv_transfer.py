@@ -24,7 +24,7 @@ from engine.kv.client import key_import, operations
 from engine.kv.client.key_export import KeyExport
 from engine.kv.client.key_records import KeyRecord, format_records, parse_records
 from engine.kv.client.pipelined_store import PipelinedStore
-from engine.locks.fenced import FencedLock
+from engine.kv.locks.fenced import FencedLock
 from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes

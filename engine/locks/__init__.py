@@ -11,11 +11,7 @@ not executed again.
 The parts: `messages`; `lock_server`, both servers without I/O; `process`, the server process;
 `client`. `engine.testing.simulations.locks` tests them in the simulator.
 
-`fenced` is a different and stronger lock: `FencedLock` and `Election` use the replicated store
-(`engine.kv`), leases and fencing tokens. `fenced_aio` has them for asyncio, and `fenced_protocol`
-the logic of both. `locked_command` runs a command under such a lock, with `child_command`,
-`lease_renewal`, `signals` and `terminal`. `event_command` runs the command of a watch, with the
-same handling of signals.
+`engine.kv.locks` has a different and stronger lock, on the replicated store.
 
 What the lock service does not survive
 

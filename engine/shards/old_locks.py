@@ -1,7 +1,7 @@
 """List of the keys of locks that were taken before the store was sharded.
 
 Such an *old key* may be in any shard, and a new holder of the same lock has to wait for it
-(`engine.locks.fenced_protocol`). Reading all shards for it would make every lock depend on every
+(`engine.kv.locks.fenced_protocol`). Reading all shards for it would make every lock depend on every
 group. So the groups exchange the old keys of their shards, and each leader records the complete
 list in its log, where a client finds it. No old key that holds a lock is created after the store
 was sharded, so a list may be outdated but never too short. Usually it is empty, and then the

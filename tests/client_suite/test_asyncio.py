@@ -17,7 +17,7 @@ from client_suite.deployments import Deployment
 from client_suite.test_forks import in_children
 from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError, UsageError
 from engine.kv.aio import AsyncStore, AsyncWatchStream
-from engine.locks.fenced_aio import AsyncFencedLock
+from engine.kv.locks.fenced_aio import AsyncFencedLock
 
 pytestmark = [pytest.mark.processes, pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")]
 on_folders = pytest.mark.parametrize(

@@ -111,7 +111,7 @@ LEAVING_CHILD = """
 import os, sys
 from engine.errors import EngineError
 from engine.kv.client import Store
-from engine.locks.fenced import FencedLock, NotAcquired
+from engine.kv.locks.fenced import FencedLock, NotAcquired
 
 cluster, key = sys.argv[1:]
 with Store(cluster, timeout=None) as store, store.lease(600) as lease, store.watch(key) as watch:

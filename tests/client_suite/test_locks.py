@@ -14,8 +14,8 @@ from client_suite.test_forks import run_program
 from engine.errors import RefusedError
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
-from engine.locks.fenced import FencedLock, LockLost, NotAcquired
-from engine.locks.fenced_aio import AsyncElection, AsyncFencedLock
+from engine.kv.locks.fenced import FencedLock, LockLost, NotAcquired
+from engine.kv.locks.fenced_aio import AsyncElection, AsyncFencedLock
 
 Scenario = Callable[[AsyncStore], Awaitable[None]]
 LONG = 3600.0
@@ -141,7 +141,7 @@ def test_block_is_cancelled_while_the_store_is_silent(deployment: Deployment, ta
 EXITING_CHILD = """
 import asyncio, os, sys
 from engine.kv.aio import AsyncStore
-from engine.locks.fenced_aio import AsyncFencedLock
+from engine.kv.locks.fenced_aio import AsyncFencedLock
 
 async def main(cluster, name):
     async with AsyncStore(cluster, timeout=120) as store:

@@ -23,7 +23,7 @@ from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError
 from engine.kv.client import Store, operations
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import RoutingCore
-from engine.locks.fenced import FencedLock
+from engine.kv.locks.fenced import FencedLock
 from engine.wire.reconnecting_dialer import ReconnectingDialer
 
 THREADS = 8

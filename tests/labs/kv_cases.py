@@ -23,7 +23,7 @@ from typing import Any
 from support import check_speed, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
-from engine.locks.fenced import FencedLock
+from engine.kv.locks.fenced import FencedLock
 from engine.verify.history import Operation
 
 Make = Callable[..., Any]

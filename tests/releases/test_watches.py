@@ -10,7 +10,7 @@ from shards.running_store import sharded_store
 from support import engine, eventually, scaled_timeout
 
 from engine.kv.client import Store
-from engine.locks.fenced import FencedLock, NotAcquired
+from engine.kv.locks.fenced import FencedLock, NotAcquired
 
 SECONDS = scaled_timeout(60)
 

@@ -25,10 +25,10 @@ from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
 from engine.kv.client.pipelined_store import PipelinedStore
 from engine.kv.cluster_config import load_cluster
+from engine.kv.locks.fenced import FencedLock, NotAcquired, tagged_prefix
+from engine.kv.locks.fenced_aio import AsyncFencedLock
 from engine.kv.sharding import shard_of
 from engine.kv.state.limits import Limits
-from engine.locks.fenced import FencedLock, NotAcquired, tagged_prefix
-from engine.locks.fenced_aio import AsyncFencedLock
 from engine.shards.local_store import group_folder, stop_stores
 
 pytestmark = pytest.mark.processes

@@ -17,8 +17,8 @@ from support import engine, eventually, scaled_timeout
 from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv.admin.cluster_control import stop_cluster
 from engine.kv.client import Compacted, operations
+from engine.kv.locks.fenced import FencedLock
 from engine.kv.state.state_machine import KvStateMachine
-from engine.locks.fenced import FencedLock
 from engine.shards import restore_group
 from engine.shards.backup import save
 from engine.shards.configurations import assign_shard, renew_group

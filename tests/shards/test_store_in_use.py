@@ -20,8 +20,8 @@ from engine.errors import RefusedError
 from engine.kv.admin.cluster_control import stop_cluster
 from engine.kv.aio import AsyncStore
 from engine.kv.client.store import Store
+from engine.kv.locks.fenced import FencedLock, tagged_prefix
 from engine.kv.sharding import shard_of
-from engine.locks.fenced import FencedLock, tagged_prefix
 from engine.shards.local_store import controllers_folder, endpoints_of, group_folder, stop_stores
 
 pytestmark = pytest.mark.processes

@@ -1,5 +1,5 @@
 """Locks and leader elections on the replicated store, with leases and fencing tokens.
-`engine.locks.fenced_protocol` describes how they work.
+`engine.kv.locks.fenced_protocol` describes how they work.
 
     with Store("store") as store, FencedLock(store, "backup") as token:
         upload(..., token)
@@ -12,7 +12,7 @@ from typing import Any
 from engine.deprecation import keep_old_names
 from engine.errors import EngineError
 from engine.kv.client.store import KeyValue, Store
-from engine.locks.fenced_protocol import (
+from engine.kv.locks.fenced_protocol import (
     ABANDON_SECONDS,
     HOLDER_SECONDS,
     RENEW_BELOW_SHARE,

@@ -10,8 +10,8 @@ from typing import NoReturn
 from engine.closeable import Closeable
 from engine.errors import UsageError
 from engine.kernels.process import parent_death_signal
-from engine.locks.signals import FORWARDED_SIGNALS, SignalQueue
-from engine.locks.terminal import Terminal
+from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue
+from engine.kv.locks.terminal import Terminal
 
 _HANDLED_SIGNALS = {*FORWARDED_SIGNALS, signal.SIGTSTP, signal.SIGCONT, signal.SIGCHLD}
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)

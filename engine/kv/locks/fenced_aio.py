@@ -1,4 +1,4 @@
-"""Locks and leader elections for asyncio. They exclude those of `engine.locks.fenced` and of
+"""Locks and leader elections for asyncio. They exclude those of `engine.kv.locks.fenced` and of
 `engine kv lock` with the same name.
 
     lock = AsyncFencedLock(store, "backup")
@@ -17,7 +17,7 @@ from typing import Any
 from engine.errors import EngineError
 from engine.kv.aio import AsyncStore
 from engine.kv.client.operations import KeyValue
-from engine.locks.fenced_protocol import (
+from engine.kv.locks.fenced_protocol import (
     RENEW_BELOW_SHARE,
     AwaitDeletion,
     Claim,

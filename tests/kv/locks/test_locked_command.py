@@ -13,14 +13,14 @@ from pathlib import Path
 import psutil
 import pytest
 from harness import Program, programs
+from kv.locks.pseudo_terminal import Terminal, terminal
 from kv.running_cluster import Cluster, cluster
-from locks.pseudo_terminal import Terminal, terminal
 from support import eventually, is_running, scaled_timeout, status_after
 
 from engine.kv.client import operations
 from engine.kv.client.store import Store
-from engine.locks.locked_command import signal_due
-from engine.locks.signals import FORWARDED_SIGNALS
+from engine.kv.locks.locked_command import signal_due
+from engine.kv.locks.signals import FORWARDED_SIGNALS
 
 pytestmark = pytest.mark.processes
 Start = Callable[..., Program]
@@ -238,7 +238,7 @@ import os, signal, sys
 from time import monotonic, sleep
 import psutil
 from engine.errors import ConnectionFailed
-from engine.locks.locked_command import LockHolder
+from engine.kv.locks.locked_command import LockHolder
 
 folder, *command = sys.argv[1:]
 

@@ -12,8 +12,8 @@ from typing import Self
 from engine.errors import EngineError, NotFoundError
 from engine.kv.client import operations
 from engine.kv.client.store import Store
-from engine.locks.fenced import RENEW_BELOW_SHARE, FencedLock, LockLost
-from engine.locks.signals import SignalQueue
+from engine.kv.locks.fenced import RENEW_BELOW_SHARE, FencedLock, LockLost
+from engine.kv.locks.signals import SignalQueue
 from engine.runtime.forks import process_identity
 
 REQUEST_SECONDS = 1.0

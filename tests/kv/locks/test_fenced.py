@@ -17,7 +17,7 @@ from support import eventually, scaled_timeout
 from engine.errors import RefusedError
 from engine.kv.client import operations
 from engine.kv.client.store import Store
-from engine.locks.fenced import Election, FencedLock, LockLost, NotAcquired
+from engine.kv.locks.fenced import Election, FencedLock, LockLost, NotAcquired
 
 pytestmark = pytest.mark.processes
 CLIENTS, ROUNDS = 10, 3
@@ -28,7 +28,7 @@ TTL = 3.0
 WORKER = """
 import os, sys
 from engine.kv.client import Store
-from engine.locks.fenced import FencedLock
+from engine.kv.locks.fenced import FencedLock
 
 folder, ttl, rounds, victim = sys.argv[1], float(sys.argv[2]), int(sys.argv[3]), sys.argv[4]
 with Store(folder, timeout=60) as store:
