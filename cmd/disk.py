@@ -36,8 +36,8 @@ def serve(argv: list[str]) -> int:
     parser.flag("--json", "print one JSON object when it serves")
     connection_flags(parser, "; created if missing")
     flags = parser.parse_args(argv)
+    from engine.labs.disk_replica import DiskReplica, peers_endpoint, serve_disk_replica
     from engine.raft.config import LAB_TIMEOUTS, LAN_TIMEOUTS
-    from engine.shards.disk_replica import DiskReplica, peers_endpoint, serve_disk_replica
     from engine.shards.request_handler import GroupIdentity
 
     if (flags.group is None) != (not flags.controllers):

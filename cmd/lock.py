@@ -36,7 +36,7 @@ def serve(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     if flags.peer and flags.role == "backup":
         raise UsageError("--peer is only valid on the primary; the primary connects to the backup.")
-    from engine.locks.process import serve as serve_locks
+    from engine.labs.locks.process import serve as serve_locks
 
     serve_locks(
         flags.role,
@@ -64,7 +64,7 @@ def _change(verb: str, description: str, argv: list[str]) -> int:
     parser = LOCK.parser(verb, description)
     parser.add_argument("name", metavar="NAME")
     flags = parse_client_flags(parser, argv, "addresses of the primary and the backup: A,B")
-    from engine.locks.client import Locks
+    from engine.labs.locks.client import Locks
 
     servers = require_cluster(flags.cluster, "PRIMARY,BACKUP").split(",")
     with Locks(servers, **connection_options(flags)) as locks:

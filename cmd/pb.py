@@ -22,7 +22,7 @@ from engine_cmd.flags import (
 from engine_cmd.kv_values import read_bytes
 
 if TYPE_CHECKING:
-    from engine.backup.client import Store
+    from engine.labs.primary_backup.client import Store
 
 EXAMPLES = """\
 examples:
@@ -42,7 +42,7 @@ def serve(argv: list[str]) -> int:
     cluster_flag(parser, "the view service's address")
     serve_flags(parser)
     flags = parser.parse_args(argv)
-    from engine.backup.process import serve as serve_store
+    from engine.labs.primary_backup.process import serve as serve_store
 
     serve_store(
         flags.listen,
@@ -91,7 +91,7 @@ def _change(verb: str, description: str, argv: list[str]) -> int:
     def write(store: Store, flags: Namespace) -> int:
         value = flags.value
         if value == "-":
-            from engine.backup.messages import VALUE_CHARACTERS_MAX
+            from engine.labs.primary_backup.messages import VALUE_CHARACTERS_MAX
 
             hint = f" for the {VALUE_CHARACTERS_MAX:,} characters that a value may have"
             data = read_bytes(None, 4 * VALUE_CHARACTERS_MAX, hint=hint)
@@ -107,7 +107,7 @@ def _change(verb: str, description: str, argv: list[str]) -> int:
 
 def _with_store(parser: Parser, action: Callable[[Store, Namespace], int], argv: list[str]) -> int:
     flags = parse_client_flags(parser, argv, "the view service's address")
-    from engine.backup.client import Store
+    from engine.labs.primary_backup.client import Store
 
     with Store(require_cluster(flags.cluster, "VIEWS"), **connection_options(flags)) as store:
         return action(store, flags)

@@ -9,7 +9,7 @@ SIMULATIONS = {
     "mapreduce": "engine.testing.simulations.mapreduce.simulation",
     "locks": "engine.testing.simulations.locks",
     "views": "engine.testing.simulations.views",
-    "backup": "engine.testing.simulations.backup.simulation",
+    "backup": "engine.testing.simulations.primary_backup.simulation",
     "raft": "engine.testing.simulations.raft.simulation",
     "kv": "engine.testing.simulations.kv.simulation",
     "shards": "engine.testing.simulations.shards.simulation",

@@ -24,7 +24,7 @@ def serve(argv: list[str]) -> int:
     parser = VIEW.parser("serve", "Run the view service, until a signal.")
     serve_flags(parser)
     flags = parser.parse_args(argv)
-    from engine.views.process import serve as serve_views
+    from engine.labs.views.process import serve as serve_views
 
     token = ensure_token_file(flags.listen, flags.token)
     serve_views(flags.listen, token=token, as_json=flags.json)
@@ -35,7 +35,7 @@ def get(argv: list[str]) -> int:
     """print the current view"""
     parser = VIEW.parser("get", "Print the current view: its number, its primary, its backup.")
     flags = parse_client_flags(parser, argv, "the view service's address")
-    from engine.views.client import Views
+    from engine.labs.views.client import Views
 
     with Views(require_cluster(flags.cluster, "VIEWS"), **connection_options(flags)) as views:
         view = views.get()

@@ -6,20 +6,19 @@ imports run downwards only:
 
 0. `errors`; `record`: named tuples; `static_typing`; `json_text`; `closed_streams`;
    `kernels`: compiled loops, from `ext/`; `old_names` and `deprecation`: names of earlier releases
-1. `sansio`: core, environment and server loop; `sessions`: duplicate-request table;
-   `wire.codec` and `wire.envelope`: encoding of messages
-2. `rpc`: client calls with retries; `replication_queue`: operations that a backup has not
-   acknowledged; `storage`: write-ahead log, snapshots, files; `wire.endpoint`: ZeroMQ sockets;
-   `verify`: linearizability and trace checkers
+1. `sansio`: core, environment and server loop; `wire.codec`, `wire.envelope`: encoding of messages
+2. `rpc`: client calls with retries; `storage`: write-ahead log, snapshots, files; `wire`: ZeroMQ
+   sockets; `verify`: linearizability and trace checkers
 3. `runtime`: event loop, processes and threads
 4. `raft`: the consensus algorithm; `replica`: a Raft member as a server process
-5. `kv`: the replicated key/value store
-6. `mapreduce`: jobs, scheduler, coordinator, workers; `redis`: gateway for Redis clients; `locks`,
-   `views`, `backup`: small services
-7. `corpora`: input texts; `web`: dashboard and metrics
-8. `cmd/`, imported as `engine_cmd`: the command line, which `__main__` starts too
-
-`testing` has the simulator and the fault injection, and is never imported by production code.
+5. `kv`: the replicated key/value store; `shards`: a store of several groups; `replicated`: a user's
+   class on Raft
+6. `mapreduce`: jobs, scheduler, coordinator, workers; `redis`: gateway for Redis clients;
+   `corpora`: input texts
+7. `web`: dashboard and pages of jobs
+8. `labs`: teaching services; `testing`: simulator and fault injection; `bench`; `playground`.
+   The layers below never import these.
+9. `cmd/`, imported as `engine_cmd`: the command line, which `__main__` starts too
 
 PYTEST_DONT_REWRITE: without this word, pytest warns if a program has imported engine before it.
 """

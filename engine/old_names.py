@@ -4,10 +4,18 @@ _CHAOS, _SIMULATOR = "engine.testing.chaos", "engine.testing.simulator"
 _SUBSTITUTES = "engine.testing.old_interfaces"
 
 _MOVES = {
+    ("engine", "engine.labs"): "replication_queue sessions",
+    ("engine.backup", "engine.labs.primary_backup"): "client key_table messages process "
+    "store_server",
     ("engine.locks", "engine.kv.locks"): "child_command event_command fenced lease_renewal "
     "locked_command signals terminal",
+    ("engine.locks", "engine.labs.locks"): "client lock_server messages process",
     ("engine.locks", "engine.testing.simulations"): "trial=locks",
     ("engine.raft", "engine.testing"): "trial_explorer=model_checker",
+    ("engine.shards", "engine.labs"): "disk_replica",
+    ("engine.testing.simulations.backup", "engine.testing.simulations.primary_backup"): "mutants "
+    "simulation",
+    ("engine.views", "engine.labs.views"): "client messages process view_service",
 }
 MOVED = {
     f"{old}.{name.partition('=')[0]}": f"{new}.{name.rpartition('=')[2]}"
@@ -17,6 +25,7 @@ MOVED = {
 """Modules that have another path today. The old one imports and runs the same module."""
 
 MODULES = {
+    "engine.backup": "engine.labs.primary_backup",
     "engine.contract": "engine.sansio",
     "engine.faults": _CHAOS,
     "engine.faults.accidents": f"{_CHAOS}.fault_plan",
@@ -32,11 +41,14 @@ MODULES = {
     "engine.faults.verdicts": f"{_CHAOS}.invariants",
     "engine.faults.witnesses": f"{_CHAOS}.workload",
     "engine.kv.calls": "engine.kv.client.operations",
+    "engine.locks": "engine.labs.locks",
     "engine.raft.client": "engine.replica.client",
     "engine.raft.requests": "engine.replica.client_messages",
     "engine.sim": _SIMULATOR,
     "engine.sim.cluster": f"{_SIMULATOR}.cluster",
     "engine.sim.weather": f"{_SIMULATOR}.message_faults",
+    "engine.testing.simulations.backup": "engine.testing.simulations.primary_backup",
+    "engine.views": "engine.labs.views",
 }
 """Modules that no longer exist, and the module that has most of their names."""
 
@@ -63,27 +75,27 @@ RENAMED = {
     "Undecided=SearchLimitReached WRONG=NOT_LINEARIZABLE overall=overall_verdict "
     "stuck=blocked_operations unlinearizable=find_nonlinearizable_key",
     # the small services
-    "engine.backup.client": "Clerk=ClientState",
-    "engine.backup.client:ClientState": "numbers=request_ids up=connected",
-    "engine.backup.client:ClientState.call": "patience=timeout",
-    "engine.backup.client:StoreCall": f"{_CALL} clerk=client_state",
-    "engine.backup.client:StoreCall.__init__": "clerk=state patience=timeout",
-    "engine.backup.client:StoreCall.send": "harmless=read_only",
-    "engine.locks.client": "ARRIVAL=CONNECT_TIMEOUT Clerk=ClientState GRACE=RECONNECT_TIMEOUT "
+    "engine.labs.primary_backup.client": "Clerk=ClientState",
+    "engine.labs.primary_backup.client:ClientState": "numbers=request_ids up=connected",
+    "engine.labs.primary_backup.client:ClientState.call": "patience=timeout",
+    "engine.labs.primary_backup.client:StoreCall": f"{_CALL} clerk=client_state",
+    "engine.labs.primary_backup.client:StoreCall.__init__": "clerk=state patience=timeout",
+    "engine.labs.primary_backup.client:StoreCall.send": "harmless=read_only",
+    "engine.labs.locks.client": "ARRIVAL=CONNECT_TIMEOUT Clerk=ClientState GRACE=RECONNECT_TIMEOUT "
     "PATIENCE=RESPONSE_TIMEOUT",
-    "engine.locks.client:ClientState": "asking=current_server numbers=request_ids up=connected",
-    "engine.locks.client:ClientState.acquire": "patience=timeout",
-    "engine.locks.client:ClientState.release": "patience=timeout",
-    "engine.locks.client:OperationCall": f"{_CALL} clerk=client_state",
-    "engine.locks.client:OperationCall.__init__": "clerk=state patience=timeout",
-    "engine.locks.client:OperationCall.send": "harmless=read_only",
-    "engine.views.client:ViewCall": _CALL,
-    "engine.views.client:ViewCall.__init__": "patience=timeout question=request up=connected",
-    "engine.views.client:ViewCall.send": "harmless=read_only",
-    "engine.views.messages": "Get=GetView",
-    "engine.views.messages:GetView": "asked=request_id",
-    "engine.views.messages:Ping": "asked=request_id life=incarnation number=view_number",
-    "engine.views.messages:View": "asked=request_id backup_life=backup_incarnation "
+    "engine.labs.locks.client:ClientState": "asking=current_server numbers=request_ids up=connected",
+    "engine.labs.locks.client:ClientState.acquire": "patience=timeout",
+    "engine.labs.locks.client:ClientState.release": "patience=timeout",
+    "engine.labs.locks.client:OperationCall": f"{_CALL} clerk=client_state",
+    "engine.labs.locks.client:OperationCall.__init__": "clerk=state patience=timeout",
+    "engine.labs.locks.client:OperationCall.send": "harmless=read_only",
+    "engine.labs.views.client:ViewCall": _CALL,
+    "engine.labs.views.client:ViewCall.__init__": "patience=timeout question=request up=connected",
+    "engine.labs.views.client:ViewCall.send": "harmless=read_only",
+    "engine.labs.views.messages": "Get=GetView",
+    "engine.labs.views.messages:GetView": "asked=request_id",
+    "engine.labs.views.messages:Ping": "asked=request_id life=incarnation number=view_number",
+    "engine.labs.views.messages:View": "asked=request_id backup_life=backup_incarnation "
     "primary_life=primary_incarnation",
     # classes that the fault tools return or take
     "engine.contract": "Durable=Synced Exited=ProcessExited Finished=JobFinished "

@@ -23,16 +23,17 @@ LAYERS = (
         "engine.record",
     ),
     ("engine.bounded_input",),
-    ("engine.sansio", "engine.sessions", "engine.wire.codec", "engine.wire.schema"),
+    ("engine.sansio", "engine.wire.codec", "engine.wire.schema"),
     ("engine.wire.envelope",),
-    ("engine.rpc", "engine.replication_queue", "engine.wire", "engine.storage", "engine.verify"),
+    ("engine.rpc", "engine.wire", "engine.storage", "engine.verify"),
     ("engine.runtime",),
     ("engine.raft",),
     ("engine.replica",),
     ("engine.kv",),
     ("engine.shards", "engine.replicated"),
-    ("engine.mapreduce", "engine.locks", "engine.views", "engine.redis", "engine.corpora"),
-    ("engine.backup", "engine.web"),
+    ("engine.mapreduce", "engine.redis", "engine.corpora"),
+    ("engine.web",),
+    ("engine.labs",),
     ("engine.testing",),
     ("engine.bench",),
     ("engine_cmd",),
@@ -59,9 +60,9 @@ INSTRUMENTS = (
 """Prefixes of the modules that may import `engine.testing`."""
 
 CORES = (
-    "engine.backup.store_server",
+    "engine.labs.primary_backup.store_server",
     "engine.kv.state.state_machine",
-    "engine.locks.lock_server",
+    "engine.labs.locks.lock_server",
     "engine.mapreduce.scheduling.scheduler",
     "engine.raft.node",
     "engine.rpc",
@@ -69,7 +70,7 @@ CORES = (
     "engine.shards.configurations",
     "engine.shards.group_state",
     "engine.shards.mover",
-    "engine.views.view_service",
+    "engine.labs.views.view_service",
 )
 """Protocol logic without I/O."""
 
@@ -332,12 +333,12 @@ def test_redeclared_attribute_is_found() -> None:
 
 
 def repeated_classes(files: dict[str, Source]) -> list[str]:
-    """Public classes whose name is used twice in one top-level package; in engine.testing, where
-    each simulation has its own simulated replica, in one folder."""
+    """Public classes whose name is used twice in one top-level package; in engine.labs and
+    engine.testing, where each service and simulation has its own parts, in one folder."""
     places: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for module, source in files.items():
         folder = source.path.rpartition("/")[0]
-        group = folder if module.startswith("engine.testing") else package(module)
+        group = folder if module.startswith(("engine.labs", "engine.testing")) else package(module)
         for node in source.tree().body:
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
                 places[group, node.name].append(module)

@@ -46,10 +46,11 @@ is 250 and::
     81  a1 62 02            seen: a map of one entry
     92 04  92 03 04         last: kind 4; its fields
 
-Kinds: 1-15 `engine.wire.endpoint`; 16-79 `engine.mapreduce`; 80-95 `engine.locks`; 96-111
-`engine.views`; 112-127 `engine.backup`; 128-143 `engine.raft`; 144-159 `engine.replica`;
-160-183 `engine.kv`; 184-203 and 220-228 sharded stores; 204-209 restarts; 210-215 moved members;
-216-219 the first start of a replica; 229 `engine.replicated`. Tests use those from 230 on.
+Kinds: 1-15 `engine.wire.endpoint`; 16-79 `engine.mapreduce`; 80-95 `engine.labs.locks`; 96-111
+`engine.labs.views`; 112-127 `engine.labs.primary_backup`; 128-143 `engine.raft`; 144-159
+`engine.replica`; 160-183 `engine.kv`; 184-203 and 220-228 sharded stores; 204-209 restarts; 210-215
+moved members; 216-219 the first start of a replica; 229 `engine.replicated`. Tests use those from
+230 on.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ from engine.wire import codec, envelope
 from engine.wire.connection import Connection
 from engine.wire.endpoint import Listener
 
-for name in ("backup", "kv", "locks", "mapreduce", "raft", "views"):
+for name in ("kv", "labs.locks", "labs.primary_backup", "labs.views", "mapreduce", "raft"):
     import_module(f"engine.{name}.messages")
 
 ROUNDS = ci_or_full(20_000, 1_000_000)

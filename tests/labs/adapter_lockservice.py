@@ -10,7 +10,7 @@ from pathlib import Path
 from support import TIME_FACTOR, eventually, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError
-from engine.locks.client import RESPONSE_TIMEOUT, Locks
+from engine.labs.locks.client import RESPONSE_TIMEOUT, Locks
 from engine.testing.chaos.process_cluster import Cluster
 from engine.testing.simulator.message_faults import LABRPC_UNRELIABLE
 

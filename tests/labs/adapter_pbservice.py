@@ -12,13 +12,13 @@ from pathlib import Path
 
 from support import TIME_FACTOR, scaled_timeout
 
-from engine.backup.client import Store
 from engine.errors import ConnectionFailed, OutcomeUnknown
+from engine.labs.primary_backup.client import Store
+from engine.labs.views.client import Views
+from engine.labs.views.messages import PING_INTERVAL
 from engine.sansio import SECOND
 from engine.testing.chaos.process_cluster import Cluster
 from engine.testing.simulator.message_faults import LABS_2012, NO_FAULTS
-from engine.views.client import Views
-from engine.views.messages import PING_INTERVAL
 
 SERVERS = ("s1", "s2", "s3")
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 from support import TIME_FACTOR, scaled_timeout
 
+from engine.labs.views.client import View, Views
+from engine.labs.views.messages import PING_INTERVAL
+from engine.labs.views.view_service import DEAD_AFTER_PINGS
 from engine.sansio import SECOND
 from engine.testing.chaos.process_cluster import Cluster
-from engine.views.client import View, Views
-from engine.views.messages import PING_INTERVAL
-from engine.views.view_service import DEAD_AFTER_PINGS
 
 SERVICE = "views"
 

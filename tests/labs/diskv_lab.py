@@ -21,9 +21,9 @@ from shardkv_lab import CONTROLLER, SECONDS, ShardLab
 from support import eventually
 
 from engine.kv.sharding import GroupEndpoints
+from engine.labs.disk_replica import admin_endpoint, peers_endpoint
 from engine.raft.membership import VOTER
 from engine.replica.client_messages import Status
-from engine.shards.disk_replica import admin_endpoint, peers_endpoint
 from engine.storage.member_dir import read_member_id
 
 PROGRAM = str(Path(__file__).with_name("diskv_server.py"))

@@ -12,9 +12,9 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from engine.labs import disk_replica
+from engine.labs.disk_replica import founder_id
 from engine.raft.membership_change import MembershipChange
-from engine.shards import disk_replica
-from engine.shards.disk_replica import founder_id
 from engine.shards.request_handler import GroupIdentity
 from engine.testing.simulator.mutation import Patch
 

@@ -24,6 +24,7 @@ from support import ci_or_full, engine, eventually, scaled_timeout
 
 from engine.errors import EngineError, RefusedError
 from engine.kernels.checksum import crc32c
+from engine.labs.views.messages import Ping
 from engine.raft.membership import encode_configuration, initial_configuration
 from engine.raft.messages import (
     AppendEntries,
@@ -38,7 +39,6 @@ from engine.replica import command_log
 from engine.replica.client_messages import GetStatus, Reconfigure, RequestTransfer, Submit
 from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry
 from engine.storage.member_dir import create_member_dir
-from engine.views.messages import Ping
 from engine.wire.endpoint import Dialer
 
 __all__ = ["running_cases"]

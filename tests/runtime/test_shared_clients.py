@@ -15,12 +15,12 @@ from harness import programs
 from kv.running_cluster import cluster
 from support import engine, eventually, scaled_timeout
 
-from engine.backup.client import Store
 from engine.errors import UsageError
 from engine.kv.cluster_config import load_cluster
-from engine.locks.client import Locks
+from engine.labs.locks.client import Locks
+from engine.labs.primary_backup.client import Store
+from engine.labs.views.client import ViewCall, Views
 from engine.replica.client import AdminClient, CommandClient
-from engine.views.client import ViewCall, Views
 
 pytestmark = [
     pytest.mark.processes,

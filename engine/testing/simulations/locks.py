@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from typing import Any
 
-from engine.locks.client import RESPONSE_TIMEOUT, ClientState, OperationCall
-from engine.locks.lock_server import ALONE, BACKUP, PRIMARY, Config, LockServer
-from engine.locks.messages import ACQUIRE, DONE, RELEASE, Forward, ForwardAck, Operation
+from engine.labs.locks.client import RESPONSE_TIMEOUT, ClientState, OperationCall
+from engine.labs.locks.lock_server import ALONE, BACKUP, PRIMARY, Config, LockServer
+from engine.labs.locks.messages import ACQUIRE, DONE, RELEASE, Forward, ForwardAck, Operation
+from engine.labs.sessions import NEW, SessionTable
 from engine.sansio import SECOND, Nanos, Send
-from engine.sessions import NEW, SessionTable
 from engine.testing.simulator.clients import Client, ClientCluster, ClientOperation
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND

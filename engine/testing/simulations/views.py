@@ -12,13 +12,13 @@ import random
 from collections.abc import Sequence
 from typing import Any
 
+from engine.labs.views.messages import NO_SERVER, PING_INTERVAL, Ping, View
+from engine.labs.views.view_service import Config, ViewService
 from engine.sansio import SECOND, Event, LinkChanged, Nanos, Ready, Received, Send, peer
 from engine.testing.simulator.cluster import PlannedCluster, Process
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.mutation import MutantTable
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
-from engine.views.messages import NO_SERVER, PING_INTERVAL, Ping, View
-from engine.views.view_service import Config, ViewService
 
 SERVICE_NAME = "views"
 FAULT_PERIOD: Nanos = 6 * SECOND

@@ -13,7 +13,7 @@ import pytest
 from support import TIME_FACTOR, eventually, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError, UsageError
-from engine.locks.client import Locks
+from engine.labs.locks.client import Locks
 from engine.testing.chaos import process_cluster as module
 from engine.testing.chaos.process_cluster import Cluster
 

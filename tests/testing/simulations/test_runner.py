@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from support import run
 
-from engine.testing.simulations.backup.simulation import SIMULATION as BACKUP
 from engine.testing.simulations.locks import SIMULATION as LOCKS
 from engine.testing.simulations.mapreduce.simulation import SIMULATION as MAPREDUCE
+from engine.testing.simulations.primary_backup.simulation import SIMULATION as BACKUP
 from engine.testing.simulations.views import SIMULATION as VIEWS
 from engine.testing.simulator.runner import SimulationRunner
 
@@ -130,7 +130,7 @@ def test_earlier_mutant_names_are_accepted(simulation: SimulationRunner, capsys:
 @pytest.mark.parametrize(
     ("module", "arguments", "expected"),
     [
-        ("engine.locks.trial", ("--seeds", "2"), "2 seeds, 0 with a problem"),
+        ("engine.labs.locks.trial", ("--seeds", "2"), "2 seeds, 0 with a problem"),
         ("engine.raft.trial_explorer", ("--states", "100"), "states/s"),
     ],
 )

@@ -16,8 +16,8 @@ import pytest
 from support import ci_or_full, engine, run
 from testing.simulations.known_seeds import SERVICES, known_seed_finds
 
-from engine.testing.simulations.backup.simulation import SIMULATION as BACKUP
 from engine.testing.simulations.locks import SIMULATION as LOCKS
+from engine.testing.simulations.primary_backup.simulation import SIMULATION as BACKUP
 from engine.testing.simulations.views import SIMULATION as VIEWS
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND

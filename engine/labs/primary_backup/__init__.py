@@ -1,0 +1,35 @@
+"""A key/value store on a primary and a backup, which the view service appoints.
+
+Any number of servers ping the view service (`engine.labs.views`). The *primary* of the current view
+orders the clients' operations and forwards them to its *backup*, gets as well as puts; an operation
+takes effect, and is answered, when the backup has it (`engine.labs.replication_queue`). A new
+backup first receives everything: the data, and the last response to each client
+(`engine.labs.sessions`), so that a repeated append is executed once, whichever server gets the
+retry.
+
+Why no acknowledged operation is lost, duplicated or stale
+
+* A replaced primary cannot answer: its backup acknowledges only forwards of the view that it acts
+  on itself, and is by then the primary of a later one. A primary that cannot reach its backup does
+  not answer alone: only the view service can decide that.
+* A backup is promoted only if it has all the data: it does not ping the view number before. And a
+  primary serves only when the view service has acknowledged its ping in this incarnation, so a
+  server that restarts without data is recognized.
+* The copy for a new backup and the forwards to it meet at one point of the order: no operation
+  takes effect during the copy.
+
+The parts: `messages`; `store_server`, the logic without I/O; `key_table`, its data; `process`, the
+server process; `client`. `engine.testing.simulations.primary_backup` tests them in the simulator.
+
+What it does not survive
+
+* The death of all servers that have the data, because it is in memory only: primary and backup at
+  once, or the primary during the copy to a new backup. Then no server is promoted, and requests
+  wait forever rather than be answered without data (`engine sim backup --beyond both_die`).
+* The death and restart of the view service (`engine.labs.views`).
+* A primary that reaches the view service but not its backup, while the backup reaches the view
+  service too: both look alive, and no request can be answered until they reach each other. This is
+  safe, but not live.
+
+A majority that decides and a log on disk solve all three.
+"""
