@@ -10,7 +10,7 @@ from engine_cmd.flags import Parser, int_between, print_json
 from engine_cmd.main import run_guarded
 
 if TYPE_CHECKING:
-    from engine.testing.playground import Playground
+    from engine.playground.server import Playground
 
 DESCRIPTION = """\
 Start a store of three replicas and a long word count, and serve one page for both. Its buttons
@@ -30,7 +30,7 @@ def main(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     import os
 
-    from engine.testing.playground import run_playground
+    from engine.playground.server import run_playground
     from engine.testing.process_group import StopRequest, run_in_process_group
 
     announce = partial(_print_started, flags, os.getpid())

@@ -13,6 +13,9 @@ _MOVES = {
     ("engine.locks", "engine.testing.simulations"): "trial=locks",
     ("engine.raft", "engine.testing"): "trial_explorer=model_checker",
     ("engine.shards", "engine.labs"): "disk_replica",
+    ("engine.testing", "engine.playground"): "playground=server playground_counts=counts "
+    "playground_html=page_html playground_job=job playground_js=page_js "
+    "playground_replicas=replicas playground_rounds=rounds playground_writes=writes",
     ("engine.testing.simulations.backup", "engine.testing.simulations.primary_backup"): "mutants "
     "simulation",
     ("engine.views", "engine.labs.views"): "client messages process view_service",

@@ -35,7 +35,7 @@ LAYERS = (
     ("engine.web",),
     ("engine.labs",),
     ("engine.testing",),
-    ("engine.bench",),
+    ("engine.bench", "engine.playground"),
     ("engine_cmd",),
     ("engine.__main__",),
 )
@@ -49,6 +49,7 @@ UPWARD = {
 }
 INSTRUMENTS = (
     "engine.bench",
+    "engine.playground",
     "engine.testing",
     "engine_cmd.bench",
     "engine_cmd.chaos",

@@ -159,7 +159,13 @@ def not_storage(path: str) -> bool:
 
 BACKOFF = "engine/mapreduce/inputs/remote_requests.py"
 """The module that pauses between requests to servers of others, which signal nothing."""
-NOT_PRODUCTION = ("engine/bench/", "engine/testing/", "engine/corpora/", "engine/verify/")
+NOT_PRODUCTION = (
+    "engine/bench/",
+    "engine/playground/",
+    "engine/testing/",
+    "engine/corpora/",
+    "engine/verify/",
+)
 
 
 def is_production(path: str) -> bool:

@@ -9,7 +9,6 @@ plugin that run them do; `tests/test_architecture.py` checks that.
 * `model_checker`: visits all states of a small Raft group.
 * `chaos`: real processes with real disks and sockets, and the same kinds of faults.
 * `job_chaos`: the kill test of a user's job; `class_*`: that of a replicated class.
-* `playground` and its parts `playground_*`: a store and a job with faults from a web page.
 * `TemporaryStore` (`temporary_store`, `store_group`, `new_store`): a real store with faults, for
   the tests of a user's program; `program_run` runs any program against one.
 """

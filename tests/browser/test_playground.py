@@ -10,7 +10,7 @@ import pytest
 from browser.chrome import Tab, browser
 from browser.layout import check_layout
 from harness import programs
-from running_playground import RunningPlayground
+from playground.running_playground import RunningPlayground
 from support import ci_or_full, eventually, is_running
 
 from engine.kv.client.store import Store

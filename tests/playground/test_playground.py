@@ -15,12 +15,12 @@ import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, matches
 from harness import programs
-from running_playground import RunningPlayground
+from playground.running_playground import RunningPlayground
 from support import ci_or_full, engine, eventually, is_running
 
 from engine.errors import OutcomeUnknown
-from engine.testing.playground_counts import find_difference
-from engine.testing.playground_writes import WriteLedger
+from engine.playground.counts import find_difference
+from engine.playground.writes import WriteLedger
 
 pytestmark = pytest.mark.processes
 

@@ -27,13 +27,13 @@ from engine.corpora.generate import generate
 from engine.errors import JobFailed, RefusedError
 from engine.kernels.process import parent_death_signal
 from engine.kv.admin.supervisor import last_error_message, replica_environment
-from engine.testing import playground_counts as counts
-from engine.testing.playground_job import BYTES_PER_SECOND
-from engine.testing.playground_replicas import ALLOWED_ACTIONS, signal_process
+from engine.playground import counts
+from engine.playground.job import BYTES_PER_SECOND
+from engine.playground.replicas import ALLOWED_ACTIONS, signal_process
 from engine.testing.process_group import DOWN, PAUSED, process_state
 from engine.web.http_server import HOST
 
-JOB = "engine.testing.playground_job:SlowWordCount"
+JOB = "engine.playground.job:SlowWordCount"
 WORKERS = 3
 POLL_SECONDS = 0.25
 RETRY_SECONDS = 3.0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from engine.testing.playground_js import SCRIPT
+from engine.playground.page_js import SCRIPT
 from engine.web.dashboard_html import STYLE as DASHBOARD_STYLE
 from engine.web.http_server import page_policy
 

@@ -22,10 +22,10 @@ from typing import Any
 
 from engine.errors import EngineError, OutcomeUnknown, RefusedError
 from engine.kv.client.store import Store
-from engine.testing import playground_writes as writes
-from engine.testing.playground_html import PAGE, POLICY
-from engine.testing.playground_replicas import REPLICAS, SIGNALS, Replicas
-from engine.testing.playground_rounds import WORKERS, Rounds
+from engine.playground import writes
+from engine.playground.page_html import PAGE, POLICY
+from engine.playground.replicas import REPLICAS, SIGNALS, Replicas
+from engine.playground.rounds import WORKERS, Rounds
 from engine.testing.process_group import StopRequest
 from engine.web.health import CRITICAL, OK, WARNING
 from engine.web.http_server import PLAIN, HttpServer, Paths, Response
