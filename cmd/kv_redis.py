@@ -14,7 +14,7 @@ from engine_cmd.flags import Parser, keys_flag
 
 if TYPE_CHECKING:
     from engine.kv.cluster_config import ReplicaInfo
-    from engine.redis.tls import Certificate
+    from engine.redis.net.tls import Certificate
     from engine.redis.users import UserList
     from engine.replica.process import Gateway
 
@@ -144,7 +144,7 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
         raise UsageError(
             "--redis-tls and --redis-tls-key must be given together: a certificate and its key."
         )
-    from engine.redis.networking import USERS, is_remote, is_unspecified, parse_announced
+    from engine.redis.net.networking import USERS, is_remote, is_unspecified, parse_announced
     from engine.redis.users import load_users
     from engine.runtime.tcp_ports import parse_address
 
@@ -162,7 +162,7 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
             "with an address of this machine, or --redis-announce."
         )
     if tls_flags:
-        from engine.redis.tls import Certificate
+        from engine.redis.net.tls import Certificate
 
         certificate = Certificate(*[getattr(flags, name) for name in TLS_FLAGS])
     return RedisListener(
@@ -190,7 +190,7 @@ class RedisPorts:
         return _announce_flags(self._listener, replica.id - 1, f"replica {replica.id}")
 
     def _address_of(self, replica: ReplicaInfo) -> str:
-        from engine.redis.networking import USERS
+        from engine.redis.net.networking import USERS
         from engine.runtime.tcp_ports import reserve_port
 
         assert self._listener is not None
@@ -216,7 +216,7 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
         if announce is not None:
             options["announce"] = announce
         if certificate is not None:
-            from engine.redis.tls import TlsRespListener
+            from engine.redis.net.tls import TlsRespListener
 
             options["listener_factory"] = partial(TlsRespListener, certificate=certificate)
         shared = bool(flags.parent)

@@ -13,7 +13,7 @@ from support import CommandResult, run
 
 from engine.errors import RefusedError, UsageError
 from engine.kv.part_list import read_part_list
-from engine.redis.tls import Certificate
+from engine.redis.net.tls import Certificate
 from engine.wire.token_auth import read_token
 from engine_cmd.text_file import TextFile
 

@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from engine.redis.command_table import Command, find_command
+from engine.redis.commands.command_table import Command, find_command
 from engine.redis.replies import CommandError
 from engine.redis.users import WRITE, User, UserList
 
 if TYPE_CHECKING:
-    from engine.redis.networking import Client, RespListener
+    from engine.redis.net.networking import Client, RespListener
 
 AUTH_TIMEOUT = 10.0
 """Seconds within which a connection has to authenticate."""

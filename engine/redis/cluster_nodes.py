@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from engine.kv.commands import SLOTS
 from engine.kv.sharding import slots_of
 from engine.record import Record
-from engine.redis.group_connections import GroupConnections
+from engine.redis.store.group_connections import GroupConnections
 from engine.sansio import SECOND, Nanos
 from engine.shards.messages import GetRedisAddress, RedisAddress
 

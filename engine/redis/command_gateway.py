@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from engine.kv.server.request_handler import KvRequestHandler
     from engine.redis.acl import Acl
-    from engine.redis.networking import Client, RespListener
-    from engine.redis.simple_commands import StoreRequest
-    from engine.redis.store_access import StoreAccess
-    from engine.redis.store_part import StorePart
+    from engine.redis.commands.simple_commands import StoreRequest
+    from engine.redis.net.networking import Client, RespListener
+    from engine.redis.store.store_access import StoreAccess
+    from engine.redis.store.store_part import StorePart
     from engine.replica.process import ReplicaProcess
 
 

@@ -20,23 +20,24 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.resp import CommandBatch, ProtocolError
 from engine.kv.commands import TOO_LARGE
 from engine.kv.messages import ClientResponse
-from engine.redis import keyspace_commands, multi, replies
+from engine.redis import replies
 from engine.redis.acl import Acl
-from engine.redis.command_table import EVAL_COMMANDS, Command, unknown_command
-from engine.redis.connection_commands import run_connection_command
-from engine.redis.inline_commands import split_args
+from engine.redis.commands import keyspace_commands, multi
+from engine.redis.commands.command_table import EVAL_COMMANDS, Command, unknown_command
+from engine.redis.commands.connection_commands import run_connection_command
+from engine.redis.commands.scan import ScanCommands
+from engine.redis.commands.script_commands import ScriptCommands
+from engine.redis.commands.simple_commands import StoreRequest
 from engine.redis.internal_errors import INTERNAL_ERROR, report_exception
-from engine.redis.lua_process import LuaProcess
-from engine.redis.networking import Client, RespListener
+from engine.redis.lua.process import LuaProcess
+from engine.redis.net.inline_commands import split_args
+from engine.redis.net.networking import Client, RespListener
 from engine.redis.replies import CommandError, EncodedReply
-from engine.redis.request_buffers import new_request_buffer
-from engine.redis.scan import ScanCommands
-from engine.redis.script_commands import ScriptCommands
-from engine.redis.simple_commands import StoreRequest
-from engine.redis.store_access import StoreAccess
-from engine.redis.store_part import StorePart
+from engine.redis.store.request_buffers import new_request_buffer
+from engine.redis.store.store_access import StoreAccess
+from engine.redis.store.store_part import StorePart
+from engine.redis.store.whole_store import WholeStore
 from engine.redis.users import UserList
-from engine.redis.whole_store import WholeStore
 from engine.runtime.tcp_ports import format_address
 from engine.sansio import SECOND, Event, Link, Nanos, RequestBatch, earliest
 
@@ -221,7 +222,7 @@ class Gateway:
     def _use_shards(self) -> None:
         """Serve a store that has become a sharded one. Clients that are connected have to connect
         again, since their commands may have been sent to the unsharded store."""
-        from engine.redis.sharded_store import ShardedStore
+        from engine.redis.store.sharded_store import ShardedStore
 
         for client in list(self.listener.clients.values()):
             self.listener.drop(client, graceful=True)

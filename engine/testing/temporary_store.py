@@ -45,7 +45,7 @@ REPLICA_MODULES = (
     "engine.wire.listening_socket",
 )
 """Modules that the keeper imports once for all replicas."""
-REDIS_MODULES = ("engine.redis.gateway", "engine.redis.sharded_store")
+REDIS_MODULES = ("engine.redis.gateway", "engine.redis.store.sharded_store")
 
 
 def choose_seed() -> int:

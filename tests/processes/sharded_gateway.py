@@ -15,9 +15,9 @@ from engine.kernels.resp import RespStream
 from engine.kv.commands import pack_entry
 from engine.kv.messages import READ, ClientRequest, ClientResponse, WrongShard
 from engine.kv.sharding import GroupEndpoints, initial_sharding, shard_of
-from engine.redis.command_table import find_command
-from engine.redis.request_buffers import new_request_buffer
-from engine.redis.sharded_store import ShardedStore
+from engine.redis.commands.command_table import find_command
+from engine.redis.store.request_buffers import new_request_buffer
+from engine.redis.store.sharded_store import ShardedStore
 from engine.replica.client import LeaderCache
 from engine.sansio import SECOND, Received, peer
 from engine.shards.group_state import REFUSED, GroupState

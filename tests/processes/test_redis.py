@@ -24,7 +24,7 @@ from support import ci_or_full, eventually, import_or_skip, scaled_timeout
 
 from engine.kv.client.store import Store
 from engine.kv.commands import ROWS_MAX
-from engine.redis.inline_commands import split_args
+from engine.redis.net.inline_commands import split_args
 
 pytestmark = pytest.mark.processes
 

@@ -14,9 +14,9 @@ from support import ci_or_full, eventually
 
 from engine.redis import acl
 from engine.redis.acl import WRONG_PASSWORD, find_read_only_command, find_unauthenticated_command
-from engine.redis.command_table import COMMANDS
+from engine.redis.commands.command_table import COMMANDS
+from engine.redis.commands.scripts import SCRIPTS
 from engine.redis.replies import CommandError
-from engine.redis.scripts import SCRIPTS
 
 NO_AUTH = b"-NOAUTH Authentication required.\r\n"
 WRONGPASS = f"-{WRONG_PASSWORD}\r\n".encode()

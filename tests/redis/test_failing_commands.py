@@ -14,11 +14,13 @@ from support import import_or_skip
 
 from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.state.state_machine import KvStateMachine
-from engine.redis import lua_process, multi_key_writes, replies, simple_commands
+from engine.redis import replies
+from engine.redis.commands import multi_key_writes, simple_commands
+from engine.redis.commands.scan import ScanCommands
 from engine.redis.internal_errors import INTERNAL_ERROR
-from engine.redis.optimistic_batches import OptimisticBatch
+from engine.redis.lua import process as lua_process
 from engine.redis.replies import PARTLY_WRITTEN, CommandError
-from engine.redis.scan import ScanCommands
+from engine.redis.store.optimistic_batches import OptimisticBatch
 from engine.runtime import stderr_log
 
 OK = b"+OK\r\n"

@@ -16,10 +16,10 @@ from engine.kv.commands import pack_entry
 from engine.kv.messages import READ, WRITE, ClientResponse
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.node import NO_NODE
-from engine.redis.in_flight_frame import FRAME_TIMEOUT, NO_LEADER_BACKOFF, RETRY_AFTER
-from engine.redis.leader_forwarder import LeaderForwarder
-from engine.redis.networking import MAX_CLIENTS_ERROR, Client, RespListener
+from engine.redis.net.networking import MAX_CLIENTS_ERROR, Client, RespListener
 from engine.redis.replies import CLUSTER_DOWN, UNKNOWN_OUTCOME, encode_store_error
+from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, NO_LEADER_BACKOFF, RETRY_AFTER
+from engine.redis.store.leader_forwarder import LeaderForwarder
 from engine.replica.client_messages import Rejected
 from engine.sansio import SECOND
 

@@ -16,9 +16,11 @@ from raw_redis_client import RawRedisClient, encode_command
 from redis_scripts import INCREMENT
 from support import eventually, import_or_skip
 
-from engine.redis import in_flight_frame, lua_process, script_commands
-from engine.redis.script_commands import ScriptCache
-from engine.redis.scripts import script_digest
+from engine.redis.commands import script_commands
+from engine.redis.commands.script_commands import ScriptCache
+from engine.redis.commands.scripts import script_digest
+from engine.redis.lua import process as lua_process
+from engine.redis.store import in_flight_frame
 
 WRITE = "redis.call('set', KEYS[1], 'written') "
 COUNT = "return redis.call('incr', KEYS[1])"

@@ -13,7 +13,7 @@ from in_process_gateway import InProcessGateway
 from raw_redis_client import RawRedisClient, redis_server
 from support import import_or_skip
 
-from engine.redis.inline_commands import split_args
+from engine.redis.net.inline_commands import split_args
 
 Pair = tuple[RawRedisClient, RawRedisClient]
 

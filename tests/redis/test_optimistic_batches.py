@@ -15,9 +15,11 @@ from engine.kv import commands
 from engine.kv.commands import KEYS_ONLY, get, key_range, pack_entry, pack_frame, put, request
 from engine.kv.messages import READ, WRITE
 from engine.kv.state.state_machine import KvStateMachine
-from engine.redis.command_table import Command, find_command
-from engine.redis.expire import KeyLeases
-from engine.redis.lua_jobs import (
+from engine.redis.commands.command_table import Command, find_command
+from engine.redis.commands.scripts import SCRIPTS
+from engine.redis.commands.simple_commands import make_store_request
+from engine.redis.commands.transaction import TRANSACTION_KEYS_MAX, Transaction
+from engine.redis.lua.jobs import (
     JobResult,
     LuaCall,
     LuaJob,
@@ -26,12 +28,10 @@ from engine.redis.lua_jobs import (
     unpack_job,
     unpack_result,
 )
-from engine.redis.optimistic_batches import OptimisticBatches
 from engine.redis.replies import CommandError, EncodedReply, encode_store_error
-from engine.redis.scripts import SCRIPTS
-from engine.redis.simple_commands import make_store_request
-from engine.redis.store_part import PendingCommand, is_truncated
-from engine.redis.transaction import TRANSACTION_KEYS_MAX, Transaction
+from engine.redis.store.expire import KeyLeases
+from engine.redis.store.optimistic_batches import OptimisticBatches
+from engine.redis.store.store_part import PendingCommand, is_truncated
 from engine.sansio import SECOND
 
 INCREMENT = "4d15273b16b10c15e1d9202cbe93c959ab7d250b"
@@ -62,7 +62,7 @@ def resolve(words: list[bytes]) -> Command | LuaCall:
 @cache
 def sandbox() -> Any:
     import_or_skip("lupa", "test")
-    from engine.redis.lua_sandbox import Sandbox
+    from engine.redis.lua.sandbox import Sandbox
 
     return Sandbox()
 
@@ -70,7 +70,7 @@ def sandbox() -> Any:
 def run_lua(job: LuaJob) -> JobResult:
     """Run a job as the Lua process does, but in this one."""
     interpreter = sandbox()
-    from engine.redis.lua_worker import run_job
+    from engine.redis.lua.worker import run_job
 
     result = run_job(interpreter, unpack_job(pack_job(job)), lambda index: None)
     return unpack_result(pack_result(result))

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from support import ci_or_full
 
 from engine.errors import UsageError
-from engine.redis.inline_commands import split_args
-from engine.redis.networking import USERS, is_remote
+from engine.redis.commands.scan import glob_matches, key_bounds
+from engine.redis.net.inline_commands import split_args
+from engine.redis.net.networking import USERS, is_remote
 from engine.redis.replies import CommandError, SimpleString, VerbatimString, encode_reply
-from engine.redis.scan import glob_matches, key_bounds
 from engine.runtime.tcp_ports import parse_address
 
 

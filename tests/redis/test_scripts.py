@@ -23,7 +23,7 @@ from redis_scripts import (
 )
 from support import import_or_skip
 
-from engine.redis import scripts
+from engine.redis.commands import scripts
 
 Send = Callable[..., Any]
 GONE, FOREVER = -2, -1

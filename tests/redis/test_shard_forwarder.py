@@ -12,9 +12,9 @@ from engine.kernels.resp import RespStream
 from engine.kv.messages import READ
 from engine.kv.sharding import initial_sharding
 from engine.raft.node import NO_NODE
-from engine.redis.divided_batch import RESPONSE_BYTES_MAX
-from engine.redis.in_flight_frame import FRAME_TIMEOUT
 from engine.redis.replies import CLUSTER_DOWN, UNKNOWN_OUTCOME
+from engine.redis.store.divided_batch import RESPONSE_BYTES_MAX
+from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
 from engine.replica.client_messages import Rejected
 from engine.sansio import SECOND
 

@@ -8,7 +8,7 @@ from raw_redis_client import RawRedisClient, encode_command
 from sharded_gateway import KEYS, SHARDS, ShardedHarness
 
 from engine.redis.replies import CommandError
-from engine.redis.shard_leases import FIRST_CHECK
+from engine.redis.store.shard_leases import FIRST_CHECK
 from engine.sansio import SECOND
 
 KEY_BYTES = [key.encode() for key in KEYS]

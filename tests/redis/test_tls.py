@@ -25,8 +25,8 @@ from support import ci_or_full, eventually, scaled_timeout
 from engine.errors import NotFoundError, RefusedError
 from engine.kv.commands import configure, pack_entry, pack_frame, request
 from engine.kv.state.limits import Limits
-from engine.redis import tls
-from engine.redis.tls import RECORD_BYTES_MAX, Certificate, TlsRespListener
+from engine.redis.net import tls
+from engine.redis.net.tls import RECORD_BYTES_MAX, Certificate, TlsRespListener
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from engine.kernels.resp import ProtocolError, RespStream, response_number
 from engine.kv.commands import pack_entry, pack_frame
 from engine.kv.messages import READ, WRITE
 from engine.kv.state.state_machine import KvStateMachine
-from engine.redis.inline_commands import split_args
+from engine.redis.net.inline_commands import split_args
 from engine.redis.replies import SimpleString, encode_reply
 from targets import cut
 

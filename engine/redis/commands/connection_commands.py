@@ -1,0 +1,178 @@
+"""Commands about the connection and the server: they access no keys and are answered at once."""
+
+from __future__ import annotations
+
+import fnmatch
+import time
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from engine.redis import acl
+from engine.redis.commands import info
+from engine.redis.commands.client_commands import check_printable, run_client_command
+from engine.redis.commands.cluster_commands import run_cluster_command
+from engine.redis.commands.command_info import run_command_info
+from engine.redis.commands.command_table import unknown_subcommand, wrong_argument_count
+from engine.redis.commands.strings import parse_integer
+from engine.redis.replies import SYNTAX_ERROR, CommandError, SimpleString, VerbatimString
+
+if TYPE_CHECKING:
+    from engine.redis.command_gateway import CommandGateway
+    from engine.redis.net.networking import Client
+
+Args = Sequence[bytes]
+OK = SimpleString("OK")
+
+
+def run_connection_command(gateway: CommandGateway, client: Client, name: str, args: Args) -> Any:
+    """Return the reply to the command. Raises CommandError."""
+    return _HANDLERS[name](gateway, client, args)
+
+
+def _ping(_: CommandGateway, __: Client, args: Args) -> Any:
+    if len(args) > 2:
+        raise wrong_argument_count("ping")
+    return args[1] if len(args) > 1 else SimpleString("PONG")
+
+
+def _select(_: CommandGateway, __: Client, args: Args) -> Any:
+    if parse_integer(args[1]) != 0:
+        raise CommandError("ERR DB index is out of range")
+    return OK
+
+
+def _time(_: CommandGateway, __: Client, args: Args) -> Any:
+    micros = time.time_ns() // 1000
+    return [b"%d" % (micros // 1_000_000), b"%d" % (micros % 1_000_000)]
+
+
+def _quit(gateway: CommandGateway, client: Client, args: Args) -> Any:
+    client.close_after_reply = client.discard_input = True
+    return OK
+
+
+def _reset(gateway: CommandGateway, client: Client, args: Args) -> Any:
+    client.end_transaction()
+    client.stream.resp3, client.name = False, b""
+    if gateway.acl is not None:
+        gateway.acl.require_auth(client)
+    return SimpleString("RESET")
+
+
+# --- authentication and client state --------------------------------------------------------------
+
+
+def _auth(gateway: CommandGateway, client: Client, args: Args) -> Any:
+    if len(args) > 3:
+        raise SYNTAX_ERROR
+    if len(args) == 2 and gateway.acl is None:
+        raise CommandError(
+            "ERR AUTH <password> called without any password configured for the default user. "
+            "Are you sure your configuration is correct?"
+        )
+    user = args[1] if len(args) == 3 else acl.DEFAULT_USER.encode()
+    _authenticate(gateway, client, user, args[-1])
+    return OK
+
+
+def _authenticate(gateway: CommandGateway, client: Client, user: bytes, secret: bytes) -> None:
+    """Log the client in. Without users, every local client is accepted as the default user. Raises
+    CommandError."""
+    if gateway.acl is not None:
+        gateway.acl.authenticate(client, user, secret)
+    elif user != acl.DEFAULT_USER.encode():
+        raise CommandError(acl.WRONG_PASSWORD)
+
+
+def _acl(_: CommandGateway, client: Client, args: Args) -> Any:
+    if args[1].upper() != b"WHOAMI" or len(args) > 2:
+        raise unknown_subcommand("acl", args, ("WHOAMI",))
+    return acl.user_name(client).encode()
+
+
+def _hello(gateway: CommandGateway, client: Client, args: Args) -> Any:
+    version = 3 if client.stream.resp3 else 2
+    name, credentials = client.name, None
+    if len(args) > 1:
+        try:
+            version = parse_integer(args[1])
+        except CommandError:
+            raise CommandError("ERR Protocol version is not an integer or out of range") from None
+        if version not in (2, 3):
+            raise CommandError("NOPROTO unsupported protocol version")
+    index = 2
+    while index < len(args):
+        option, arguments_left = args[index].upper(), len(args) - index - 1
+        if option == b"AUTH" and arguments_left >= 2:
+            credentials = args[index + 1], args[index + 2]
+            index += 3
+        elif option == b"SETNAME" and arguments_left >= 1:
+            name = args[index + 1]
+            index += 2
+        else:
+            unknown = args[index].decode("utf-8", "surrogateescape")
+            raise CommandError(f"ERR Syntax error in HELLO option '{unknown}'")
+    if credentials is not None:
+        _authenticate(gateway, client, *credentials)
+    if client.find_command is acl.find_unauthenticated_command:
+        raise CommandError(acl.HELLO_REQUIRES_AUTH)
+    client.stream.resp3, client.name = version == 3, check_printable("Client names", name)
+    return {
+        b"server": b"redis",
+        b"version": info.REDIS_VERSION.encode(),
+        b"proto": version,
+        b"id": client.id,
+        b"mode": b"standalone" if gateway.store.nodes is None else b"cluster",
+        b"role": b"master",
+        b"modules": [],
+    }
+
+
+# --- information about the server -----------------------------------------------------------------
+
+
+def _info(gateway: CommandGateway, client: Client, args: Args) -> Any:
+    sections = [section.decode("latin-1").lower() for section in args[1:]]
+    return VerbatimString(info.format_info(gateway, sections))
+
+
+def _config(gateway: CommandGateway, client: Client, args: Args) -> Any:
+    if args[1].upper() != b"GET" or len(args) < 3:
+        raise unknown_subcommand("config", args, ("GET",))
+    settings = info.config_values(gateway)
+    found: dict[bytes, bytes] = {}
+    for pattern in args[2:]:
+        for name in fnmatch.filter(settings, pattern.decode("latin-1").lower()):
+            found[name.encode()] = settings[name].encode()
+    return found
+
+
+def _unwatch(_: CommandGateway, client: Client, args: Args) -> Any:
+    client.watched = {}
+    return OK
+
+
+def _ok(_: CommandGateway, __: Client, args: Args) -> Any:
+    return OK
+
+
+_HANDLERS: dict[str, Callable[[CommandGateway, Client, Args], Any]] = {
+    "ping": _ping,
+    "echo": lambda gateway, client, args: args[1],
+    "select": _select,
+    "time": _time,
+    "quit": _quit,
+    "reset": _reset,
+    "auth": _auth,
+    "acl": _acl,
+    "hello": _hello,
+    "client": run_client_command,
+    "info": _info,
+    "config": _config,
+    "command": run_command_info,
+    "cluster": run_cluster_command,
+    "readonly": _ok,
+    "readwrite": _ok,
+    "asking": _ok,
+    "unwatch": _unwatch,
+}

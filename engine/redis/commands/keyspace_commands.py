@@ -1,0 +1,123 @@
+"""Commands for all keys: FLUSHALL and FLUSHDB, and in a sharded store RANDOMKEY and the number of
+keys in a slot."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from engine.kernels.request_frames import slot_of
+from engine.kv import commands
+from engine.kv.commands import OK, SLOTS, TOO_MANY
+from engine.kv.messages import WRITE
+from engine.redis.commands.connection_commands import run_connection_command
+from engine.redis.commands.key_pages import KeyPage, KeyPosition, read_keys
+from engine.redis.commands.strings import parse_integer
+from engine.redis.replies import (
+    SYNTAX_ERROR,
+    CommandError,
+    EncodedReply,
+    SimpleString,
+    store_error,
+)
+
+if TYPE_CHECKING:
+    from engine.redis.command_gateway import CommandGateway
+    from engine.redis.net.networking import Client
+
+Args = Sequence[bytes]
+
+PAGE_SIZE = 1000
+ALL_KEYS = b"", b""
+
+
+def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
+    """Delete all keys, page by page, so that no log entry blocks the replicas for long.
+
+    Each deletion covers the whole range from one page to the next, so a part with one page of keys
+    is emptied atomically. ASYNC waits like SYNC: later commands must not see the keys.
+    """
+    if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
+        raise SYNTAX_ERROR
+
+    def read(position: KeyPosition | None) -> None:
+        if position is None:
+            gateway.finish_command(client, SimpleString("OK"))
+        else:
+            read_keys(position, ALL_KEYS, PAGE_SIZE, lambda page: delete(position, page))
+
+    def delete(position: KeyPosition, page: KeyPage | CommandError | EncodedReply) -> None:
+        if not isinstance(page, KeyPage):
+            gateway.finish_command(client, page)
+        elif page.keys:
+            end = b"" if page.ends_part else commands.next_key(page.keys[-1])
+            deletion = commands.delete_range(position.key, end)
+            part = position.parts[position.part]
+            part.call(WRITE, [deletion], lambda responses: on_deleted(position, page, responses))
+        else:
+            read(page.following)
+
+    def on_deleted(
+        position: KeyPosition, page: KeyPage, responses: list[Any] | EncodedReply
+    ) -> None:
+        if isinstance(responses, EncodedReply):
+            gateway.finish_command(client, responses)
+        elif responses[0][0] == TOO_MANY:  # other clients have filled the range since it was read
+            read(position)
+        elif responses[0][0] != OK:
+            gateway.finish_command(client, CommandError(store_error(responses[0])))
+        else:
+            read(page.following)
+
+    client.busy = True
+    read(KeyPosition(gateway.store.scanned_parts()))
+
+
+def random_key(gateway: CommandGateway, client: Client, _: Args) -> None:
+    """Return one of the first keys of a random shard that has any."""
+    parts = list(gateway.store.scanned_parts())
+    random.shuffle(parts)
+
+    def on_page(page: KeyPage | CommandError | EncodedReply) -> None:
+        if not isinstance(page, KeyPage):
+            gateway.finish_command(client, page)
+        elif page.keys or page.following is None:
+            gateway.finish_command(client, random.choice(page.keys) if page.keys else None)
+        else:
+            read_keys(page.following, ALL_KEYS, PAGE_SIZE, on_page)
+
+    client.busy = True
+    read_keys(KeyPosition(parts), ALL_KEYS, PAGE_SIZE, on_page)
+
+
+def cluster(gateway: CommandGateway, client: Client, args: Args) -> None:
+    """Answer CLUSTER, whose subcommand COUNTKEYSINSLOT reads all keys of a shard."""
+    if not gateway.store.is_sharded or args[1].upper() != b"COUNTKEYSINSLOT" or len(args) != 3:
+        gateway.reply(client, run_connection_command(gateway, client, "cluster", args))
+        return
+    slot, total = parse_integer(args[2]), 0
+    if not 0 <= slot < SLOTS:
+        raise CommandError("ERR Invalid slot")
+
+    def on_page(page: KeyPage | CommandError | EncodedReply) -> None:
+        nonlocal total
+        if not isinstance(page, KeyPage):
+            gateway.finish_command(client, page)
+            return
+        total += [slot_of(key) for key in page.keys].count(slot)
+        if page.following is None:
+            gateway.finish_command(client, total)
+        else:
+            read_keys(page.following, ALL_KEYS, PAGE_SIZE, on_page)
+
+    client.busy = True
+    read_keys(KeyPosition([gateway.store.part_of_slot(slot)]), ALL_KEYS, PAGE_SIZE, on_page)
+
+
+COMMANDS: dict[str, Callable[[CommandGateway, Client, Args], None]] = {
+    "flushall": flush,
+    "flushdb": flush,
+    "randomkey": random_key,
+    "cluster": cluster,
+}

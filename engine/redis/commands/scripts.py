@@ -1,0 +1,150 @@
+"""Lua scripts of client libraries, known by their SHA-1 digests and rewritten in Python.
+
+A release of a client library always sends the same texts, so the digest of a text selects the
+function to run. These scripts need neither lupa nor the Lua process.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from engine.record import Record
+from engine.redis.commands import strings
+from engine.redis.commands.txn_view import TxnView
+from engine.redis.replies import NOT_AN_INTEGER, CommandError
+
+Argv = Sequence[bytes]
+
+
+class Script(Record):
+    """A known script with one key. `run` is called with that key and `arguments` more arguments.
+
+    `line` is the line of the text whose command can fail; Redis names it in the error. `uses_ttl`
+    means the same as for `engine.redis.commands.command_table.Command`. With `disconnects`, a
+    failure of the store closes the connection, because the library would misread an error reply.
+    """
+
+    run: Callable[[TxnView, bytes, Argv], Any]
+    arguments: int
+    line: int
+    uses_ttl: bool = True
+    disconnects: bool = False
+
+    def call(self, digest: str, view: TxnView, args: Sequence[bytes]) -> Any:
+        """Run the script with the words of EVAL or EVALSHA. Errors are worded as in Redis 7."""
+        try:
+            return self.run(view, args[3], args[4:])
+        except CommandError as error:
+            position = f"script: {digest}, on @user_script:{self.line}."
+            raise CommandError(f"{error} {position}") from None
+
+
+def script_digest(text: bytes) -> str:
+    """Return the digest by which EVALSHA names a script."""
+    return hashlib.sha1(text, usedforsecurity=False).hexdigest()
+
+
+def find_known_script(args: Sequence[bytes]) -> tuple[str, Script] | None:
+    """Return the digest and the script if the words of EVAL or EVALSHA call a known one, with the
+    numbers of keys and arguments that its library uses."""
+    by_text = args[0].lower() == b"eval"
+    digest = script_digest(args[1]) if by_text else args[1].decode("latin-1").lower()
+    script = SCRIPTS.get(digest)
+    if script is None or args[2] != b"1" or len(args) != 4 + script.arguments:
+        return None
+    return digest, script
+
+
+# --- locks ---------------------------------------------------------------------------------------
+
+
+def release(view: TxnView, key: bytes, argv: Argv) -> int:
+    """Delete the lock if it holds the token: argv is the token."""
+    return int(view.value(key) == argv[0] and view.delete(key))
+
+
+def make_extend(*, deletes: bool) -> Callable[[TxnView, bytes, Argv], int]:
+    """Return `lock.extend` of redis-py; see `_expire` for `deletes`."""
+
+    def extend(view: TxnView, key: bytes, argv: Argv) -> int:
+        """Add to the lock's time to live, or replace it: argv is the token, milliseconds, and "0"
+        to add."""
+        token, time, replace = argv
+        remaining = view.ttl(key) if view.value(key) == token else None
+        if remaining is None:
+            return 0
+        if replace == b"0":
+            time = b"%.17g" % (_number(time) + remaining)  # as Redis formats Lua numbers
+        return _expire(view, key, time, deletes)
+
+    return extend
+
+
+def make_reacquire(*, deletes: bool) -> Callable[[TxnView, bytes, Argv], int]:
+    """Return `lock.reacquire` of redis-py; see `_expire` for `deletes`."""
+
+    def reacquire(view: TxnView, key: bytes, argv: Argv) -> int:
+        """Replace the lock's time to live: argv is the token and milliseconds."""
+        token, time = argv
+        return _expire(view, key, time, deletes) if view.value(key) == token else 0
+
+    return reacquire
+
+
+_pexpire = strings.make_expire("pexpire", "PX")
+
+
+def _expire(view: TxnView, key: bytes, time: bytes, deletes: bool) -> int:
+    """Set the time to live of a lock that is held, and return 1.
+
+    A time of 0 or less deletes the lock if `deletes`, as redis-py did before 8.2; otherwise the
+    lock's time does not change.
+    """
+    if deletes or _number(time) > 0:
+        _pexpire(view, (b"pexpire", key, time))
+    return 1
+
+
+def _number(text: bytes) -> float:
+    """Return the number that Lua reads in an argument. Raises CommandError if there is none."""
+    try:
+        return float(text)
+    except ValueError:
+        raise NOT_AN_INTEGER from None
+
+
+# --- counters ------------------------------------------------------------------------------------
+
+
+def increment(view: TxnView, key: bytes, argv: Argv) -> int:
+    """Add to a counter, which begins at 0: argv is the number to add."""
+    return strings.add(view, key, strings.parse_integer(argv[0]))
+
+
+def increment_existing(view: TxnView, key: bytes, argv: Argv) -> int | None:
+    """Add to a counter; return None if it does not exist: argv is the number to add."""
+    return None if view.value(key) is None else increment(view, key, argv)
+
+
+def _counter_script(run: Callable[[TxnView, bytes, Argv], Any], line: int) -> Script:
+    """Return a script of django-redis. It takes every error reply for an overflow and repeats the
+    increment with GET and SET, which would lose the increments of other clients."""
+    return Script(run, 1, line, uses_ttl=False, disconnects=True)
+
+
+SCRIPTS: dict[str, Script] = {
+    # redis-py: lock.release; lock.extend and lock.reacquire before 8.2; the same two since 8.2.
+    "c3f8721cbb97f72bc19e972846bd7aaf91901658": Script(release, 1, 6),
+    "a4e8783852e6b949f9ef3a97212805108459a890": Script(make_extend(deletes=True), 3, 18),
+    "1cac51482acf5858da00f6d685d68f886cd6b6b2": Script(make_reacquire(deletes=True), 2, 6),
+    "f335028e570b0f7f958d558097d9857b8dd9b09b": Script(make_extend(deletes=False), 3, 21),
+    "86adac77e1e4eac7090cbbe12386ad98a2b4124c": Script(make_reacquire(deletes=False), 2, 7),
+    # redlock-py 1.0: unlock.
+    "4e92fdc63815b3a0a2dd1c1df3694de73607c88d": Script(release, 1, 3),
+    # django-redis 7.0: cache.incr of a key that has to exist, and with ignore_key_check.
+    "f4a7da3e5d8ea3b46642af08427151cae0190400": _counter_script(increment_existing, 4),
+    "4d15273b16b10c15e1d9202cbe93c959ab7d250b": _counter_script(increment, 2),
+}
+"""Known scripts by the SHA-1 digest of their text."""

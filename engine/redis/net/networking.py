@@ -1,0 +1,346 @@
+"""Sockets of the Redis gateway: accepts connections, reads commands and writes replies.
+
+All sockets are in one epoll object, whose file descriptor is the only one that the replica's event
+loop waits for. Each loop iteration reads a bounded amount from each connection. A connection is not
+read from while its client does not read its replies, or sends commands faster than they are
+executed.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import select
+import socket
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import EngineError, UsageError
+from engine.kernels.resp import CommandBatch, RespStream
+from engine.redis.commands.command_table import Command, find_command
+from engine.runtime.limits import raise_descriptor_limit
+from engine.runtime.tcp_ports import bind_socket
+
+if TYPE_CHECKING:
+    from engine.redis.users import User
+
+READ_BYTES = 1 << 16
+READ_BYTES_PER_LOOP = 4 << 20
+"""Approximate limit of the bytes read from all connections in one loop iteration."""
+UNPROCESSED_INPUT_MAX = 1 << 16
+"""Bytes of unprocessed commands after which a busy connection is not read from."""
+OUTPUT_SOFT_LIMIT = 1 << 18
+"""Bytes of unsent replies after which no more commands of the connection are executed."""
+OUTPUT_HARD_LIMIT = 64 << 20
+"""Bytes of unsent replies after which the connection is closed."""
+BUFFERS_MAX = 512 << 20
+"""Limit of all buffers together; a connection whose buffers exceed it is closed."""
+BULK_MAX = 16 << 20
+"""Maximum bytes of an argument. The store has lower limits of its own."""
+SEND_BYTES = 1 << 18
+LAST_INPUT_BYTES = 48
+"""Enough for the names of a command and its subcommand."""
+USERS = "Redis clients"
+MAX_CLIENTS_ERROR = b"-ERR max number of clients reached\r\n"
+RESERVED_DESCRIPTORS = 200
+"""File descriptors that are left to the replica itself."""
+_ANNOUNCED = re.compile(
+    r"(?P<host>\w[\w.-]{0,252}|\[[0-9a-fA-F:.]+\])(:(?P<port>\d{1,5}))?", re.ASCII
+)
+
+
+class Client:
+    """State of one connection."""
+
+    def __init__(self, accepted: socket.socket, client_id: int, now: float) -> None:
+        self.socket, self.id, self.connected_at = accepted, client_id, now
+        self.stream = RespStream(self, BULK_MAX)
+        self.address, self.local_address = accepted.getpeername(), accepted.getsockname()
+        self.active_at, self.last_input = now, b""
+        """Time and first bytes of the last input, for CLIENT LIST: commands on the fast path never
+        reach Python one by one."""
+        self.name = b""
+        self.library_info = {b"lib-name": b"", b"lib-ver": b""}
+        self.user: User | None = None
+        """The authenticated user, if the gateway has users."""
+        self.find_command: Callable[[Sequence[bytes]], Command] = find_command
+        """Looks up a command; raises CommandError if the client may not run it."""
+        self.auth_failures = 0
+        """Number of wrong passwords."""
+        self.busy = False
+        """A command that is not on the fast path is being executed."""
+        self.close_after_reply = False
+        """The connection is no longer read from, and is closed once all replies are sent."""
+        self.postponed_batch: CommandBatch | None = None
+        """Fast-path commands whose responses did not fit one frame: requested again once the client
+        has read more replies."""
+        self.discard_input = False
+        """Commands that were received but not yet executed are dropped."""
+        self.is_new = True
+        """No command was received yet."""
+        self.epoll_mask, self.buffered_bytes = select.EPOLLIN, 0
+        self.end_transaction()
+
+    def end_transaction(self) -> None:
+        """Forget the watched keys and the queued commands."""
+        self.queue: list[Any] | None = None
+        """Commands queued since MULTI; None outside of a transaction."""
+        self.queue_failed = False
+        """A command was refused while being queued, so EXEC will fail."""
+        self.queued_bytes, self.queued_keys = 0, set[bytes]()
+        self.watched: dict[bytes, int] = {}
+
+    @property
+    def blocked(self) -> bool:
+        """Return whether the connection waits for a response or for its client to read."""
+        return self.busy or self.stream.pending_count > 0 or self.output_full
+
+    @property
+    def output_full(self) -> bool:
+        """Return whether the client has to read replies before more of its commands are
+        executed."""
+        return self.stream.unsent > OUTPUT_SOFT_LIMIT
+
+
+class RespListener:
+    """Listens for Redis clients at `address`.
+
+    The callbacks run when a client has connected, has sent something, and has disconnected.
+    Backpressure: a connection with unsent replies or unprocessed commands beyond the limits is not
+    read from.
+    """
+
+    max_clients_reply = MAX_CLIENTS_ERROR
+
+    def __init__(
+        self,
+        address: tuple[str, int],
+        on_connect: Callable[[Client], None],
+        on_input: Callable[[Client], None],
+        on_disconnect: Callable[[Client], None],
+        *,
+        reuse_port: bool = False,
+        clients_max: int = 0,
+    ) -> None:
+        """Listen at `address`.
+
+        With `reuse_port`, another process has reserved the port (see `tcp_ports`). Raises
+        EngineError if the address cannot be used.
+        """
+        self._on_connect, self._on_input, self._on_disconnect = on_connect, on_input, on_disconnect
+        self.clients_max = clients_max or _clients_max()
+        self.clients: dict[int, Client] = {}
+        self.counts = {"connections": 0, "refused": 0, "dropped": 0}
+        self._last_client_id = self._buffered_bytes = 0
+        self._pending_writes: dict[Client, None] = {}
+        self._socket = bind_socket(address, USERS, EngineError, reuse_port=reuse_port, listen=True)
+        self._socket.setblocking(False)
+        self.address: tuple[str, int] = self._socket.getsockname()[:2]
+        self._epoll = select.epoll()
+        self._epoll.register(self._socket.fileno(), select.EPOLLIN)
+
+    def fileno(self) -> int:
+        """Return a file descriptor that is readable when any socket has an event."""
+        return self._epoll.fileno()
+
+    def read_ready(self, now: float) -> None:
+        """Accept new connections and read what has arrived."""
+        budget = READ_BYTES_PER_LOOP
+        for fd, mask in self._epoll.poll(0, 1024):
+            client = self.clients.get(fd)
+            if client is None:
+                self._on_other_event(fd, now)
+                continue
+            if mask & select.EPOLLOUT:
+                self._pending_writes[client] = None
+            if mask & select.EPOLLIN and client.epoll_mask & select.EPOLLIN:
+                if budget > 0:
+                    client.active_at = now
+                    budget -= self._read(client)
+            elif mask & (select.EPOLLHUP | select.EPOLLERR):
+                self.drop(client)
+
+    @property
+    def warning(self) -> str:
+        """Return a problem that the operator should know about, or ""."""
+        return ""
+
+    def count_refused(self, reason: str) -> None:
+        """Count a refused connection by reason."""
+        self.counts["refused"] += 1
+        self.counts[f"refused_{reason}"] = self.counts.get(f"refused_{reason}", 0) + 1
+
+    @property
+    def connection_count(self) -> int:
+        """Return the number of connections, including those that are not yet accepted as
+        clients."""
+        return len(self.clients)
+
+    def on_timer(self, now: float) -> None:
+        """Do periodic checks, such as closing connections that timed out."""
+
+    def _on_other_event(self, fd: int, now: float) -> None:
+        """Handle an event of a socket that is not a client's: the listening socket."""
+        self._accept(now)
+
+    def _accept(self, now: float) -> None:
+        for _ in range(64):
+            try:
+                accepted, _ = self._socket.accept()
+            except OSError:
+                return  # no more connections, or no free file descriptor
+            accepted.setblocking(False)
+            if self.connection_count >= self.clients_max:
+                self.counts["refused"] += 1
+                try:
+                    accepted.send(self.max_clients_reply)
+                except OSError:
+                    pass  # the client has disconnected
+                accepted.close()
+                continue
+            self._on_accepted(accepted, now)
+
+    def _on_accepted(self, accepted: socket.socket, now: float) -> None:
+        try:
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._last_client_id += 1
+            client = Client(accepted, self._last_client_id, now)
+        except OSError:  # the client has disconnected already
+            accepted.close()
+            return
+        self.counts["connections"] += 1
+        self.clients[accepted.fileno()] = client
+        self._epoll.register(accepted.fileno(), select.EPOLLIN)
+        self._on_connect(client)
+
+    def _read(self, client: Client) -> int:
+        try:
+            data = client.socket.recv(READ_BYTES)
+        except (BlockingIOError, InterruptedError):
+            return 0
+        except OSError:
+            self.drop(client)
+            return 0
+        if not data:
+            client.close_after_reply = True  # the client sends no more, but may still read
+        else:
+            if not client.stream.unread:
+                client.last_input = data[:LAST_INPUT_BYTES]
+            client.stream.feed(data)
+        self._on_input(client)
+        self._pending_writes[client] = None
+        self._update_buffered_bytes(client)
+        return len(data)
+
+    def _update_buffered_bytes(self, client: Client) -> None:
+        if client.stream.closed:
+            return
+        size = client.stream.memory_bytes
+        self._buffered_bytes += size - client.buffered_bytes
+        client.buffered_bytes = size
+        if self._buffered_bytes > BUFFERS_MAX and size > 2 * READ_BYTES:
+            self.drop(client)
+
+    def mark_writable(self, client: Client) -> None:
+        """Schedule the connection for `flush`: it has replies, or can continue."""
+        self._pending_writes[client] = None
+
+    def flush(self) -> None:
+        """Send all pending replies, with one call for each connection where possible."""
+        while self._pending_writes:
+            clients, self._pending_writes = self._pending_writes, {}
+            for client in clients:
+                if not client.stream.closed:
+                    self._flush(client)
+
+    def _flush(self, client: Client) -> None:
+        stream = client.stream
+        was_full = stream.unsent > OUTPUT_SOFT_LIMIT
+        while stream.unsent:
+            try:
+                sent = client.socket.send(stream.output(SEND_BYTES))
+            except (BlockingIOError, InterruptedError):
+                break
+            except OSError:
+                self.drop(client)
+                return
+            stream.discard_output(sent)
+        if stream.unsent > OUTPUT_HARD_LIMIT:
+            self.drop(client)
+            return
+        if was_full and stream.unsent <= OUTPUT_SOFT_LIMIT:
+            self._on_input(client)
+            if stream.unsent:
+                self._pending_writes[client] = None
+        if client.close_after_reply and not client.blocked and not stream.unsent:
+            self.drop(client, graceful=True)
+            return
+        self._update_buffered_bytes(client)
+        if not stream.closed:
+            self._update_epoll(client)
+
+    def _update_epoll(self, client: Client) -> None:
+        input_full = client.stream.unread >= UNPROCESSED_INPUT_MAX and client.blocked
+        mask = 0 if client.close_after_reply or input_full else select.EPOLLIN
+        if client.stream.unsent:
+            mask |= select.EPOLLOUT
+        if mask != client.epoll_mask:
+            client.epoll_mask = mask
+            self._epoll.modify(client.socket.fileno(), mask)
+
+    def drop(self, client: Client, *, graceful: bool = False) -> None:
+        """Close the connection at once. `graceful` if it ended normally."""
+        if client.stream.closed:
+            return
+        client.stream.closed = True
+        self.counts["dropped"] += not graceful
+        self._buffered_bytes -= client.buffered_bytes
+        fd = client.socket.fileno()
+        self._epoll.unregister(fd)
+        del self.clients[fd]
+        client.socket.close()
+        self._on_disconnect(client)
+
+    def close(self) -> None:
+        for client in list(self.clients.values()):
+            self.drop(client, graceful=True)
+        self._epoll.close()
+        self._socket.close()
+
+
+def _clients_max() -> int:
+    """Return the number of connections that the limit of open files allows, after raising it."""
+    return max(16, min(10_000, raise_descriptor_limit() - RESERVED_DESCRIPTORS))
+
+
+def parse_announced(text: str) -> tuple[str, int]:
+    """Parse HOST or HOST:PORT, where HOST is a name or an IP address. The port is 0 if it is
+    missing. Raises UsageError."""
+    found = _ANNOUNCED.fullmatch(text)
+    if found is None or not 0 < int(found["port"] or 1) <= 65535:
+        raise UsageError(
+            f"{text!a} is neither HOST nor HOST:PORT for --redis-announce; give for example "
+            "db1.example.org or 10.0.0.1:6379, and an IPv6 address in brackets."
+        )
+    host = found["host"].strip("[]")
+    try:
+        is_valid = not is_unspecified(host)
+    except ValueError:
+        is_valid = ":" not in host and not host.replace(".", "").isdecimal()
+    if not is_valid:
+        raise UsageError(
+            f"Redis clients cannot connect to {host}: give --redis-announce the name or address "
+            "at which they reach this replica."
+        )
+    return host, int(found["port"] or 0)
+
+
+def is_unspecified(host: str) -> bool:
+    """Return whether this stands for all addresses of the machine, so that no client can connect to
+    it."""
+    return ipaddress.ip_address(host).is_unspecified
+
+
+def is_remote(host: str) -> bool:
+    """Return whether clients on other machines can connect to this address."""
+    return not ipaddress.ip_address(host).is_loopback

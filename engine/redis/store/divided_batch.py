@@ -1,0 +1,147 @@
+"""Plain commands, divided among the shards of their keys.
+
+`engine.kernels.resp` puts the plain commands of a client into a `CommandBatch`, without looking at
+the keys. Here each request of the batch goes to its shard, together with the requests of other
+clients to the same shard. Once a batch has all responses, it gets them in the original order and
+writes the replies, whether or not other clients still wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kernels.resp import CommandBatch
+from engine.kv.commands import TOO_LARGE
+from engine.kv.messages import READ, WRITE
+from engine.redis.replies import CommandError, pack_error_reply
+from engine.redis.store.request_buffers import FRAME_BYTES, FRAME_REQUESTS_MAX
+
+RESPONSE_BYTES_MAX = 8 << 20
+"""Bytes of responses to a batch after which the others are discarded. They are requested again once
+the client has read these replies."""
+TRUNCATED: bytes = msgpack.packb((TOO_LARGE, "answer"))
+
+SubmitToShard = Callable[[int, int, Any, list[bytes]], None]
+"""Sends requests to a shard in one frame. Arguments: the shard, `WRITE` or `READ`, the receiver of
+the responses, and the packed requests."""
+
+
+class DividedBatch:
+    """Responses to a batch, of which `missing` have not arrived yet."""
+
+    __slots__ = ("_batch", "missing", "responses")
+
+    def __init__(self, batch: CommandBatch) -> None:
+        self._batch = batch
+        self.responses, self.missing = [b""] * len(batch), len(batch)
+
+    def finish(self) -> tuple[list[Any], list[Any], list[tuple[Any, CommandBatch]]]:
+        """Write the replies, and return the result of `CommandBatch.on_response`."""
+        responses = self.responses
+        if self._batch.mode == READ and sum(map(len, responses)) > RESPONSE_BYTES_MAX:
+            _truncate(responses)
+        head = b"\xdc%b\0" % (1 + len(responses)).to_bytes(2, "big")  # [number 0, response, …]
+        return self._batch.on_response(head + b"".join(responses))
+
+
+def _truncate(responses: list[bytes]) -> None:
+    """Discard the responses that exceed the limit, but not the first one."""
+    size = 0
+    for position, response in enumerate(responses):
+        size += len(response)
+        if size > RESPONSE_BYTES_MAX and position:
+            responses[position:] = [TRUNCATED] * (len(responses) - position)
+            return
+
+
+class DividedBatches:
+    """Plain requests that are not sent yet. `find_shard` returns the shard of a key, or the error
+    that is the reply."""
+
+    def __init__(self, find_shard: Callable[[bytes], int | CommandError]) -> None:
+        self._find_shard = find_shard
+        self._unsent: dict[tuple[int, int], _ShardRequests] = {}
+        """Requests by shard and mode."""
+        self._full: list[tuple[tuple[int, int], _ShardRequests]] = []
+        """Requests that fill a frame."""
+        self._answered: list[DividedBatch] = []
+
+    @property
+    def has_work(self) -> bool:
+        """Return whether there are requests to send, or replies to write."""
+        return bool(self._unsent or self._full or self._answered)
+
+    def add(self, batch: CommandBatch) -> None:
+        """Add the plain commands of a client."""
+        divided, mode, unsent = DividedBatch(batch), batch.mode, self._unsent
+        _, *requests = msgpack.unpackb(batch.frame(), use_list=False)
+        if mode == WRITE:  # without the session and the sequence number
+            requests = [request[2:] for request in requests]
+        for position, request in enumerate(requests):
+            shard = self._find_shard(request[1])
+            if isinstance(shard, CommandError):
+                divided.responses[position] = pack_error_reply(str(shard))
+                divided.missing -= 1
+                continue
+            target = shard, mode
+            if target not in unsent:
+                unsent[target] = _ShardRequests(self._answered)
+            unsent[target].add(divided, position, msgpack.packb(request))
+            if unsent[target].is_full:
+                self._full.append((target, unsent.pop(target)))
+        if not divided.missing:
+            self._answered.append(divided)
+
+    def send(self, submit: SubmitToShard) -> None:
+        """Send all requests."""
+        frames = [*self._full, *self._unsent.items()]
+        self._full.clear()
+        self._unsent.clear()
+        for (shard, mode), requests in frames:
+            submit(shard, mode, requests, requests.packed)
+
+    def take_answered(self) -> Sequence[DividedBatch]:
+        """Return the batches that have all responses."""
+        answered = self._answered[:]
+        self._answered.clear()
+        return answered
+
+
+class _ShardRequests:
+    """Requests of several batches to one shard, and the receiver of the responses."""
+
+    __slots__ = ("_answered", "_places", "_received", "_size", "packed")
+
+    def __init__(self, answered: list[DividedBatch]) -> None:
+        self._answered = answered
+        self._places: list[tuple[DividedBatch, int]] = []
+        self._received = self._size = 0
+        self.packed: list[bytes] = []
+
+    @property
+    def is_full(self) -> bool:
+        """Return whether further requests need another frame."""
+        return self._size >= FRAME_BYTES or len(self.packed) == FRAME_REQUESTS_MAX
+
+    def add(self, batch: DividedBatch, position: int, packed: bytes) -> None:
+        self._places.append((batch, position))
+        self.packed.append(packed)
+        self._size += len(packed)
+
+    def on_response(self, raw: bytes) -> None:
+        """Pass the next response to its batch."""
+        batch, position = self._places[self._received]
+        self._received += 1
+        batch.responses[position] = raw
+        batch.missing -= 1
+        if not batch.missing:
+            self._answered.append(batch)
+
+    def on_error(self, reply: bytes) -> None:
+        """Handle the failure of all requests, which is reported once or for each of them."""
+        response = pack_error_reply(reply[1:-2].decode())
+        while self._received < len(self._places):
+            self.on_response(response)
