@@ -37,8 +37,8 @@ from stores.engine_store import key_generator, run_load
 from engine.bench.store_engine import StoreTarget
 from engine.kv.aio import AsyncStore
 from engine.kv.sharding import NO_GROUP, SHARDS_MAX, shard_of
-from engine.shards import local_store
 from engine.shards.controller import ShardController
+from engine.shards.deployments import local_store
 from engine.shards.group_client import GroupClient
 from engine.shards.placement import place_shards
 from engine.testing import TemporaryStore

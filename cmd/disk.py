@@ -38,7 +38,7 @@ def serve(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     from engine.labs.disk_replica import DiskReplica, peers_endpoint, serve_disk_replica
     from engine.raft.config import LAB_TIMEOUTS, LAN_TIMEOUTS
-    from engine.shards.request_handler import GroupIdentity
+    from engine.shards.group.request_handler import GroupIdentity
 
     if (flags.group is None) != (not flags.controllers):
         raise UsageError("A group of a sharded store needs both --group and --controllers.")

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from engine.kv.admin.supervisor import ReplicaSupervisor
     from engine.kv.cluster_config import ReplicaInfo
     from engine.replica.client_messages import SlowRequest, Status
-    from engine.shards.deployment import Deployment
+    from engine.shards.deployments.deployment import Deployment
 
 
 def up(argv: list[str]) -> int:
@@ -179,7 +179,7 @@ def _group_status(endpoints: ClusterEndpoints, seconds: float) -> Report:
 
 def _store_problem(store: Deployment) -> str | None:
     """Return the sentences about the parts that a sharded store needs and that fail."""
-    from engine.shards.overview import survey
+    from engine.shards.admin.overview import survey
 
     try:
         return " ".join(survey(store).problems()) or None

@@ -108,7 +108,7 @@ def _change_replicas(folder: str, flags: Namespace) -> ReplicaInfo | None:
     """Add, remove or replace a replica, and return the new one. In a sharded store, clients and
     other groups learn of the change from the shard controller."""
     from engine.kv.admin import members
-    from engine.shards import local_store
+    from engine.shards.deployments import local_store
 
     whole_store, new = local_store.whole_store_folder(folder), None
 

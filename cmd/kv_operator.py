@@ -17,7 +17,7 @@ from engine_cmd.flags import (
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints
     from engine.kv.cluster_config import ReplicaInfo
-    from engine.shards.deployment import Deployment
+    from engine.shards.deployments.deployment import Deployment
 
 
 CLUSTER = "the folder of `up` or `init`, or the replicas' --admin endpoints: A,B,C"
@@ -49,7 +49,7 @@ def resolve_endpoints(flags: Namespace) -> ClusterEndpoints:
         return resolve_cluster(cluster, flags.token, dict(flags.via))
     if "://" in cluster:
         raise UsageError("--group needs a folder or a cluster file: endpoints name one group.")
-    from engine.shards.lookup import open_deployment
+    from engine.shards.deployments.lookup import open_deployment
 
     store = open_deployment(cluster, flags.token, dict(flags.via))
     if flags.group not in (CONTROLLER, *store.group_numbers()):
@@ -61,7 +61,7 @@ def resolve_endpoints(flags: Namespace) -> ClusterEndpoints:
 def whole_sharded_store(flags: Namespace) -> Deployment | None:
     """Return the store that the flags name, if it is sharded and `--group` selects no part of it.
     Raises EngineError."""
-    from engine.shards.lookup import find_deployment
+    from engine.shards.deployments.lookup import find_deployment
 
     cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
     return find_deployment(cluster, flags.token, dict(flags.via)) if flags.group is None else None

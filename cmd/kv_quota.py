@@ -12,7 +12,7 @@ from engine_cmd.kv_operator import parse_flags, resolve_endpoints
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import ClusterEndpoints
     from engine.replica.client_messages import Status
-    from engine.shards.deployment import Deployment
+    from engine.shards.deployments.deployment import Deployment
 
 DEFAULT = "default"
 QUOTA_MAX = 1 << 50
@@ -66,7 +66,7 @@ def quota(argv: list[str]) -> int:
     parser = kv_parser("quota", HELP)
     parser.add_argument("size", metavar="SIZE", nargs="?", type=_stored_limit, help="like 512M")
     flags = parse_flags(parser, argv)
-    from engine.shards.lookup import find_deployment
+    from engine.shards.deployments.lookup import find_deployment
 
     sharded = (
         find_deployment(flags.cluster, flags.token, dict(flags.via)) if flags.cluster else None

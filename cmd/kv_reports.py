@@ -13,7 +13,7 @@ from engine_cmd.flags import print_json
 
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import ClusterEndpoints
-    from engine.shards.deployment import Deployment
+    from engine.shards.deployments.deployment import Deployment
 
 
 class Report(Record):

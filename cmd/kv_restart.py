@@ -46,7 +46,7 @@ def serve_restartable(
     from engine.kv.server.process import serve
     from engine.kv.server.restart import RestartHandler
     from engine.runtime.self_restart import RestartRequested, program_of, replace_process
-    from engine.shards.request_handler import ShardRequestHandler
+    from engine.shards.group.request_handler import ShardRequestHandler
     from engine.storage.member_dir import relative_to_cwd
 
     served_class = None

@@ -115,7 +115,7 @@ def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None
     controllers: Callable[[], Sequence[str]] = tuple
     if replica.group is not None:
         from engine.runtime.stderr_log import set_log_name
-        from engine.shards.host_replica import find_witness, listed_controllers
+        from engine.shards.deployments.host_replica import find_witness, listed_controllers
 
         set_log_name(part_label(replica.group))
         witness = find_witness(current_file, replica)

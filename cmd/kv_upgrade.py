@@ -75,7 +75,7 @@ def _groups(flags: Namespace) -> dict[str | None, ClusterEndpoints]:
     """Return the groups to upgrade by name; the name is None unless the store is sharded. Raises
     NotFoundError if a folder is not up, and ConnectionFailed if no host answers."""
     from engine.kv.admin.cluster_control import supervisor_pid
-    from engine.shards.host_deployment import HostDeployment
+    from engine.shards.deployments.host_deployment import HostDeployment
 
     not_up = NotFoundError(f"No cluster is up in {flags.cluster}; `up` starts the installed code.")
     if (store := whole_sharded_store(flags)) is None:

@@ -15,8 +15,8 @@ from engine_cmd.shards_hosts import GROUPS_MAX, hosts_flag
 
 if TYPE_CHECKING:
     from engine.kv.cluster_file import ClusterFile, HostAddress
-    from engine.shards.deployment import Deployment
-    from engine.shards.restore_group import RestoredGroups
+    from engine.shards.admin.restore_group import RestoredGroups
+    from engine.shards.deployments.deployment import Deployment
 
 TIMEOUT = 60.0
 
@@ -33,7 +33,7 @@ def backup(argv: list[str]) -> int:
     parser.option("--timeout", "S", help_text, type=seconds, default=TIMEOUT)
     parser.flag("--force", "replace FILE if it exists, once the new backup is complete")
     flags = parser.parse_args(argv)
-    from engine.shards.backup import open_for_backup, save
+    from engine.shards.admin.backup import open_for_backup, save
 
     store = open_for_backup(flags.dir, flags.token, dict(flags.via))
     saved = save(store, flags.file, timeout=flags.timeout, replace=flags.force)
@@ -65,8 +65,8 @@ def restore(argv: list[str]) -> int:
     if flags.group:
         _restore_groups(flags)
         return 0
-    from engine.shards.restore import REPLICAS, restore_for_hosts
-    from engine.shards.restore import restore as restore_locally
+    from engine.shards.admin.restore import REPLICAS, restore_for_hosts
+    from engine.shards.admin.restore import restore as restore_locally
 
     if hosts := _addresses(flags, is_one_group=False):
         cluster = restore_for_hosts(flags.file, flags.dir, hosts, flags.groups, flags.replicas)
@@ -81,7 +81,7 @@ def restore(argv: list[str]) -> int:
 def _restore_groups(flags: Namespace) -> None:
     from datetime import UTC, datetime
 
-    from engine.shards.restore_group import BACKUP, restore_groups
+    from engine.shards.admin.restore_group import BACKUP, restore_groups
 
     store = open_store(flags)
     before, hosts = _cluster_file(store), _addresses(flags)
@@ -100,8 +100,8 @@ def _restore_groups(flags: Namespace) -> None:
 
 def _losses(done: RestoredGroups, group: int, time: str) -> list[str]:
     """Return a line for each source of a restored group's shards, with what they have lost."""
-    from engine.shards.restore_group import BACKUP
-    from engine.shards.shard_map import format_shards
+    from engine.shards.admin.restore_group import BACKUP
+    from engine.shards.admin.shard_map import format_shards
 
     by_source: dict[int, list[int]] = {}
     for one in done.shards:
@@ -132,8 +132,8 @@ def rebuild_controller(argv: list[str]) -> int:
     )
     _replica_flags(parser, "replicas of the controller, 1 to 9 (default: as before)")
     flags = parser.parse_args(argv)
-    from engine.shards.group_records import format_groups
-    from engine.shards.rebuild_controller import rebuild_controller as rebuild
+    from engine.shards.admin.group_records import format_groups
+    from engine.shards.admin.rebuild_controller import rebuild_controller as rebuild
 
     store = open_store(flags)
     before = _cluster_file(store)
@@ -166,7 +166,7 @@ def _addresses(flags: Namespace, *, is_one_group: bool = True) -> Sequence[HostA
 
 
 def _cluster_file(store: Deployment) -> ClusterFile | None:
-    from engine.shards.host_deployment import HostDeployment
+    from engine.shards.deployments.host_deployment import HostDeployment
 
     return store.file if isinstance(store, HostDeployment) else None
 

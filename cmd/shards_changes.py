@@ -23,9 +23,9 @@ from engine_cmd.shards_up import port_flags
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
+    from engine.shards.admin.operations import Moves
     from engine.shards.controller import Change, ShardController
-    from engine.shards.deployment import Deployment
-    from engine.shards.operations import Moves
+    from engine.shards.deployments.deployment import Deployment
 
 
 def join(argv: list[str]) -> int:
@@ -40,7 +40,7 @@ def join(argv: list[str]) -> int:
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)
     from engine.shards.configurations import join_groups
-    from engine.shards.local_store import add_group
+    from engine.shards.deployments.local_store import add_group
 
     store = open_store(flags)
     if shards_hosts.create_group(flags, store):
@@ -102,8 +102,8 @@ def rebalance(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     if flags.dry_run and flags.wait:
         parser.error("--dry-run moves nothing that --wait could follow")
+    from engine.shards.admin.operations import changed_owners
     from engine.shards.configurations import rebalance_shards
-    from engine.shards.operations import changed_owners
 
     store = open_store(flags)
     if not flags.dry_run:
@@ -123,8 +123,8 @@ def cancel(argv: list[str]) -> int:
     parser = store_parser("cancel", description)
     parser.add_argument("shard", metavar="SHARD", nargs="?", type=int, help="default: all")
     flags = parser.parse_args(argv)
-    from engine.shards.operations import unreachable_sources
-    from engine.shards.shard_map import format_shards
+    from engine.shards.admin.operations import unreachable_sources
+    from engine.shards.admin.shard_map import format_shards
 
     store = open_store(flags)
     with store.connect_controller() as controller:
@@ -154,7 +154,7 @@ def remove(argv: list[str]) -> int:
     parser = store_parser("remove", description)
     parser.add_argument("group", metavar="GROUP", type=int)
     flags = parser.parse_args(argv)
-    from engine.shards.operations import remove_group
+    from engine.shards.admin.operations import remove_group
 
     text = remove_group(open_store(flags), flags.group)
     print_result(flags, {"group": flags.group, "note": text}, text)
@@ -167,7 +167,7 @@ def query(argv: list[str]) -> int:
     parser = store_parser("query", description)
     parser.add_argument("number", metavar="NUMBER", nargs="?", type=non_negative_int, default=-1)
     flags = parser.parse_args(argv)
-    from engine.shards.shard_map import format_shards
+    from engine.shards.admin.shard_map import format_shards
 
     with open_store(flags).connect_controller() as controller:
         configuration = controller.query(flags.number)
@@ -192,7 +192,7 @@ def _change(
 ) -> int:
     """Write a change if the groups answer to which its `plan` gives shards, and print its moves."""
     from engine.runtime.stderr_log import log_line
-    from engine.shards.operations import changed_owners, check_groups
+    from engine.shards.admin.operations import changed_owners, check_groups
 
     with store.connect_controller(flags.timeout) as controller:
         before = controller.query()
@@ -209,7 +209,7 @@ def _print_moves(
 ) -> int:
     """Print moves, and follow them with `--wait`: without any, those of earlier commands."""
     from engine.runtime.stderr_log import log_line
-    from engine.shards.operations import follow_moves
+    from engine.shards.admin.operations import follow_moves
 
     rows = [{"shard": shard, "from": old, "to": new} for shard, (old, new) in moves.items()]
     result: dict[str, Any] = {"configuration": configuration.number, "moves": rows}

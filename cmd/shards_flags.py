@@ -10,7 +10,7 @@ from engine_cmd.flags import Parser, connection_flags, folder_flag, int_between,
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
-    from engine.shards.deployment import Deployment
+    from engine.shards.deployments.deployment import Deployment
 
 REPLICAS = 3
 TIMEOUT = 10.0
@@ -40,7 +40,7 @@ def store_parser(verb: str, description: str) -> Parser:
 
 def open_store(flags: Namespace) -> Deployment:
     """Return the sharded store that the flags name. Raises EngineError."""
-    from engine.shards.lookup import open_deployment
+    from engine.shards.deployments.lookup import open_deployment
 
     return open_deployment(flags.dir, flags.token, dict(flags.via))
 

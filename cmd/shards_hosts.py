@@ -14,7 +14,7 @@ from engine_cmd.kv_hosts import print_new_cluster, print_steps
 from engine_cmd.shards_flags import SHARDS
 
 if TYPE_CHECKING:
-    from engine.shards.deployment import Deployment
+    from engine.shards.deployments.deployment import Deployment
 
 GROUPS, GROUPS_MAX = 2, 100
 
@@ -38,7 +38,7 @@ def init(argv: list[str]) -> int:
     if flags.groups > flags.shards:
         parser.error(f"{flags.groups} groups need at least as many --shards, not {flags.shards}")
     from engine.kv.cluster_file import parse_hosts
-    from engine.shards.host_store import create_store
+    from engine.shards.deployments.host_store import create_store
 
     hosts = parse_hosts(flags.hosts, is_one_group=False)
     cluster = create_store(flags.dir, hosts, flags.groups, flags.replicas, flags.shards)
@@ -72,7 +72,7 @@ def create_group(flags: Namespace, store: Deployment) -> bool:
     """Create the folders of another group and print the remaining steps, if the store has a
     cluster file; return whether it has. Raises EngineError."""
     from engine.kv.cluster_file import parse_hosts
-    from engine.shards.host_deployment import HostDeployment
+    from engine.shards.deployments.host_deployment import HostDeployment
 
     if not isinstance(store, HostDeployment):
         if "://" in store.location and (flags.hosts or not flags.group):

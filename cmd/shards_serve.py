@@ -14,7 +14,7 @@ from engine.kv.hosts.keys import host_keys, key_folder
 from engine.kv.store_parts import CONTROLLER
 from engine.runtime.self_restart import program_of
 from engine.runtime.tcp_ports import format_address, parse_address, reserve_port
-from engine.shards.host_supervisor import HostSupervisor
+from engine.shards.deployments.host_supervisor import HostSupervisor
 from engine_cmd import health_flags, kv_redis
 from engine_cmd.flags import print_json
 from engine_cmd.kv_hosts import host_json

@@ -13,7 +13,7 @@ from engine_cmd.shards_flags import error_json, open_store, store_parser, wait_f
 
 if TYPE_CHECKING:
     from engine.replica.client_messages import Status
-    from engine.shards.overview import GroupFault, Overview
+    from engine.shards.admin.overview import GroupFault, Overview
 
 DESCRIPTION = """\
 Show the owner, the size and the state of each shard. The exit code is 4 if a group that the store
@@ -26,8 +26,8 @@ def status(argv: list[str]) -> int:
     wait_flags(parser)
     flags = parser.parse_args(argv)
     from engine.runtime.stderr_log import log_line
-    from engine.shards.operations import follow_moves
-    from engine.shards.overview import survey
+    from engine.shards.admin.operations import follow_moves
+    from engine.shards.admin.overview import survey
 
     store = open_store(flags)
     if flags.wait:
@@ -72,7 +72,7 @@ def _status_json(
 
 
 def _print_status(overview: Overview, leaders: dict[int, Status], stuck: set[int]) -> None:
-    from engine.shards.shard_map import format_shards
+    from engine.shards.admin.shard_map import format_shards
 
     configuration, places = overview.configuration, overview.places
     if overview.controller_problem:

@@ -23,8 +23,8 @@ from engine_cmd.shards_flags import (
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
-    from engine.shards.store_process import StoreProcess
-    from engine.shards.store_start import StoreStart
+    from engine.shards.deployments.store_process import StoreProcess
+    from engine.shards.deployments.store_start import StoreStart
 
 GROUPS_MAX = 100
 """Limit of the groups on one machine."""
@@ -60,7 +60,7 @@ def up(argv: list[str]) -> int:
     kv_redis.group_flags(parser)
     flags = parser.parse_args(argv)
     from engine.kv.class_folder import refuse_class_folder
-    from engine.shards.store_folders import has_cluster, locate_part
+    from engine.shards.deployments.store_folders import has_cluster, locate_part
 
     _check_local(flags.dir, "run `engine shards serve --dir FOLDER` on each host")
     refuse_class_folder(flags.dir)
@@ -84,7 +84,7 @@ def _check_local(folder: str, advice: str) -> None:
 def up_instead_of_kv(flags: Namespace, options: Sequence[str]) -> int | None:
     """Start the whole store if `engine kv up` names the folder of a sharded one, with `options` for
     each part, and return the exit code. Raises RefusedError for a lost folder of a single part."""
-    from engine.shards.store_folders import folder_problem, locate_part
+    from engine.shards.deployments.store_folders import folder_problem, locate_part
 
     found = locate_part(flags.dir)
     if found and found[1] == 1 and not flags.only:
@@ -103,8 +103,8 @@ def _run_store(
     from engine.runtime.health import Health
     from engine.runtime.stderr_log import log_info
     from engine.runtime.systemd import SystemdNotifier
-    from engine.shards.local_store import stop_groups_after
-    from engine.shards.store_start import StoreStart
+    from engine.shards.deployments.local_store import stop_groups_after
+    from engine.shards.deployments.store_start import StoreStart
 
     def flags_of(part: int) -> list[str]:
         if part == CONTROLLER:
@@ -201,7 +201,7 @@ def down(argv: list[str]) -> int:
     """stop a sharded store"""
     description = "Stop all groups and the controller of a folder; the data stays."
     flags = folder_parser("down", description).parse_args(argv)
-    from engine.shards.local_store import stop_stores
+    from engine.shards.deployments.local_store import stop_stores
 
     _check_local(flags.dir, "stop `serve` on each host")
     pids = stop_stores(flags.dir)

@@ -22,6 +22,10 @@ _MOVES = {
     "group_connections in_flight_frame leader_forwarder optimistic_batches request_buffers "
     "shard_forwarder shard_leases sharded_store store_access store_part whole_store",
     ("engine.shards", "engine.labs"): "disk_replica",
+    ("engine.shards", "engine.shards.admin"): "backup restore shard_map",
+    ("engine.shards", "engine.shards.deployments"): "local_store",
+    ("engine.shards", "engine.shards.group"): "group_snapshot group_state log_commands mover "
+    "request_handler shard_watchers",
     ("engine.testing", "engine.playground"): "playground=server playground_counts=counts "
     "playground_html=page_html playground_job=job playground_js=page_js "
     "playground_replicas=replicas playground_rounds=rounds playground_writes=writes",

@@ -69,8 +69,8 @@ CORES = (
     "engine.rpc",
     "engine.shards.admission",
     "engine.shards.configurations",
-    "engine.shards.group_state",
-    "engine.shards.mover",
+    "engine.shards.group.group_state",
+    "engine.shards.group.mover",
     "engine.labs.views.view_service",
 )
 """Protocol logic without I/O."""

@@ -31,7 +31,7 @@ from engine.kv.admin.metrics import (
 )
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import load_cluster
-from engine.shards.local_store import controllers_folder, group_folder
+from engine.shards.deployments.local_store import controllers_folder, group_folder
 from engine.storage.member_dir import create_member_dir
 from engine.testing.chaos.power_loss.controller import PowerLoss
 

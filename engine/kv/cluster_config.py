@@ -3,9 +3,9 @@
     DIR/            mode 0700, locked while the cluster is up
       cluster.json  the configuration
       sharded       exists if the store is a part of a sharded one
-      shards/       the other parts, if it is the first group (`engine.shards.store_folders`)
-      1/ 2/ 3/      data folders of the replicas (`engine.storage.member_dir`)
-      1.log …       their log files
+      shards/       the other parts, if it is the first group
+      (`engine.shards.deployments.store_folders`) 1/ 2/ 3/      data folders of the replicas
+      (`engine.storage.member_dir`) 1.log …       their log files
 
 Grammar of `cluster.json`, version 1: one JSON object, and a newline. Worked example::
 

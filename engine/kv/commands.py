@@ -67,7 +67,7 @@ which the client detects at once:
 * RANGE with the flag AT_REVISION reads the keys as they were at revision `flags >> 8`, which is
   appended to the answer. A transaction ignores the flag, since all replicas must give it the same
   answer.
-* LEASES with a limit of 0 may add the list of `engine.shards.old_locks` to its answer.
+* LEASES with a limit of 0 may add the list of `engine.shards.group.old_locks` to its answer.
 * LEASES lists leases in the order of granting. With `AFTER_ID + id` as its limit, it lists up to
   10 000 leases with greater ids in the order of their ids, and `id` is appended to the answer.
 

@@ -8,7 +8,7 @@ what is new in a level has no effect on any replica before the group has reached
     level  release   adds
     1      0.1, 0.2
     2      0.3       the entry below, longer transactions, and the identities of groups
-                     (`engine.shards.log_commands`)
+                     (`engine.shards.group.log_commands`)
 
 The level is also the version of the group's snapshots and of the file `member` in each data
 directory, so a release that does not know it opens neither.

@@ -20,7 +20,7 @@ from engine.replica.config import ReplicaConfig
 from engine.replica.disk_recovery import DiskRecovery
 from engine.replica.server import ServerLimits
 from engine.sansio import SECOND
-from engine.shards.request_handler import GroupIdentity, ShardRequestHandler
+from engine.shards.group.request_handler import GroupIdentity, ShardRequestHandler
 from engine.storage.member_dir import create_member_dir, read_member_id
 from engine.storage.segments import WalConfig
 

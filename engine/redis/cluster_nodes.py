@@ -18,7 +18,7 @@ from engine.shards.messages import GetRedisAddress, RedisAddress
 
 if TYPE_CHECKING:
     from engine.replica.process import ReplicaProcess
-    from engine.shards.request_handler import ShardRequestHandler
+    from engine.shards.group.request_handler import ShardRequestHandler
 
 REFRESH_INTERVAL: Nanos = SECOND
 

@@ -37,6 +37,7 @@ from engine.kv.sharding import (
 )
 from engine.record import Record
 from engine.runtime.blocking_client import ClientOptions
+from engine.shards.admin.group_reports import ANSWER_SECONDS, GroupReport, ask_groups
 from engine.shards.configurations import (
     assign_shard,
     change_endpoints,
@@ -47,7 +48,6 @@ from engine.shards.configurations import (
     renew_group,
     return_shards,
 )
-from engine.shards.group_reports import ANSWER_SECONDS, GroupReport, ask_groups
 from engine.shards.registry import (
     REGISTRY_KEY,
     RESERVED,

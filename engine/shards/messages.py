@@ -7,7 +7,7 @@ Replicas of different groups talk to each other at their endpoints for replicas.
 from engine.kernels.checksum import crc32c
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.record import Record
-from engine.shards.log_commands import ShardItem
+from engine.shards.group.log_commands import ShardItem
 from engine.shards.registry import Registry
 from engine.wire.codec import AnyMessage, register_message
 
@@ -202,7 +202,7 @@ class RedisAddress(Record):
 @register_message(206)
 class OldLocks(Record):
     """Keys of locks from before the store `store` was sharded, for each shard of which the sender
-    knows them: see `engine.shards.old_locks`. A request is answered with the same message."""
+    knows them: see `engine.shards.group.old_locks`. A request is answered with the same message."""
 
     store: str
     keys: dict[int, tuple[bytes, ...]]

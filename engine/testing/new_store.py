@@ -23,9 +23,9 @@ def create_store(folder: str, replica_count: int, group_count: int) -> None:
     if not group_count:
         write_cluster(folder, new_cluster(folder, replica_count))
         return
+    from engine.shards.admin.restore import NewShardedStore
+    from engine.shards.deployments.store_folders import part_folder, record_part
     from engine.shards.placement import place_shards
-    from engine.shards.restore import NewShardedStore
-    from engine.shards.store_folders import part_folder, record_part
 
     groups = range(1, group_count + 1)
     with ExitStack() as stack:

@@ -184,7 +184,7 @@ class ProgramRun:
 
     def _move_shards(self, source: int, rng: Random) -> None:
         """Order that the fullest shards of a group move to another one."""
-        from engine.shards.local_store import LocalDeployment
+        from engine.shards.deployments.local_store import LocalDeployment
 
         deployment = LocalDeployment(self._store.cluster)
         target = rng.choice([number for number in self._groups if number != source])

@@ -41,7 +41,7 @@ REPLICA_MODULES = (
     "engine.kv.server.process",
     "engine.kv.server.restart",
     "engine.runtime.self_restart",
-    "engine.shards.request_handler",
+    "engine.shards.group.request_handler",
     "engine.wire.listening_socket",
 )
 """Modules that the keeper imports once for all replicas."""
@@ -107,7 +107,7 @@ class TemporaryStore(Closeable):
         # These imports run while the keeper does its own.
         from engine.kv.store_parts import CONTROLLER
         from engine.runtime.tcp_ports import reserve_port
-        from engine.shards.store_folders import part_folder
+        from engine.shards.deployments.store_folders import part_folder
         from engine.testing.chaos.process_cluster import Cluster
         from engine.testing.store_group import StoreGroup
 

@@ -8,7 +8,7 @@ from engine.kv.sharding import NO_GROUP
 from engine.raft.membership import LEAVING, VOTER
 from engine.record import Record
 from engine.replica.client_messages import Status
-from engine.shards.shard_map import MOVING
+from engine.shards.admin.shard_map import MOVING
 from engine.web.status_poller import ClusterStatus
 from engine.web.store_poller import StoreStatus
 

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from engine.kv.server.slowlog import SLOWLOG_MAX
 from engine.kv.sharding import NO_GROUP
-from engine.shards.shard_map import MOVING, SERVING
+from engine.shards.admin.shard_map import MOVING, SERVING
 from engine.web.dashboard_data import DashboardData, RequestRates, format_rates, status_changes
 from engine.web.health import check_store_health
 from engine.web.latency_history import KINDS, LatencyHistory

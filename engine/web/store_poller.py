@@ -13,9 +13,9 @@ from engine.kv import store_parts
 from engine.kv.messages import GetConfiguration
 from engine.kv.sharding import ShardConfiguration
 from engine.record import Record
-from engine.shards.lookup import find_deployment
+from engine.shards.admin.shard_map import ShardPlace, locate_shards
+from engine.shards.deployments.lookup import find_deployment
 from engine.shards.messages import GetShards
-from engine.shards.shard_map import ShardPlace, locate_shards
 from engine.web.status_poller import Cluster, ClusterStatus, StatusPoller
 
 CONTROLLER = "controller"

@@ -15,7 +15,7 @@ from typing import Any
 from engine.labs import disk_replica
 from engine.labs.disk_replica import founder_id
 from engine.raft.membership_change import MembershipChange
-from engine.shards.request_handler import GroupIdentity
+from engine.shards.group.request_handler import GroupIdentity
 from engine.testing.simulator.mutation import Patch
 
 

@@ -11,7 +11,7 @@ import sys
 from typing import Any
 
 from engine.kernels.request_frames import shard_of_frame
-from engine.shards.group_state import GroupState
+from engine.shards.group.group_state import GroupState
 from engine.testing.simulations.shards.mutants import MUTANTS
 from engine.testing.simulator.mutation import MutantTable
 

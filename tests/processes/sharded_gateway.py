@@ -20,7 +20,7 @@ from engine.redis.store.request_buffers import new_request_buffer
 from engine.redis.store.sharded_store import ShardedStore
 from engine.replica.client import LeaderCache
 from engine.sansio import SECOND, Received, peer
-from engine.shards.group_state import REFUSED, GroupState
+from engine.shards.group.group_state import REFUSED, GroupState
 
 SHARDS = 4
 SERVERS = {1: "one", 2: "two"}

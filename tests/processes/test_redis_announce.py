@@ -13,7 +13,7 @@ from support import eventually
 
 from engine.kv.admin.cluster_control import get_statuses
 from engine.kv.cluster_config import load_cluster
-from engine.shards.local_store import group_folder
+from engine.shards.deployments.local_store import group_folder
 
 pytestmark = pytest.mark.processes
 

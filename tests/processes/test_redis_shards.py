@@ -18,7 +18,7 @@ from engine.kernels.request_frames import slot_of
 from engine.kv.admin.cluster_control import get_statuses
 from engine.kv.cluster_config import load_cluster
 from engine.kv.sharding import shard_of, slots_of
-from engine.shards.local_store import group_folder
+from engine.shards.deployments.local_store import group_folder
 
 pytestmark = pytest.mark.processes
 

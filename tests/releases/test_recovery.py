@@ -12,7 +12,7 @@ from shards.running_store import sharded_store
 
 from engine.errors import EngineError
 from engine.kv.client import Store
-from engine.shards.local_store import stop_stores
+from engine.shards.deployments.local_store import stop_stores
 
 pytestmark = pytest.mark.processes
 

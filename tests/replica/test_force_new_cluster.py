@@ -20,7 +20,7 @@ from engine.replica.bootstrap import open_log, write_first_snapshot
 from engine.replica.command_log import STATE, encode_commands
 from engine.replica.config import GROUP, ReplicaConfig
 from engine.replica.force_new_cluster import SurvivorLog, force_new_cluster, rebuild_commands
-from engine.shards.log_commands import EnableSharding, encode_command
+from engine.shards.group.log_commands import EnableSharding, encode_command
 from engine.storage.entries import COMMAND, Append, Entry, HardState, LogEnd
 from engine.storage.member_dir import MemberDirectory, create_member_dir
 from engine.storage.wal import WalConfig

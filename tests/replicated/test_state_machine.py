@@ -16,7 +16,7 @@ from engine.replicated.definition import COMMAND, load_class
 from engine.replicated.fingerprint import ReachedCode
 from engine.replicated.state_machine import ClassStateMachine
 from engine.replicated.trail import describe_difference
-from engine.shards.group_snapshot import read_snapshot
+from engine.shards.group.group_snapshot import read_snapshot
 
 CLASSES = Path(__file__).with_name("example_classes.py")
 SESSION = bytes(16)

@@ -14,9 +14,9 @@ from engine.kv.sharding import shard_of
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner
 from engine.sansio import Link, Nanos
-from engine.shards.deployment import Deployment
-from engine.shards.group_records import shards_in_state
-from engine.shards.lookup import open_deployment
+from engine.shards.admin.group_records import shards_in_state
+from engine.shards.deployments.deployment import Deployment
+from engine.shards.deployments.lookup import open_deployment
 from engine.shards.messages import PART, Addressed, FetchShard, ShardPart
 
 KEYS_PER_SHARD = 5

@@ -13,9 +13,9 @@ from support import eventually, scaled_timeout
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.client.store import Store
 from engine.kv.sharding import GroupEndpoints, ShardedEndpoints
+from engine.shards.admin.group_reports import GroupReport, ask_groups
 from engine.shards.controller import ShardController
 from engine.shards.group_client import enable_sharding
-from engine.shards.group_reports import GroupReport, ask_groups
 from engine.testing.chaos.process_cluster import Cluster
 from engine.testing.chaos.replica_group import ReplicaGroup
 

@@ -21,8 +21,9 @@ from engine.kv.sharding import (
 )
 from engine.sansio import SECOND, Link, Nanos, peer
 from engine.shards.configurations import join_groups
-from engine.shards.group_state import REFUSED, GroupState
-from engine.shards.log_commands import AdoptConfiguration, LogCommand, encode_command
+from engine.shards.group.group_state import REFUSED, GroupState
+from engine.shards.group.log_commands import AdoptConfiguration, LogCommand, encode_command
+from engine.shards.group.mover import ShardMover
 from engine.shards.messages import (
     NOT_LEADER,
     FetchShard,
@@ -30,7 +31,6 @@ from engine.shards.messages import (
     ShardPart,
     TakeoverStates,
 )
-from engine.shards.mover import ShardMover
 from engine.wire.codec import decode, encode
 from engine.wire.envelope import BODY_MAX
 

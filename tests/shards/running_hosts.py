@@ -19,8 +19,8 @@ from support import CommandResult, engine, eventually, is_running, scaled_timeou
 from engine.kv.client import Store
 from engine.kv.cluster_file import ClusterFile, read_cluster_file
 from engine.kv.hosts.folders import host_folders
-from engine.shards.deployment import Deployment
-from engine.shards.lookup import open_deployment
+from engine.shards.deployments.deployment import Deployment
+from engine.shards.deployments.lookup import open_deployment
 
 SHARDS = 4
 TIMEOUT = scaled_timeout(60)

@@ -13,13 +13,13 @@ from support import CommandResult, engine, eventually
 
 from engine.errors import EngineError
 from engine.shards.controller import ShardController
-from engine.shards.group_client import GroupClient
-from engine.shards.local_store import (
+from engine.shards.deployments.local_store import (
     controllers_folder,
     endpoints_of,
     group_folder,
     stop_stores,
 )
+from engine.shards.group_client import GroupClient
 from engine_cmd import main as program
 
 

@@ -20,7 +20,7 @@ from engine.kv.sharding import ShardConfiguration, initial_sharding
 from engine.raft.config import LAN_TIMEOUTS
 from engine.sansio import SECOND, Link, LinkChanged, Nanos, Ready, Received, Send, peer
 from engine.shards.configurations import join_groups
-from engine.shards.group_state import GroupState
+from engine.shards.group.group_state import GroupState
 from engine.shards.messages import Addressed, RequestSharding
 from engine.testing.simulations.shards.simulated_controller import (
     ControllerLog,

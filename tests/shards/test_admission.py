@@ -19,13 +19,13 @@ from engine.kv import commands as c
 from engine.kv.format_level import CURRENT_LEVEL, encode_level
 from engine.kv.sharding import ShardConfiguration, initial_sharding
 from engine.kv.state.state_machine import KvStateMachine
-from engine.shards import group_answers
 from engine.shards.admission import ControllerStore, configuration_checksum
 from engine.shards.configurations import join_groups, leave_groups
 from engine.shards.controller import configuration_writes, registry_write
-from engine.shards.group_snapshot import encode_group, read_snapshot
-from engine.shards.group_state import GroupState
-from engine.shards.log_commands import RecordIdentities
+from engine.shards.group import group_answers
+from engine.shards.group.group_snapshot import encode_group, read_snapshot
+from engine.shards.group.group_state import GroupState
+from engine.shards.group.log_commands import RecordIdentities
 from engine.shards.messages import (
     CONVERTING,
     EMPTY,

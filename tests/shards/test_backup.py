@@ -23,10 +23,10 @@ from engine.kv.client import operations
 from engine.kv.client.store import Store
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND
-from engine.shards.backup import ShardCollector, read_configuration, read_shards, save
-from engine.shards.group_snapshot import encode_group
-from engine.shards.group_state import GroupState
-from engine.shards.restore import restore
+from engine.shards.admin.backup import ShardCollector, read_configuration, read_shards, save
+from engine.shards.admin.restore import restore
+from engine.shards.group.group_snapshot import encode_group
+from engine.shards.group.group_state import GroupState
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.snapshots import SnapshotStore, read_file_chunks
 

@@ -13,7 +13,7 @@ from support import engine
 
 from engine.errors import EngineError
 from engine.kv.client.store import Store
-from engine.shards.local_store import stop_stores
+from engine.shards.deployments.local_store import stop_stores
 
 pytestmark = pytest.mark.processes
 

@@ -26,8 +26,8 @@ from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import peer
 from engine.shards.configurations import leave_groups
-from engine.shards.group_state import split_store
-from engine.shards.log_commands import (
+from engine.shards.group.group_state import split_store
+from engine.shards.group.log_commands import (
     AdoptConfiguration,
     EnableSharding,
     LoadShard,

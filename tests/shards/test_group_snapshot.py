@@ -16,8 +16,8 @@ from engine.kv.state import key_table, snapshot_codec
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND
 from engine.shards.configurations import assign_shard
-from engine.shards.group_snapshot import encode_group, read_snapshot
-from engine.shards.group_state import GroupState
+from engine.shards.group.group_snapshot import encode_group, read_snapshot
+from engine.shards.group.group_state import GroupState
 from engine.shards.messages import GetTakeovers
 
 pytestmark = pytest.mark.pure

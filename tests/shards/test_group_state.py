@@ -35,8 +35,8 @@ from engine.kv.state.leases import MILLISECOND
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND, Nanos
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
-from engine.shards.group_state import REFUSED, GroupState, split_store
-from engine.shards.log_commands import (
+from engine.shards.group.group_state import REFUSED, GroupState, split_store
+from engine.shards.group.log_commands import (
     SNAPSHOT_CHUNK,
     DeleteShard,
     EnableSharding,

@@ -15,9 +15,9 @@ from engine.kv.hosts.folders import create_cluster, host_folders, new_group
 from engine.kv.hosts.replica import host_config, host_replica, read_host_folder
 from engine.kv.store_parts import CONTROLLER
 from engine.replica.config import ReplicaConfig
-from engine.shards.host_deployment import HostDeployment
-from engine.shards.host_store import create_store
-from engine.shards.host_supervisor import find_replicas
+from engine.shards.deployments.host_deployment import HostDeployment
+from engine.shards.deployments.host_store import create_store
+from engine.shards.deployments.host_supervisor import find_replicas
 from engine_cmd import main as program
 
 

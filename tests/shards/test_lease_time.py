@@ -16,8 +16,8 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX
 from engine.sansio import SECOND
 from engine.shards.configurations import assign_shard
-from engine.shards.group_state import split_store
-from engine.shards.log_commands import EnableSharding
+from engine.shards.group.group_state import split_store
+from engine.shards.group.log_commands import EnableSharding
 
 both_stores = pytest.mark.parametrize("sharded", [False, True])
 

@@ -9,7 +9,7 @@ from shards.memory_groups import endpoints, first_configurations
 
 from engine.kernels.request_frames import decode_entry
 from engine.kv import commands as c
-from engine.shards.log_commands import (
+from engine.shards.group.log_commands import (
     COMMAND_VERSION,
     SNAPSHOT_CHUNK,
     AdoptConfiguration,

@@ -29,7 +29,7 @@ from engine.kv.locks.fenced import FencedLock, NotAcquired, tagged_prefix
 from engine.kv.locks.fenced_aio import AsyncFencedLock
 from engine.kv.sharding import shard_of
 from engine.kv.state.limits import Limits
-from engine.shards.local_store import group_folder, stop_stores
+from engine.shards.deployments.local_store import group_folder, stop_stores
 
 pytestmark = pytest.mark.processes
 

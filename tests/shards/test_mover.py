@@ -18,7 +18,15 @@ from engine.kv.sharding import shard_of
 from engine.kv.state import snapshot_codec
 from engine.sansio import SECOND, Nanos, peer
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
-from engine.shards.log_commands import SNAPSHOT_CHUNK, FreezeShard, LoadShard
+from engine.shards.group.log_commands import SNAPSHOT_CHUNK, FreezeShard, LoadShard
+from engine.shards.group.mover import (
+    COPY_TIMEOUT,
+    DOUBLINGS_MAX,
+    FETCHES_MAX,
+    RESPONSE_TIMEOUT,
+    RETRY_INTERVAL,
+    ShardMover,
+)
 from engine.shards.messages import (
     ABANDONED,
     NOT_LEADER,
@@ -29,14 +37,6 @@ from engine.shards.messages import (
     ShardPart,
     TakeoverStates,
     items_checksum,
-)
-from engine.shards.mover import (
-    COPY_TIMEOUT,
-    DOUBLINGS_MAX,
-    FETCHES_MAX,
-    RESPONSE_TIMEOUT,
-    RETRY_INTERVAL,
-    ShardMover,
 )
 from engine.testing.simulations.shards.mutants import MUTANTS
 from engine.testing.simulator.mutation import apply_patches
@@ -472,7 +472,7 @@ def test_move_ends_although_more_than_a_part_is_written_for_each(
     monkeypatch: pytest.MonkeyPatch, catch_up_bytes: int, freezes_early: bool
 ) -> None:
     """Larger parts catch up with the writes. Beyond their limit, the shard is frozen."""
-    monkeypatch.setattr("engine.shards.shard_copy.CATCH_UP_BYTES_MAX", catch_up_bytes)
+    monkeypatch.setattr("engine.shards.group.shard_copy.CATCH_UP_BYTES_MAX", catch_up_bytes)
     network = store_of_one_group(1, 2)
     expected, frozen_parts = dict(network.values()), []
 

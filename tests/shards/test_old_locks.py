@@ -8,12 +8,12 @@ from shards.simulated_store import SimulatedStore, StoreClient
 from engine.kv.client import operations
 from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL
 from engine.sansio import SECOND, Link
-from engine.shards import old_locks
-from engine.shards.group_snapshot import encode_group, read_snapshot
-from engine.shards.group_state import GroupState
-from engine.shards.log_commands import RecordOldLocks
+from engine.shards.group import old_locks
+from engine.shards.group.group_snapshot import encode_group, read_snapshot
+from engine.shards.group.group_state import GroupState
+from engine.shards.group.log_commands import RecordOldLocks
+from engine.shards.group.old_locks import OldLockSearch
 from engine.shards.messages import OldLocks
-from engine.shards.old_locks import OldLockSearch
 
 SHARDS = 4
 

@@ -16,9 +16,9 @@ from support import engine, scaled_timeout
 from engine.errors import RefusedError
 from engine.kv.admin.cluster_control import stop_cluster
 from engine.kv.client.store import Store
-from engine.shards.local_store import LocalDeployment, controllers_folder, group_folder
-from engine.shards.operations import follow_moves
-from engine.shards.store_process import is_running
+from engine.shards.admin.operations import follow_moves
+from engine.shards.deployments.local_store import LocalDeployment, controllers_folder, group_folder
+from engine.shards.deployments.store_process import is_running
 
 pytestmark = pytest.mark.processes
 

@@ -16,14 +16,14 @@ from engine.kv.admin.cluster_control import stop_cluster
 from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.messages import Configuration, GetConfiguration
 from engine.kv.sharding import ShardConfiguration
+from engine.shards.admin.group_records import GroupRecords
+from engine.shards.admin.group_reports import GroupReport
+from engine.shards.admin.rebuild_controller import first_configurations
 from engine.shards.configurations import assign_shard, leave_groups
-from engine.shards.group_answers import shard_figures
-from engine.shards.group_records import GroupRecords
-from engine.shards.group_reports import GroupReport
-from engine.shards.local_store import stop_stores
+from engine.shards.deployments.local_store import stop_stores
+from engine.shards.deployments.store_process import is_running
+from engine.shards.group.group_answers import shard_figures
 from engine.shards.messages import GroupShards
-from engine.shards.rebuild_controller import first_configurations
-from engine.shards.store_process import is_running
 
 SHARDS = 4
 SMALL = "--replicas", "1", "--shards", str(SHARDS)

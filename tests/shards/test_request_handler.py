@@ -41,8 +41,9 @@ from engine.kv.sharding import (
 from engine.raft.role import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
-from engine.shards.conversion import NO_CONSENT
-from engine.shards.group_state import GroupState
+from engine.shards.group.conversion import NO_CONSENT
+from engine.shards.group.group_state import GroupState
+from engine.shards.group.mover import ShardMover
 from engine.shards.messages import (
     ABANDONED,
     NOT_LEADER,
@@ -55,7 +56,6 @@ from engine.shards.messages import (
     ShardPart,
     TakeoverStates,
 )
-from engine.shards.mover import ShardMover
 
 pytestmark = pytest.mark.pure
 

@@ -19,17 +19,17 @@ from engine.kv.admin.cluster_control import stop_cluster
 from engine.kv.client import Compacted, operations
 from engine.kv.locks.fenced import FencedLock
 from engine.kv.state.state_machine import KvStateMachine
-from engine.shards import restore_group
-from engine.shards.backup import save
+from engine.shards.admin import restore_group
+from engine.shards.admin.backup import save
+from engine.shards.admin.group_reports import ask_groups
+from engine.shards.admin.restore import restore
 from engine.shards.configurations import assign_shard, renew_group
-from engine.shards.first_snapshots import first_state
-from engine.shards.group_reports import ask_groups
-from engine.shards.group_snapshot import encode_group
-from engine.shards.local_store import endpoints_of, stop_stores
+from engine.shards.deployments.first_snapshots import first_state
+from engine.shards.deployments.local_store import endpoints_of, stop_stores
+from engine.shards.deployments.store_process import is_running
+from engine.shards.group.group_snapshot import encode_group
 from engine.shards.messages import GetTakeovers
 from engine.shards.registry import Registry
-from engine.shards.restore import restore
-from engine.shards.store_process import is_running
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.snapshots import SnapshotStore
 

@@ -6,8 +6,8 @@ import pytest
 from shards.memory_groups import endpoints
 
 from engine.kv.sharding import ShardConfiguration
+from engine.shards.admin.shard_map import locate_shards
 from engine.shards.messages import GroupShards, ShardFigures
-from engine.shards.shard_map import locate_shards
 
 
 def answer(group: int, state: str = "", size: int = 0) -> GroupShards:

@@ -15,8 +15,8 @@ from engine.kv import commands as c
 from engine.kv.messages import Watch, WatchEvents, watch_checksum
 from engine.kv.sharding import number_for, shard_in
 from engine.sansio import Link
-from engine.shards.group_state import GroupState
-from engine.shards.shard_watchers import ShardWatchers
+from engine.shards.group.group_state import GroupState
+from engine.shards.group.shard_watchers import ShardWatchers
 
 pytestmark = pytest.mark.pure
 

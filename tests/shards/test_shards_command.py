@@ -18,7 +18,7 @@ from support import CommandResult, engine, eventually, scaled_timeout
 from engine.errors import EngineError
 from engine.kv.admin.cluster_control import supervisor_pid
 from engine.kv.client.store import Store
-from engine.shards.local_store import group_folder, stop_stores
+from engine.shards.deployments.local_store import group_folder, stop_stores
 from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes

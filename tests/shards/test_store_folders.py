@@ -24,11 +24,16 @@ from engine.kv.cluster_config import client_endpoints
 from engine.kv.part_list import READY, part_list_path, read_part_list
 from engine.kv.sharding import ShardedEndpoints
 from engine.kv.store_parts import CONTROLLER
-from engine.shards import local_store
 from engine.shards.controller import ShardController
-from engine.shards.store_folders import folder_problem, is_sharded, locate_part, part_folder
-from engine.shards.store_process import is_running
-from engine.shards.store_start import StoreStart
+from engine.shards.deployments import local_store
+from engine.shards.deployments.store_folders import (
+    folder_problem,
+    is_sharded,
+    locate_part,
+    part_folder,
+)
+from engine.shards.deployments.store_process import is_running
+from engine.shards.deployments.store_start import StoreStart
 
 pytestmark = pytest.mark.processes
 

@@ -22,7 +22,12 @@ from engine.kv.aio import AsyncStore
 from engine.kv.client.store import Store
 from engine.kv.locks.fenced import FencedLock, tagged_prefix
 from engine.kv.sharding import shard_of
-from engine.shards.local_store import controllers_folder, endpoints_of, group_folder, stop_stores
+from engine.shards.deployments.local_store import (
+    controllers_folder,
+    endpoints_of,
+    group_folder,
+    stop_stores,
+)
 
 pytestmark = pytest.mark.processes
 

@@ -11,7 +11,7 @@ from web.sample_statuses import cluster_status, healthy_statuses, status
 from web.test_dashboard_data import count, slow
 
 from engine.kv.sharding import ShardConfiguration
-from engine.shards.shard_map import MOVING, SERVING, UNREACHABLE, ShardPlace
+from engine.shards.admin.shard_map import MOVING, SERVING, UNREACHABLE, ShardPlace
 from engine.web.health import CRITICAL, OK, WARNING, check_store_health
 from engine.web.status_poller import ClusterStatus
 from engine.web.store_data import PLACES_MAX, StoreDashboardData

@@ -4,7 +4,7 @@ The file is a complete and verified snapshot in the format of `engine.storage.sn
 contains keys, leases, sessions, limits and history. The restored cluster has new members, and
 revisions that no other cluster has used (`engine.kv.admin.revision_bump`).
 
-`engine.shards.backup` does the same for sharded stores, with the functions of this module.
+`engine.shards.admin.backup` does the same for sharded stores, with the functions of this module.
 """
 
 from __future__ import annotations

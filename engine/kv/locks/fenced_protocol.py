@@ -10,7 +10,7 @@ Cheriton, "Leases", 1989; Burrows, "The Chubby lock service", 2006, section 2.4)
 In a sharded store all keys of a lock are in one shard, so that their revisions can be compared: the
 name is their hash tag. Where the store was sharded while locks were held, their *old keys* are
 still under the plain name, in any shard, and new holders wait until these are gone. The group of
-the lock's shard lists them (`engine.shards.old_locks`); if it cannot, all shards are read.
+the lock's shard lists them (`engine.shards.group.old_locks`); if it cannot, all shards are read.
 """
 
 from __future__ import annotations

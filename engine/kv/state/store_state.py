@@ -57,7 +57,7 @@ class StoreState:
         self.group_level = FIRST_LEVEL
         """Format level of the group that holds this state as a shard."""
         self.old_lock_keys: tuple[bytes, ...] | None = None
-        """List of that group, which only reads use: see `engine.shards.old_locks`."""
+        """List of that group, which only reads use: see `engine.shards.group.old_locks`."""
         self.limits = Limits()
         self.key_table = KeyTable()
         self.leases = LeaseTable()

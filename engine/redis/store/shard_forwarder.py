@@ -40,8 +40,8 @@ from engine.sansio import SECOND, LinkChanged, Nanos, Received, earliest
 
 if TYPE_CHECKING:
     from engine.replica.process import ReplicaProcess
-    from engine.shards.group_state import GroupState
-    from engine.shards.request_handler import ShardRequestHandler
+    from engine.shards.group.group_state import GroupState
+    from engine.shards.group.request_handler import ShardRequestHandler
 
 REFUSAL_BACKOFF: Nanos = SECOND // 500
 """Delay after a second refusal in a row, which doubles with each further one: the shard is

@@ -99,7 +99,7 @@ def _no_dedupe() -> None:
 
 
 def _partial_moves() -> None:
-    from engine.shards.group_state import GroupState
+    from engine.shards.group.group_state import GroupState
 
     serve = GroupState._serve
 
@@ -115,8 +115,8 @@ def _partial_moves() -> None:
 
 
 def _no_identity() -> None:
-    from engine.shards import group_answers
     from engine.shards.admission import ControllerStore
+    from engine.shards.group import group_answers
 
     def accept_any(_: Any, message: Any) -> Any:
         return getattr(message, "request", message)

@@ -11,7 +11,7 @@ from random import Random
 from threading import Event
 
 from engine.errors import RefusedError
-from engine.shards.deployment import CONTROLLER
+from engine.shards.deployments.deployment import CONTROLLER
 from engine.testing.chaos.sharded_store import FIRST, OTHER, SHARDS, ShardedStore, opposite
 
 MOVE_SECONDS = 0.2

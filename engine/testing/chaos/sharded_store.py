@@ -30,13 +30,17 @@ from engine.kv.admin.backup import NewCluster
 from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
 from engine.kv.client.store import Store
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration, configuration_key
+from engine.shards.admin.group_records import GroupRecords, collect_records
+from engine.shards.admin.rebuild_controller import (
+    complete_registry,
+    connect_groups,
+    first_configurations,
+)
 from engine.shards.controller import ShardController
-from engine.shards.deployment import CONTROLLER, Deployment
-from engine.shards.first_snapshots import FIRST_ENTRY, FIRST_TERM, write_controller
+from engine.shards.deployments.deployment import CONTROLLER, Deployment
+from engine.shards.deployments.first_snapshots import FIRST_ENTRY, FIRST_TERM, write_controller
 from engine.shards.group_client import enable_sharding
-from engine.shards.group_records import GroupRecords, collect_records
 from engine.shards.messages import GroupShards
-from engine.shards.rebuild_controller import complete_registry, connect_groups, first_configurations
 from engine.testing.chaos.replica_group import MEMBER_CHANGE_SECONDS, POLL_SECONDS, ReplicaGroup
 
 SHARDS = 4

@@ -24,8 +24,8 @@ from engine.kv.state.event_history import Compacted
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import REPLACED_SLACK
-from engine.shards.group_state import split_store
-from engine.shards.log_commands import EnableSharding
+from engine.shards.group.group_state import split_store
+from engine.shards.group.log_commands import EnableSharding
 
 SECOND = 1_000_000_000
 

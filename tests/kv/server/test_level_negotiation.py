@@ -15,9 +15,9 @@ from engine.kv.sharding import number_for
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.membership import JOINING, VOTER, Configuration, Member, Membership
 from engine.sansio import Send, peer
-from engine.shards.group_snapshot import encode_group, read_snapshot
-from engine.shards.group_state import GroupState, split_store
-from engine.shards.log_commands import EnableSharding
+from engine.shards.group.group_snapshot import encode_group, read_snapshot
+from engine.shards.group.group_state import GroupState, split_store
+from engine.shards.group.log_commands import EnableSharding
 from engine.storage.member_dir import VERSION_MAX
 
 

@@ -26,7 +26,7 @@ from engine.kv.state.event_history import DELETE, HistoryEvent
 from engine.kv.state.key_table import unpack_head, unpack_value
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Nanos
-from engine.shards.group_state import GroupState
+from engine.shards.group.group_state import GroupState
 from engine.shards.registry import Registry
 from engine.testing.simulations.kv.invariants import ExpectedLease, token_of
 from engine.testing.simulator.cluster import Cluster

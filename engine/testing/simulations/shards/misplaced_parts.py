@@ -12,10 +12,10 @@ from functools import reduce
 from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.sansio import SECOND, Event, Nanos, Ready, Received, Send
-from engine.shards import group_answers
 from engine.shards.configurations import assign_shard, join_groups
 from engine.shards.controller import registry_write
-from engine.shards.group_state import GroupState
+from engine.shards.group import group_answers
+from engine.shards.group.group_state import GroupState
 from engine.shards.messages import Addressed, GetTakeovers
 from engine.shards.registry import Registry, merge_registries
 from engine.testing.simulations.raft.simulated_node import GROUP

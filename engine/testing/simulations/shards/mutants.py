@@ -13,13 +13,17 @@ from engine.kv.sharding import ShardConfiguration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX
 from engine.sansio import SECOND, Nanos
-from engine.shards import group_answers
 from engine.shards.admission import ControllerStore
-from engine.shards.conversion import Conversion
-from engine.shards.follower import ControllerFollower
-from engine.shards.group_state import GroupState
-from engine.shards.held_shards import FrozenShard, ServedShard, apply_to_shard
-from engine.shards.log_commands import LoadShard
+from engine.shards.group import group_answers
+from engine.shards.group.conversion import Conversion
+from engine.shards.group.follower import ControllerFollower
+from engine.shards.group.group_state import GroupState
+from engine.shards.group.held_shards import FrozenShard, ServedShard, apply_to_shard
+from engine.shards.group.log_commands import LoadShard
+from engine.shards.group.mover import ShardFetch, ShardMover
+from engine.shards.group.request_handler import ShardRequestHandler
+from engine.shards.group.shard_copy import ShardCopy
+from engine.shards.group.shard_watchers import ShardWatchers
 from engine.shards.messages import (
     ABANDONED,
     PENDING,
@@ -29,10 +33,6 @@ from engine.shards.messages import (
     Admission,
     FetchShard,
 )
-from engine.shards.mover import ShardFetch, ShardMover
-from engine.shards.request_handler import ShardRequestHandler
-from engine.shards.shard_copy import ShardCopy
-from engine.shards.shard_watchers import ShardWatchers
 from engine.testing.simulator.mutation import MutantTable
 
 MUTANTS = MutantTable()

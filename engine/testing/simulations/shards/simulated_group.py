@@ -11,7 +11,7 @@ from engine.raft.membership import encode_configuration, initial_configuration
 from engine.raft.node import Raft
 from engine.replica.server import RaftServer, ServerLimits
 from engine.sansio import SECOND, Nanos
-from engine.shards.request_handler import ShardRequestHandler
+from engine.shards.group.request_handler import ShardRequestHandler
 from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore
 from engine.testing.simulations.kv.network import StoreNetwork

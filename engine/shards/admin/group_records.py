@@ -1,0 +1,94 @@
+"""Records of a sharded store that its groups keep, collected without the shard controller."""
+
+from __future__ import annotations
+
+import select
+from collections.abc import Iterable, Mapping
+from functools import partial, reduce
+from time import monotonic
+
+from engine.errors import ConnectionFailed, RefusedError
+from engine.kv.admin.endpoints import POLL_MS
+from engine.kv.sharding import GroupEndpoints, ShardConfiguration
+from engine.record import Record
+from engine.shards.admin.group_reports import GroupReport
+from engine.shards.deployments.deployment import Deployment
+from engine.shards.registry import Registry, merge_registries
+
+WAIT_SECONDS = 60.0
+"""Time limit for a step that groups take by themselves."""
+
+
+class GroupRecords(Record):
+    """Newest configuration that a group follows, the identities, the endpoints of all groups that
+    have ever joined, and the reports of those that answer. A store of release 0.2 has no
+    `registry`."""
+
+    configuration: ShardConfiguration
+    registry: Registry | None
+    endpoints: Mapping[int, GroupEndpoints]
+    reports: Mapping[int, GroupReport]
+
+
+def collect_records(store: Deployment) -> GroupRecords:
+    """Ask all groups, and merge their answers. Empty and replaced groups are left out. Raises
+    ConnectionFailed if none remains, or RefusedError if they belong to different stores."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    groups = store.group_numbers()
+    with ThreadPoolExecutor(len(groups) or 1) as threads:
+        list(threads.map(partial(has_leader, store), groups))
+    answers = {group: one for group, one in store.group_reports().items() if one is not None}
+    registry = _merge({group: one.registry for group, one in answers.items() if one.registry})
+    reports = {group: one for group, one in answers.items() if one.is_of(group, registry)}
+    followed = [(one.configuration, one) for one in reports.values() if one.configuration]
+    if not followed:
+        problem = next(filter(None, map(store.known_problem, groups)), "")
+        raise ConnectionFailed(problem or f"No group of {store.location} answers: start them.")
+    endpoints: dict[int, GroupEndpoints] = {}
+    for configuration, report in sorted(followed, key=lambda pair: pair[0].number):
+        endpoints |= {**report.endpoints, **configuration.groups}
+    return GroupRecords(configuration, registry, dict(sorted(endpoints.items())), reports)
+
+
+def _merge(registries: Mapping[int, Registry]) -> Registry | None:
+    """Merge the registries of groups. Raises RefusedError if they are those of different stores."""
+    first = min(registries, default=0)
+    for group, registry in registries.items():
+        if registry.store != registries[first].store:
+            raise RefusedError(
+                f"Groups {first} and {group} belong to different stores: stop the foreign one."
+            )
+    return reduce(merge_registries, registries.values()) if registries else None
+
+
+def has_leader(store: Deployment, part: int) -> bool:
+    """Return whether a part has a leader, once that has applied its log: until then it reports an
+    earlier state. Raises RefusedError without the key of an operator."""
+    if store.known_problem(part):
+        return False
+    admin, deadline = store.admin(part), monotonic() + WAIT_SECONDS
+    try:
+        status = first = admin.wait_for_leader()[1]
+        while status.applied < min(first.last, status.last) and monotonic() < deadline:
+            select.poll().poll(POLL_MS)
+            status = admin.wait_for_leader()[1]
+    except ConnectionFailed:
+        return False
+    return True
+
+
+def shards_in_state(reports: Mapping[int, GroupReport], state: str) -> dict[int, int]:
+    """Return the shards that are "serving", "frozen" or "arriving", each with such a group."""
+    return {
+        one.shard: group
+        for group, report in reports.items()
+        for one in report.shards.shards
+        if one.state == state
+    }
+
+
+def format_groups(groups: Iterable[int]) -> str:
+    """Return "group 2" or "groups 2, 3"."""
+    numbers = sorted(groups)
+    return f"group{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"

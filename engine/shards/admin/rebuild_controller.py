@@ -1,0 +1,189 @@
+"""Rebuilding of a lost shard controller from the records of the groups.
+
+The groups know only the configuration that each follows, so one that lags behind cannot get those
+in between any more. The new controller therefore begins with two configurations:
+
+1. The first assigns every shard anew, to the group that serves it, and has all groups that have
+   ever joined. A group adopts it after any earlier one (`GroupState.can_adopt`), which ends all
+   moves in progress. Its number is far higher than those in use, so no move of the old controller
+   is taken for a new one, even if only a group that is down has heard of it.
+2. The second has the groups and the assignment of the newest configuration that a group follows,
+   so the moves begin again.
+
+Shards change hands only by the protocol of moves, so reports that are out of date cost no data.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+from time import monotonic
+
+from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError
+from engine.kv.admin.endpoints import POLL_MS
+from engine.kv.cluster_file import HostAddress
+from engine.kv.sharding import ShardConfiguration
+from engine.kv.store_parts import CONTROLLER
+from engine.record import Record
+from engine.shards.admin.group_records import (
+    WAIT_SECONDS,
+    GroupRecords,
+    collect_records,
+    format_groups,
+    has_leader,
+    shards_in_state,
+)
+from engine.shards.admin.part_replacement import Replacement
+from engine.shards.admission import configuration_checksum
+from engine.shards.deployments.deployment import Deployment
+from engine.shards.deployments.first_snapshots import FIRST_TERM, endpoints_of_new, write_controller
+from engine.shards.group_client import enable_sharding
+from engine.shards.registry import RESERVED, UNKNOWN, Registry, merge_registries, new_identity
+
+NUMBER_GAP = 1000
+"""Least distance between the configurations of the old and the new controller."""
+
+
+class RebuiltController(Record):
+    """Result of `rebuild_controller`: the newest configuration, the groups that follow it or know
+    where to find it, those that did not answer, and the folders with old files. `is_new` is False
+    if the controller had been rebuilt before, and only these groups had not heard of it."""
+
+    configuration: int
+    groups: tuple[int, ...]
+    silent: tuple[int, ...]
+    former: tuple[str, ...]
+    is_up: bool
+    is_new: bool = True
+
+
+def rebuild_controller(
+    store: Deployment,
+    without: Collection[int] = (),
+    addresses: Sequence[HostAddress] = (),
+    replica_count: int = 0,
+) -> RebuiltController:
+    """Replace a lost controller by a new one. All groups of the newest configuration must have a
+    leader, except those in `without`. See `Replacement` for the other arguments. Raises
+    RefusedError if the controller is healthy, or another EngineError."""
+    with Replacement(store, [CONTROLLER], addresses, replica_count) as replacement:
+        records = collect_records(store)
+        groups = [group for group, report in records.reports.items() if report.shards.leads]
+        if not has_leader(store, CONTROLLER):
+            replacement.check_is_lost(CONTROLLER)
+        elif (current := _own_configuration(store, records)) is not None:
+            stranded = _reconnect(store, records, current)
+            is_up = replacement.store_was_up or not replacement.is_local
+            return RebuiltController(current.number, stranded, (), (), is_up, is_new=False)
+        silent = sorted(records.configuration.groups.keys() - set(groups))
+        _check_silent(store, records, silent, without)
+        old_count = len(records.configuration.controllers)
+        with replacement.new_parts({CONTROLLER: old_count}, FIRST_TERM) as parts:
+            controllers = endpoints_of_new(parts[CONTROLLER]).peers
+            configurations = first_configurations(records, controllers)
+            registry = complete_registry(records, store.group_numbers())
+            write_controller(parts[CONTROLLER], configurations, registry)
+        newest = configurations[-1]
+        connect_groups(store, groups, newest, wait=replacement.is_local)
+        former, is_up = tuple(replacement.former), replacement.store_was_up
+        return RebuiltController(newest.number, tuple(groups), tuple(silent), former, is_up)
+
+
+def first_configurations(
+    records: GroupRecords, controllers: tuple[str, ...]
+) -> tuple[ShardConfiguration, ShardConfiguration]:
+    """Return the two configurations with which a rebuilt controller begins."""
+    newest, served = records.configuration, shards_in_state(records.reports, "serving")
+    number = (newest.number // NUMBER_GAP + 2) * NUMBER_GAP
+    holders = tuple([served.get(shard, owner) for shard, owner in enumerate(newest.owners)])
+    since = [number + (one != owner) for one, owner in zip(holders, newest.owners, strict=True)]
+    everyone = dict(records.endpoints)
+    return (
+        ShardConfiguration(number, holders, (number,) * len(holders), everyone, controllers),
+        newest._replace(number=number + 1, since=tuple(since), controllers=controllers),
+    )
+
+
+def complete_registry(records: GroupRecords, numbers: Iterable[int]) -> Registry:
+    """Return the registry of the groups with all numbers that were used, also these."""
+    used = dict.fromkeys(numbers, RESERVED) | dict.fromkeys(records.endpoints, UNKNOWN)
+    known = records.registry or Registry(new_identity(os.urandom), {})
+    return merge_registries(known, known._replace(groups=used))
+
+
+def _own_configuration(store: Deployment, records: GroupRecords) -> ShardConfiguration | None:
+    """Return the newest configuration of the running controller, or None if the controller is
+    empty, an old copy, or that of another store."""
+    followed = records.configuration
+    with store.connect_controller() as controller:
+        try:
+            newest, own = controller.query(), controller.query(followed.number)
+        except NotFoundError:
+            return None
+        registry = controller.registry()
+    if registry is not None and registry.conflict:
+        return None
+    if records.registry is not None and (not registry or registry.store != records.registry.store):
+        return None
+    is_rebuilt = own.number > followed.number
+    is_same = configuration_checksum(own) == configuration_checksum(followed)
+    return newest if is_rebuilt or is_same else None
+
+
+def _reconnect(
+    store: Deployment, records: GroupRecords, newest: ShardConfiguration
+) -> tuple[int, ...]:
+    """Connect the groups that know only the endpoints of an earlier controller, and return them.
+    Raises RefusedError if there are none."""
+    stranded = [
+        group
+        for group, report in records.reports.items()
+        if report.shards.leads and report.configuration is not None
+        if not set(report.configuration.controllers) & set(newest.controllers)
+    ]
+    if not stranded:
+        raise RefusedError(
+            f"The shard controller of {store.location} is intact and has configuration "
+            f"{newest.number}, so it is not rebuilt."
+        )
+    connect_groups(store, stranded, newest, wait=True)
+    return tuple(stranded)
+
+
+def _check_silent(
+    store: Deployment, records: GroupRecords, silent: Iterable[int], without: Collection[int]
+) -> None:
+    """Raise an EngineError unless the operator has named all groups that have no leader."""
+    for group in without:
+        if group not in records.endpoints:
+            raise NotFoundError(f"The store has never had a group {group}: correct --without.")
+    for group in silent:
+        if group not in without:
+            raise ConnectionFailed(
+                f"Group {group} of {store.location} has no leader, and may know a later "
+                f"configuration than the others: start it, or add --without {group}."
+            )
+
+
+def connect_groups(
+    store: Deployment, groups: Sequence[int], newest: ShardConfiguration, *, wait: bool
+) -> None:
+    """Send the endpoints of the controller to the leaders of groups; with `wait`, until they follow
+    a configuration. Raises ConnectionFailed."""
+    deadline = monotonic() + WAIT_SECONDS
+    while groups:
+        for group in groups:
+            with suppress(ConnectionFailed, OutcomeUnknown):  # its next leader is asked
+                enable_sharding(store.admin(group), group, len(newest.owners), newest.controllers)
+        if not wait:
+            return
+        select.poll().poll(POLL_MS)
+        answers = store.group_shards(groups).items()
+        groups = [n for n, one in answers if one is None or one.configuration < newest.number]
+        if groups and monotonic() > deadline:
+            raise ConnectionFailed(
+                f"The shard controller is rebuilt, but not followed by {format_groups(groups)}: "
+                "start all replicas there with this release, and repeat the command."
+            )

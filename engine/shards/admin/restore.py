@@ -1,0 +1,160 @@
+"""Restored sharded stores: new groups and a new controller, created from a backup.
+
+The store and its groups have new identities and members, and the groups divide the shards among
+them in configuration 0. Each shard has revisions that no other store has used
+(`engine.kv.admin.revision_bump`). `engine.shards.admin.restore_group` restores single groups.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from time import time_ns
+
+from engine.errors import UsageError
+from engine.kv.admin.backup import NewCluster, check_new_folder, open_backup
+from engine.kv.admin.revision_bump import bump_revisions
+from engine.kv.cluster_config import create_directory, mark_as_sharded
+from engine.kv.cluster_file import ClusterFile, HostAddress
+from engine.kv.hosts.folders import create_cluster, new_folder
+from engine.kv.hosts.initial_data import InitialSnapshot
+from engine.kv.sharding import ShardConfiguration
+from engine.kv.store_parts import CONTROLLER
+from engine.replica.config import GROUP
+from engine.sansio import Nanos
+from engine.shards.admin.backup import read_configuration, read_shards
+from engine.shards.deployments.first_snapshots import (
+    FIRST_ENTRY,
+    FIRST_TERM,
+    GroupWriter,
+    NewPart,
+    endpoints_of_new,
+    first_state,
+    write_controller,
+)
+from engine.shards.deployments.store_folders import part_folder, record_part
+from engine.shards.group.group_state import GroupState
+from engine.shards.placement import place_shards
+from engine.shards.registry import Registry, new_identity
+from engine.storage.filesystem import LocalFile
+from engine.storage.snapshots import Snapshot
+
+REPLICAS = CONTROLLERS_MAX = 3
+
+
+def restore(path: str, folder: str, group_count: int = 0, replica_count: int = REPLICAS) -> int:
+    """Create a new sharded store from a backup, and return its number of groups, by default that of
+    the old store; `engine shards up` starts it. Raises EngineError."""
+    with _restoring(path, folder, group_count) as backup:
+        create_directory(folder)
+        backup.write_store(folder, replica_count)
+        for part in (CONTROLLER, *backup.groups):
+            record_part(folder, part)
+        return len(backup.groups)
+
+
+def restore_for_hosts(
+    path: str,
+    folder: str,
+    addresses: Sequence[HostAddress],
+    group_count: int = 0,
+    replica_count: int = 0,
+) -> ClusterFile:
+    """Create the folders of a new sharded store on several hosts, with the data of a backup. With a
+    `replica_count` of 0 the groups have the default size. Raises EngineError."""
+    with _restoring(path, folder, group_count) as backup, new_folder(folder):
+        cluster = create_cluster(folder, addresses, len(backup.groups), replica_count)
+        backup.write_store(cluster, replica_count)
+        return cluster
+
+
+class _CheckedBackup:
+    """Open backup that was read completely, and the groups of the new store."""
+
+    def __init__(self, file: LocalFile, header: Snapshot, group_count: int) -> None:
+        self._file, self._header, self._clock = file, header, time_ns()
+        saved = read_configuration(file, header)
+        if group_count > len(saved.owners):
+            raise UsageError(
+                f"{header.name} has {len(saved.owners)} shards, too few for {group_count} groups."
+            )
+        for _, chunks in read_shards(file, header):
+            for _ in bump_revisions(chunks, self._clock):
+                pass
+        self.groups = range(1, (group_count or len(saved.groups) or 1) + 1)
+        self._owners = place_shards(saved.owners, self.groups)
+
+    def write_store(self, target: str | ClusterFile, replica_count: int) -> None:
+        """Write all parts of the new store. Raises OSError."""
+        clock = self._clock
+        with ExitStack() as stack:
+            store = NewShardedStore(stack, target, self._owners, self.groups, replica_count, clock)
+            for shard, chunks in read_shards(self._file, self._header):
+                store.write_shard(shard, bump_revisions(chunks, clock))
+            store.finish()
+
+
+@contextmanager
+def _restoring(path: str, folder: str, group_count: int) -> Iterator[_CheckedBackup]:
+    """Verify a whole backup before anything is created in a folder."""
+    check_new_folder(folder)
+    file, header = open_backup(path)
+    with closing(file):
+        backup = _CheckedBackup(file, header, group_count)
+        try:
+            yield backup
+        except OSError as error:
+            raise UsageError(f"{path} cannot be restored in {folder}: {error.strerror}.") from None
+
+
+class NewShardedStore:
+    """Sharded store in a new folder, or in the folders of the hosts of a new cluster file. Write
+    all shards, then call `finish`; without that it cannot be started. The exit stack closes its
+    files."""
+
+    def __init__(
+        self,
+        stack: ExitStack,
+        folder: str | ClusterFile,
+        owners: tuple[int, ...],
+        groups: Sequence[int],
+        replica_count: int,
+        clock: Nanos,
+    ) -> None:
+        def create(part: int, count: int) -> NewPart:
+            if isinstance(folder, ClusterFile):
+                return stack.enter_context(InitialSnapshot(folder, part, FIRST_ENTRY, FIRST_TERM))
+            cluster = NewCluster(part_folder(folder, part), count, FIRST_ENTRY, FIRST_TERM)
+            mark_as_sharded(part_folder(folder, part))
+            return stack.enter_context(cluster)
+
+        parts = {group: create(group, replica_count) for group in groups}
+        self._controller = create(CONTROLLER, min(replica_count, CONTROLLERS_MAX))
+        endpoints = {group: endpoints_of_new(part) for group, part in parts.items()}
+        controllers = endpoints_of_new(self._controller).peers
+        first = ShardConfiguration(0, owners, (0,) * len(owners), endpoints, controllers)
+        identities = {group: new_identity(os.urandom) for group in groups}
+        self._first, self._registry = first, Registry(new_identity(os.urandom), identities)
+        holders = dict(enumerate(owners))
+        self._groups = {
+            group: GroupWriter(part, first_state(group, first, self._registry, holders, clock))
+            for group, part in parts.items()
+        }
+
+    def write_shard(self, shard: int, chunks: Iterator[bytes]) -> None:
+        """Add a shard to the snapshot of its group."""
+        self._groups[self._first.owners[shard]].write_shard(shard, chunks)
+
+    def finish_empty(self) -> None:
+        """Write all shards without keys, and finish."""
+        empty = GroupState(GROUP, 1, len(self._first.owners))
+        for shard in range(len(self._first.owners)):
+            self.write_shard(shard, empty.new_machine(shard).snapshot_chunks())
+        self.finish()
+
+    def finish(self) -> None:
+        """Complete all snapshots and logs, those of group 1 last."""
+        write_controller(self._controller, [self._first], self._registry)
+        for group in reversed(self._groups.values()):
+            group.finish()

@@ -1,0 +1,137 @@
+"""Deployment of a sharded store: where its groups and its shard controller run.
+
+The commands of operators work with this interface. `engine.shards.deployments.lookup` returns the
+implementation for a folder of `engine shards up` or for a cluster file.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar
+
+from engine.errors import ConnectionFailed, EngineError
+from engine.kv.admin.cluster_control import current_leader
+from engine.kv.admin.endpoints import ClusterEndpoints
+from engine.kv.sharding import GroupEndpoints, ShardConfiguration
+from engine.kv.store_parts import CONTROLLER as CONTROLLER
+from engine.kv.store_parts import part_name as part_name
+from engine.replica.client_messages import Status
+from engine.shards.admin.group_reports import GroupReport, ask_groups
+from engine.shards.controller import ShardController
+from engine.shards.group_client import GroupClient
+from engine.shards.messages import GroupShards
+
+ANSWER_SECONDS = 2.0
+"""Time after which a part that has not answered counts as down."""
+
+Answer = TypeVar("Answer")
+
+
+class Deployment(ABC):
+    """Parts of a sharded store: its groups and its shard controller. `location` is the folder or
+    the cluster file, and `connection_options` has the keys and the address mapping for clients."""
+
+    def __init__(self, location: str, connection_options: Mapping[str, Any]) -> None:
+        self.location, self.connection_options = location, connection_options
+
+    @abstractmethod
+    def group_numbers(self) -> list[int]:
+        """Return all groups in ascending order, also those that are lost, have left or have not
+        joined yet, but not those that were removed."""
+
+    @abstractmethod
+    def admin(self, part: int) -> ClusterEndpoints:
+        """Return the replicas of a part for admin requests. Raises EngineError if they are unknown,
+        as when its folder is lost."""
+
+    @abstractmethod
+    def endpoints(self, part: int) -> GroupEndpoints:
+        """Return the endpoints of a part for clients and for peers. Raises like `admin`."""
+
+    @abstractmethod
+    def prepare_group(self, group: int, timeout: float | None) -> None:
+        """Make the running replicas of a new group a group of this store, so that it can join. Does
+        nothing if they are one already. Replicas that may be starting get `timeout` seconds. Raises
+        EngineError."""
+
+    @abstractmethod
+    def remove_group(self, group: int) -> str:
+        """Forget a group that has left and holds nothing, but keep its number used. Returns a
+        sentence about what remains for the operator to do. Raises EngineError."""
+
+    def on_joined(self, group: int) -> None:  # noqa: B027
+        """Note that the controller has taken a group into the configuration."""
+
+    def known_problem(self, part: int) -> str:
+        """Return a sentence with the reason why a part cannot answer and the remedy, if that is
+        known without a request; otherwise ""."""
+        return ""
+
+    def advice(self, part: int) -> str:
+        """Return a sentence about what to do if a part does not answer."""
+        return "Start its replicas."
+
+    def connect_controller(self, timeout: float | None = 10.0) -> ShardController:
+        """Return a client of the shard controller. Raises ConnectionFailed if it is known to be
+        down."""
+        if problem := self.known_problem(CONTROLLER):
+            raise ConnectionFailed(problem)
+        clients = self.endpoints(CONTROLLER).clients
+        return ShardController(clients, timeout=timeout, **self.connection_options)
+
+    def connect_group(self, group: int, timeout: float | None = ANSWER_SECONDS) -> GroupClient:
+        """Return a client of a group. Raises like `admin`."""
+        clients = self.endpoints(group).clients
+        return GroupClient(clients, timeout=timeout, **self.connection_options)
+
+    def ask_groups(
+        self, ask: Callable[[GroupClient], Answer], groups: Iterable[int] | None = None
+    ) -> dict[int, Answer | None]:
+        """Call a function with a client of each group, by default of all, at the same time. The
+        result is None for a group that is known to be down."""
+        from concurrent.futures import ThreadPoolExecutor
+
+        def ask_group(group: int) -> Answer:
+            with self.connect_group(group) as client:
+                return ask(client)
+
+        numbers = self.group_numbers() if groups is None else list(groups)
+        asked = [group for group in numbers if not self.known_problem(group)]
+        with ThreadPoolExecutor(len(asked) or 1) as threads:
+            answers = dict(zip(asked, threads.map(ask_group, asked), strict=True))
+        return {group: answers.get(group) for group in numbers}
+
+    def group_shards(self, groups: Iterable[int] | None = None) -> dict[int, GroupShards | None]:
+        """Return the shards of each group, by default of all; None if no replica answers."""
+        return self.ask_groups(GroupClient.shards, groups)
+
+    def group_reports(self, groups: Iterable[int] | None = None) -> dict[int, GroupReport | None]:
+        """Return the report of each group, by default of all; None if no replica answers."""
+        numbers = self.group_numbers() if groups is None else list(groups)
+        asked = {n: self.endpoints(n).clients for n in numbers if not self.known_problem(n)}
+        reports = ask_groups(asked, timeout=ANSWER_SECONDS, **self.connection_options)
+        return {group: reports.get(group) for group in numbers}
+
+    def leader_status(self, group: int) -> Status | None:
+        """Return the status of a group's leader; None if there is none. Raises EngineError without
+        the admin key."""
+        statuses = {} if self.known_problem(group) else self.admin(group).statuses()
+        return statuses.get(current_leader(statuses))
+
+    def adopted_configuration(self) -> ShardConfiguration | None:
+        """Return the newest configuration that a group follows; None if no group answers."""
+        found = self.ask_groups(GroupClient.configuration).values()
+        return max(filter(None, found), key=lambda one: one.number, default=None)
+
+    def newest_configuration(self) -> tuple[ShardConfiguration, bool]:
+        """Return the newest configuration, and whether it comes from the controller; otherwise it
+        is the newest that a group follows. Raises EngineError if no part answers."""
+        try:
+            with self.connect_controller(ANSWER_SECONDS) as controller:
+                return controller.query(), True
+        except EngineError:
+            configuration = self.adopted_configuration()
+            if configuration is None:
+                raise
+            return configuration, False

@@ -1,0 +1,82 @@
+"""Sharded store whose groups were connected by hand, named by the client endpoints of one part.
+
+The configuration has the endpoints of the groups for clients and peers, and those of the controller
+for peers. The others are taken to be where a cluster file or the defaults of `engine kv serve` put
+them: at the next port, or at the socket beside the known one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from engine.errors import ConnectionFailed, NotFoundError, RefusedError, UsageError
+from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
+from engine.kv.sharding import GroupEndpoints
+from engine.kv.store_parts import CONTROLLER, part_name
+from engine.shards.deployments.deployment import ANSWER_SECONDS, Deployment
+from engine.shards.group_client import GroupClient
+
+NAMES = ("peers", "clients", "admin")
+"""Endpoints of a replica in the order of their ports, by the names of their default sockets."""
+CONNECT_SECONDS = 10.0
+
+
+class EndpointDeployment(Deployment):
+    """Sharded store without a folder or a cluster file. Its parts cannot be created or removed."""
+
+    def __init__(self, location: str, connection_options: Mapping[str, Any]) -> None:
+        """Read the configuration at the client endpoints A,B,C. Raises EngineError."""
+        super().__init__(location, connection_options)
+        given = tuple(location.split(","))
+        with GroupClient(given, timeout=CONNECT_SECONDS, **connection_options) as client:
+            answer = client.shards()
+            configuration = answer and client.configuration()
+        if answer is None:
+            raise ConnectionFailed(
+                f"No replica answers at {location}: give the --clients endpoints of the controller "
+                "or of a group, and --keys that they accept."
+            )
+        if not configuration:
+            raise RefusedError(f"The replicas at {location} are no part of a sharded store.")
+        peers = configuration.controllers
+        clients = _following(peers, "peers") if answer.group else given
+        self._parts = {CONTROLLER: GroupEndpoints(clients, peers), **configuration.groups}
+        for report in filter(None, self.group_reports().values()):
+            self._parts = {**report.endpoints, **self._parts}  # groups that have left
+
+    def group_numbers(self) -> list[int]:
+        return sorted(self._parts.keys() - {CONTROLLER})
+
+    def admin(self, part: int) -> ClusterEndpoints:
+        addresses = ",".join(_following(self.endpoints(part).clients, "clients"))
+        endpoints = resolve_cluster(addresses, **self.connection_options)
+        if not (endpoints.statuses(ANSWER_SECONDS) or endpoints.statuses(CONNECT_SECONDS)):
+            raise UsageError(
+                f"No replica of {part_name(part)} answers at {addresses}: if its --admin endpoints "
+                "are others, name them with --via ADDRESS=ENDPOINT."
+            )
+        return endpoints
+
+    def endpoints(self, part: int) -> GroupEndpoints:
+        if part not in self._parts:
+            raise NotFoundError(f"The store at {self.location} has no group {part}.")
+        return self._parts[part]
+
+    def prepare_group(self, group: int, timeout: float | None) -> None:
+        """Do nothing: only groups that have joined before are known."""
+
+    def remove_group(self, group: int) -> str:
+        return f"Stop the replicas of group {group}."
+
+
+def _following(endpoints: tuple[str, ...], name: str) -> tuple[str, ...]:
+    """Return the endpoints that follow those with this name in `NAMES`."""
+    found = []
+    for endpoint in endpoints:
+        if endpoint.startswith("tcp://"):
+            host, _, port = endpoint.rpartition(":")
+            found.append(f"{host}:{int(port) + 1}")
+        else:
+            found.append(endpoint.removesuffix(name) + NAMES[NAMES.index(name) + 1])
+    return tuple(found)

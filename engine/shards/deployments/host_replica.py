@@ -1,0 +1,95 @@
+"""Additional steps of a replica in the folder of a host, if its store is sharded."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import closing
+
+from engine.errors import ConnectionFailed
+from engine.kv.client.store import Store
+from engine.kv.cluster_file import ClusterFile, HostReplica
+from engine.kv.hosts.data import Witness
+from engine.kv.hosts.folders import initial_folder
+from engine.kv.hosts.keys import key_folder, key_name
+from engine.kv.sharding import NEWEST_CONFIGURATION, decode_sharding
+from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.store_parts import CONTROLLER
+from engine.replica.config import GROUP
+from engine.shards.deployments.deployment import ANSWER_SECONDS
+from engine.shards.deployments.host_deployment import HostDeployment
+from engine.storage.filesystem import LocalDirectory
+from engine.storage.snapshots import SnapshotStore
+
+STARTED = b"hosts/started/%d"
+"""Key in the controller's store for each founder of a later group, by its member ID, once one of
+them has run."""
+
+
+def listed_controllers(current_file: Callable[[], ClusterFile]) -> list[str]:
+    """Return the controller's endpoints for replicas by the cluster file, so that a group finds a
+    controller whose replicas have all moved or were replaced."""
+    return [replica.peers for replica in current_file().replicas if replica.group == CONTROLLER]
+
+
+def find_witness(current_file: Callable[[], ClusterFile], replica: HostReplica) -> Witness | None:
+    """Return the witness for the first start of a replica, if it needs one."""
+    if not replica.later:
+        return None
+    kind = _GroupsAsWitness if replica.group == CONTROLLER else _ControllerAsWitness
+    return kind(current_file, replica)
+
+
+class _StoreWitness:
+    def __init__(self, current_file: Callable[[], ClusterFile], replica: HostReplica) -> None:
+        self._current_file, self._replica = current_file, replica
+
+    def _store(self) -> HostDeployment:
+        file = self._current_file()
+        keys = os.path.join(key_folder(file), key_name(self._replica))
+        return HostDeployment(file, {"token": keys})
+
+
+class _ControllerAsWitness(_StoreWitness):
+    """Witness for the founders of a later group."""
+
+    def _connect(self) -> Store:
+        store = self._store()
+        clients = store.endpoints(CONTROLLER).clients
+        return Store(clients, timeout=ANSWER_SECONDS, **store.connection_options)
+
+    def has_run(self) -> bool:
+        with self._connect() as controller:
+            return controller.get(STARTED % self._replica.member) is not None
+
+    def record_start(self) -> None:
+        with self._connect() as controller:
+            for founder in self._current_file().replicas_of(self._replica.group):
+                if founder.later:
+                    controller.put(STARTED % founder.member, b"")
+
+
+class _GroupsAsWitness(_StoreWitness):
+    """Witness for the founders of a rebuilt controller. It has run if a group follows a later
+    configuration than its first one; until then, it has nothing to forget."""
+
+    def has_run(self) -> bool:
+        store = self._store()
+        adopted = store.adopted_configuration()
+        if adopted is None:
+            raise ConnectionFailed("No group answers: start them with the current cluster file.")
+        return adopted.number > _first_configuration(initial_folder(store.location, self._replica))
+
+    def record_start(self) -> None:
+        """Do nothing: the groups follow the controller by themselves."""
+
+
+def _first_configuration(folder: str) -> int:
+    """Return the number of the newest configuration in the first snapshot of a controller."""
+    machine = KvStateMachine(GROUP)
+    with closing(LocalDirectory(folder)) as directory:
+        snapshots = SnapshotStore(directory, GROUP)
+        machine.restore(snapshots.read_chunks(snapshots.find()[0]))
+    body = machine.key_table.value(NEWEST_CONFIGURATION)
+    assert body is not None
+    return decode_sharding(body).number

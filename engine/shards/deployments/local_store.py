@@ -1,0 +1,309 @@
+"""Sharded store on this machine (`engine.shards.deployments.store_folders`): adding, removing and
+stopping its groups.
+
+A part goes through the states of `engine.kv.part_list`. Each step can be repeated, so the next
+`engine shards up` continues after a crash.
+"""
+
+from __future__ import annotations
+
+import select
+from collections.abc import Callable, Sequence
+from operator import not_
+from time import monotonic
+
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
+from engine.kv.admin.cluster_control import stop_cluster
+from engine.kv.admin.endpoints import POLL_MS, ClusterEndpoints, resolve_cluster
+from engine.kv.cluster_config import has_log, load_cluster, mark_as_sharded
+from engine.kv.part_list import (
+    JOINING,
+    NEW,
+    READY,
+    REMOVED,
+    UNVERIFIED,
+    Part,
+    edit_parts,
+    read_part_list,
+)
+from engine.kv.sharding import GroupEndpoints, ShardConfiguration
+from engine.shards.controller import ShardController
+from engine.shards.deployments.deployment import CONTROLLER, Deployment, part_name
+from engine.shards.deployments.store_folders import (
+    controllers_folder,
+    folder_problem,
+    group_folder,
+    group_numbers,
+    is_sharded,
+    list_parts,
+    locate_part,
+    part_folder,
+    record_part,
+    remedy,
+    restart_set_up,
+    verify_parts,
+)
+from engine.shards.deployments.store_process import is_running, start_stores
+from engine.shards.group_client import WAIT_SECONDS, GroupClient, enable_sharding
+
+__all__ = ["controllers_folder", "group_folder", "group_numbers", "is_sharded", "start_stores"]
+
+STATUS_SECONDS = 10.0
+
+FlagsOf = Callable[[int], Sequence[str]]
+"""Returns further flags of `engine kv up` for a part, or raises EngineError."""
+
+
+class LocalDeployment(Deployment):
+    """Sharded store in a folder of this machine."""
+
+    def __init__(self, folder: str) -> None:
+        super().__init__(folder, {})
+
+    def folder_of(self, part: int) -> str:
+        """Return the folder of a group or of the controller."""
+        return part_folder(self.location, part)
+
+    def group_numbers(self) -> list[int]:
+        return group_numbers(self.location)
+
+    def admin(self, part: int) -> ClusterEndpoints:
+        if problem := folder_problem(self.location, part):
+            raise RefusedError(problem)
+        return resolve_cluster(self.folder_of(part))
+
+    def endpoints(self, part: int) -> GroupEndpoints:
+        if problem := folder_problem(self.location, part):
+            raise RefusedError(problem)
+        return endpoints_of(self.folder_of(part))
+
+    def known_problem(self, part: int) -> str:
+        if (problem := folder_problem(self.location, part)) or is_running(self.folder_of(part)):
+            return problem
+        name = part_name(part) if _running_parts(self.location) else "the store"
+        return (
+            f"{name.capitalize()} in {self.location} is down: start it with `engine shards up "
+            f"--dir {self.location}`."
+        )
+
+    def prepare_group(self, group: int, timeout: float | None) -> None:
+        if list_parts(self.location)[group].state in (NEW, JOINING):
+            if problem := self.known_problem(group):
+                raise ConnectionFailed(problem)
+            with self.connect_controller() as controller:
+                _prepare_group(self.location, group, len(controller.query().owners))
+
+    def on_joined(self, group: int) -> None:
+        record_part(self.location, group)
+
+    def remove_group(self, group: int) -> str:
+        path, is_own = self.folder_of(group), not folder_problem(self.location, group)
+        with edit_parts(self.location) as parts:
+            parts[group] = parts.get(group, Part(NEW))._replace(state=REMOVED)
+        if not is_own:
+            return f"Group {group} is removed."
+        if is_running(path):
+            stop_cluster(path)
+        if group > 1:
+            return f"Group {group} is removed and stopped: you may delete {path}."
+        return (
+            f"Group 1 is removed and stopped: you may delete the numbered folders in {path}, but "
+            "`shards` in it has the other groups."
+        )
+
+
+def endpoints_of(folder: str) -> GroupEndpoints:
+    """Return the endpoints of the store in a folder."""
+    replicas = load_cluster(folder)
+    clients = tuple([replica.client for replica in replicas])
+    return GroupEndpoints(clients, tuple([replica.peers for replica in replicas]))
+
+
+def whole_store_folder(part: str) -> str | None:
+    """Return the folder of the sharded store of which a folder is a group or the controller."""
+    found = locate_part(part)
+    return found[0] if found else None
+
+
+# --- processes ------------------------------------------------------------------------------------
+
+
+def _running_parts(folder: str) -> dict[int, str]:
+    """Return the folders of the parts that are up, also of removed ones; the controller is last."""
+    paths = {part: part_folder(folder, part) for part in sorted(list_parts(folder), key=not_)}
+    return {part: path for part, path in paths.items() if is_running(path)}
+
+
+def stop_stores(folder: str) -> list[int]:
+    """Stop all groups, then the controller. Returns the pids of their supervisors. Raises
+    NotFoundError if nothing is up."""
+    group_numbers(folder)  # raises NotFoundError without a store
+    pids = [stop_cluster(path) for path in _running_parts(folder).values()]
+    if not pids:
+        raise NotFoundError(f"No store is up in {folder}.")
+    return pids
+
+
+def stop_groups_after(folder: str, last_group: int) -> None:
+    """Stop the groups with higher numbers than `last_group`, which were added to a running
+    store."""
+    for part, path in _running_parts(folder).items():
+        if part > last_group:
+            stop_cluster(path)
+
+
+def check_running(folder: str) -> None:
+    """Raise ConnectionFailed if the shard controller in a folder is down."""
+    if problem := LocalDeployment(folder).known_problem(CONTROLLER):
+        raise ConnectionFailed(problem)
+
+
+def check_release(folder: str) -> None:
+    """Raise RefusedError if a replica runs a release without shards. It would ignore the change to
+    a sharded store, and diverge from the others."""
+    running = resolve_cluster(folder).statuses(STATUS_SECONDS)
+    for replica in load_cluster(folder):
+        if replica.id in running:
+            with GroupClient([replica.client]) as client:
+                if client.shards() is None:
+                    raise RefusedError(
+                        f"Replica {replica.id} in {folder} runs a release without shards: restart "
+                        "the store with this release first."
+                    )
+
+
+# --- set-up ---------------------------------------------------------------------------------------
+
+
+def verify_folders(folder: str) -> None:
+    """Compare unverified folders with the records of the controller, which must be up, and add the
+    groups that only the controller knows to the part list. Raises EngineError."""
+    if list_parts(folder)[CONTROLLER].state in (NEW, JOINING):
+        return
+    with LocalDeployment(folder).connect_controller() as controller:
+        try:
+            newest, known = controller.query(), controller.all_groups()
+        except NotFoundError:
+            is_own = restart_set_up(folder)
+        else:
+            is_own = verify_parts(folder, known, newest.number)
+    if not is_own:
+        raise RefusedError(
+            f"The shard controller in {controllers_folder(folder)} knows none of the groups in "
+            f"{folder}: {remedy(folder, CONTROLLER)}."
+        )
+
+
+def reserve_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
+    """Enter a new group in the part list, and return its number, which was never used before. The
+    controller must be up, unless it is new as well. Raises EngineError."""
+    with edit_parts(folder) as parts:
+        listed = list_parts(folder)
+        group = max(listed) + 1
+        if listed[CONTROLLER].state == READY:
+            with LocalDeployment(folder).connect_controller() as controller:
+                group = controller.next_group_number(at_least=group)
+        flags_of(group)  # raises for invalid flags, so that no later `up` creates the group
+        parts[group] = Part(NEW, replicas=replica_count)
+    return group
+
+
+def add_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
+    """Start another group, or one whose creation was interrupted, and return its number. Raises
+    EngineError."""
+    verify_folders(folder)
+    unfinished = [group for group in unfinished_groups(folder) if not folder_problem(folder, group)]
+    group = unfinished[0] if unfinished else reserve_group(folder, replica_count, flags_of)
+    path = group_folder(folder, group)
+    start_stores({path: replica_count}, {path: flags_of(group)})
+    return group
+
+
+def unfinished_groups(folder: str) -> list[int]:
+    """Return the groups that were entered in the part list, but may not have joined."""
+    parts = list_parts(folder).items()
+    return [group for group, part in parts if group != CONTROLLER and part.state in (NEW, JOINING)]
+
+
+def has_unverified_parts(folder: str) -> bool:
+    return any(part.state == UNVERIFIED for part in list_parts(folder).values())
+
+
+def set_up_sharding(folder: str, shard_count: int | None, default_count: int) -> ShardConfiguration:
+    """Create the first configuration unless there is one, and let the new groups join that are up.
+
+    Without `shard_count`, the number of shards is that of the store, or `default_count` if it is
+    new. Returns the newest configuration. Raises EngineError.
+    """
+    store = LocalDeployment(folder)
+    if list_parts(folder)[CONTROLLER].state != READY:
+        _create_configuration(folder, shard_count or read_part_list(folder).shards or default_count)
+    with store.connect_controller() as controller:
+        count = len(controller.query().owners)
+        if shard_count not in (None, count):
+            raise RefusedError(
+                f"The store has {count:,} shards already, and their number cannot be changed."
+            )
+        for group in unfinished_groups(folder):
+            if not store.known_problem(group):
+                _prepare_group(folder, group, count)
+                controller.join({group: store.endpoints(group)})
+                record_part(folder, group)
+    return publish_endpoints(folder)
+
+
+def _create_configuration(folder: str, shard_count: int) -> None:
+    """Write configuration 0, in which group 1 has all shards."""
+    with edit_parts(folder) as parts:
+        parts |= list_parts(folder)  # once a part is marked, unlisted ones no longer count as new
+    for part in (CONTROLLER, 1):
+        _record_new_folder(folder, part)
+    mark_as_sharded(controllers_folder(folder))
+    controllers = endpoints_of(controllers_folder(folder))
+    with ShardController(controllers.clients) as controller:
+        controller.create(shard_count, controllers.peers, {1: endpoints_of(folder)})
+    record_part(folder, CONTROLLER)
+
+
+def _prepare_group(folder: str, group: int, shard_count: int) -> None:
+    """Make the store in the folder of a new group that group."""
+    path, controllers = group_folder(folder, group), endpoints_of(controllers_folder(folder)).peers
+    _record_new_folder(folder, group)
+    if group == 1:
+        check_release(path)
+    replicas = resolve_cluster(path)._replace(leader_timeout=WAIT_SECONDS)
+    enable_sharding(replicas, group, shard_count, controllers, holds_all=group == 1)
+    mark_as_sharded(path)
+
+
+def _record_new_folder(folder: str, part: int) -> None:
+    """Record the folder of a new part once all its replicas have run, since from then on an empty
+    log counts as lost. An interrupted command may have left it while it was starting."""
+    path, deadline = part_folder(folder, part), monotonic() + WAIT_SECONDS
+    while list_parts(folder)[part].state == NEW:
+        try:
+            if all(map(has_log, load_cluster(path))) or monotonic() > deadline:
+                record_part(folder, part, JOINING)
+                break
+        except EngineError:
+            if monotonic() > deadline:
+                raise
+        select.poll().poll(POLL_MS)
+
+
+def publish_endpoints(folder: str) -> ShardConfiguration:
+    """Write the current endpoints of all replicas to the configuration, and return it once the
+    groups that have a leader follow it. Raises EngineError."""
+    store = LocalDeployment(folder)
+    verify_folders(folder)
+    intact = [group for group in group_numbers(folder) if group not in unfinished_groups(folder)]
+    groups = {n: store.endpoints(n) for n in intact if not folder_problem(folder, n)}
+    controllers = store.endpoints(CONTROLLER).peers
+    with store.connect_controller() as controller:
+        newest = controller.set_endpoints(groups, controllers)
+    # A group that was down while the controller was rebuilt does not know where it is.
+    for group, adopted in store.ask_groups(GroupClient.configuration, groups).items():
+        if adopted is not None and not set(adopted.controllers) & set(controllers):
+            enable_sharding(store.admin(group), group, len(newest.owners), controllers)
+    store.ask_groups(lambda client: client.wait_for_configuration(newest.number), groups)
+    return newest

@@ -1,0 +1,206 @@
+"""Start of a sharded store on this machine: every intact part starts, and the others are named."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from engine.errors import (
+    ConnectionFailed,
+    EngineError,
+    NotFoundError,
+    OutcomeUnknown,
+    RefusedError,
+    UsageError,
+)
+from engine.kv.cluster_config import create_directory, has_log, lost_data, read_cluster
+from engine.kv.part_list import JOINING, NEW, READY, REMOVED, Part, edit_parts
+from engine.kv.sharding import ShardConfiguration
+from engine.kv.store_parts import CONTROLLER, part_name
+from engine.shards.admin.overview import refusal_text, survey
+from engine.shards.deployments import local_store
+from engine.shards.deployments.store_folders import (
+    folder_problem,
+    group_numbers,
+    has_cluster,
+    is_partly_restored,
+    is_sharded,
+    list_parts,
+    part_folder,
+)
+from engine.shards.deployments.store_process import StoreProcess, is_running
+
+GROUPS = 2
+CONTROLLERS_MAX = 3
+
+
+class StoreStart:
+    """Start of the store in a folder. `replica_count` is that of new groups, `flags_of` returns
+    further flags of `engine kv up` for a part, and with `parent` the parts stop when that process
+    exits."""
+
+    def __init__(
+        self, folder: str, replica_count: int, flags_of: local_store.FlagsOf, parent: int
+    ) -> None:
+        self._folder, self._replica_count = folder, replica_count
+        self._flags_of, self._parent = flags_of, parent
+        self._store = local_store.LocalDeployment(folder)
+        self.processes: dict[int, StoreProcess] = {}
+        """Parts that serve, by number."""
+        self.problems: dict[int, EngineError] = {}
+        """Parts that do not, with the reason."""
+
+    def run(
+        self, group_count: int | None, shard_count: int | None, default_shards: int
+    ) -> ShardConfiguration | None:
+        """Start the store, and create it or further groups if they are missing. Returns the newest
+        configuration, if a part knows one. Raises EngineError, after stopping what it has
+        started, if no part serves or a new store is incomplete."""
+        folder = self._folder
+        if is_partly_restored(folder):
+            raise ConnectionFailed(
+                f"{folder} has no cluster.json, since a restore was interrupted: restore into a "
+                "new folder."
+            )
+        if not is_sharded(folder):
+            self._enter_new_store(group_count, shard_count or default_shards)
+        elif group_count is not None and group_count < (count := len(group_numbers(folder))):
+            raise UsageError(
+                f"{folder} has {count} groups: let one leave with `engine shards leave`."
+            )
+        try:
+            self._start_existing()
+            configuration = None
+            if CONTROLLER in self.processes:
+                configuration = self._set_up(group_count or 0, shard_count, default_shards)
+            return self._check_groups(configuration)
+        except BaseException:
+            self.stop()
+            raise
+
+    def stop(self) -> None:
+        """Stop the parts that were started here."""
+        for process in self.processes.values():
+            process.stop()
+
+    def errors(self, configuration: ShardConfiguration | None) -> list[EngineError]:
+        """Return the problems of the parts that the store needs."""
+        unneeded = self._unneeded(configuration)
+        return [error for part, error in sorted(self.problems.items()) if part not in unneeded]
+
+    def warnings(self, configuration: ShardConfiguration | None) -> list[str]:
+        """Return the problems of groups that have left, and of single replicas."""
+        paths = {part: part_folder(self._folder, part) for part in self.processes}
+        return [
+            f"Group {group} has left and does not run: remove it with `engine shards remove "
+            f"{group} --dir {self._folder}`."
+            for group in self._unneeded(configuration)
+        ] + [
+            f"Replica {replica.id} of {part_name(part)} is not started, since {loss}: put it back, "
+            f"or run `engine kv member replace {replica.id} --cluster {path}`."
+            for part, path in paths.items()
+            for replica in read_cluster(path)[0]
+            if (loss := lost_data(replica))
+        ]
+
+    def _unneeded(self, configuration: ShardConfiguration | None) -> list[int]:
+        """Return the groups that did not start, have left, and hold no shard."""
+        if configuration is None:
+            return []
+        others = {CONTROLLER, *configuration.groups, *local_store.unfinished_groups(self._folder)}
+        left = sorted(self.problems.keys() - others)
+        faults = survey(self._store).faults if left else {}
+        return [group for group in left if group not in faults]
+
+    def _enter_new_store(self, group_count: int | None, shard_count: int) -> None:
+        """Write the part list of a new store, or of one that is not sharded yet."""
+        folder, new = self._folder, Part(NEW, replicas=self._replica_count)
+        exists = has_cluster(folder)
+        groups = range(1, (group_count or (1 if exists else GROUPS)) + 1)
+        for part in (*groups, CONTROLLER):
+            self._flags_of(part)  # refuses invalid flags before anything is written
+        replicas = read_cluster(folder)[0] if exists else []
+        first = Part(JOINING, replicas[0].sockets) if any(map(has_log, replicas)) else new
+        if is_running(folder):
+            local_store.check_release(folder)
+        create_directory(folder)
+        with edit_parts(folder, shard_count) as parts:
+            if not parts:
+                parts |= {**dict.fromkeys((CONTROLLER, *groups), new), 1: first}
+
+    def _start_existing(self) -> None:
+        """Start the parts that have joined, and all parts of a new store."""
+        folder = self._folder
+        if local_store.has_unverified_parts(folder):
+            self._start([CONTROLLER])
+            if CONTROLLER in self.processes:
+                try:
+                    local_store.verify_folders(folder)
+                except EngineError as error:
+                    self.problems[CONTROLLER] = error
+                    self.processes.pop(CONTROLLER).stop()
+        parts = list_parts(folder)
+        skipped = (REMOVED,) if self._is_new() else (REMOVED, NEW)
+        self._start([number for number, part in parts.items() if part.state not in skipped])
+        self._check_started()
+
+    def _is_new(self) -> bool:
+        return list_parts(self._folder)[CONTROLLER].state in (NEW, JOINING)
+
+    def _check_started(self) -> None:
+        if self.problems and (not self.processes or self._is_new()):
+            raise self.problems[min(self.problems, key=lambda part: (part == CONTROLLER, part))]
+
+    def _start(self, numbers: Iterable[int]) -> None:
+        """Start those of these parts that were not tried yet, and wait until they serve or fail."""
+        folder, parts = self._folder, list_parts(self._folder)
+        flags = {n: self._flags_of(n) for n in numbers if n not in self.processes | self.problems}
+        started = []
+        for part in flags:
+            count = parts[part].replicas or self._replica_count
+            count = min(count, CONTROLLERS_MAX) if part == CONTROLLER else count
+            try:
+                if problem := folder_problem(folder, part):
+                    raise RefusedError(problem)
+                path = part_folder(folder, part)
+                self.processes[part] = StoreProcess(path, count, flags[part], self._parent)
+                started.append(part)
+            except EngineError as error:
+                self.problems[part] = error
+        for part in started:
+            try:
+                self.processes[part].wait_until_serving(part_name(part).capitalize())
+            except ConnectionFailed as error:
+                self.problems[part] = error
+                self.processes.pop(part).stop()
+
+    def _set_up(
+        self, group_count: int, shard_count: int | None, default_shards: int
+    ) -> ShardConfiguration | None:
+        """Start new groups and let them join. If the controller does not answer, the other groups
+        serve without it."""
+        folder = self._folder
+        try:
+            for _ in range(group_count - len(group_numbers(folder))):
+                local_store.reserve_group(folder, self._replica_count, self._flags_of)
+            self._start(local_store.unfinished_groups(folder))
+            return local_store.set_up_sharding(folder, shard_count, default_shards)
+        except (ConnectionFailed, OutcomeUnknown, NotFoundError) as error:
+            if list_parts(folder)[1].state not in (READY, REMOVED):
+                raise
+            text = f"The shard controller or a new group does not answer: {error}"
+            self.problems[CONTROLLER] = ConnectionFailed(text)
+            return None
+
+    def _check_groups(self, configuration: ShardConfiguration | None) -> ShardConfiguration | None:
+        """Note the groups that the controller refuses, and those that have no folder although the
+        others know them. Returns the newest configuration."""
+        known = [] if configuration is None else [configuration]
+        for group, report in self._store.group_reports().items():
+            if report is not None:
+                known += [report.configuration] if report.configuration else []
+                if report.refusal:
+                    self.problems.setdefault(group, RefusedError(refusal_text(group, report)))
+        newest = max(known, key=lambda one: one.number, default=None)
+        for group in newest.groups.keys() - self.processes.keys() if newest else ():
+            self.problems.setdefault(group, RefusedError(self._store.known_problem(group)))
+        return newest

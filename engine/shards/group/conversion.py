@@ -1,0 +1,127 @@
+"""Conversion of an unsharded store into a group of a sharded one, without I/O."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from engine.kv.messages import Configuration, GetConfiguration
+from engine.raft.node import NO_NODE
+from engine.record import Record
+from engine.replica.client_messages import AdminReply
+from engine.sansio import SECOND, Link, Nanos, peer
+from engine.shards.group.follower import POLL_INTERVAL, Send
+from engine.shards.group.group_state import GroupState
+from engine.shards.group.log_commands import EnableSharding
+from engine.shards.messages import (
+    CONVERTING,
+    WITHOUT_ADMISSION,
+    Admission,
+    GetAdmission,
+    RequestSharding,
+)
+
+CONSENT_TIMEOUT: Nanos = 5 * SECOND
+HAS_KEYS = "the store has keys, so it can only be the first group of a sharded store"
+NO_CONSENT = "the shard controller does not answer, or has no configuration yet"
+
+
+class GroupIdentity(Record):
+    """Number of a group, and the endpoints of the controllers for replicas."""
+
+    group: int
+    controllers: tuple[str, ...]
+
+
+def sharding_refusal(state: GroupState | None, request: RequestSharding) -> str:
+    """Return why a store is not the group that an operator has requested, or ""."""
+    if state is None:
+        return HAS_KEYS
+    if (state.group, state.shard_count) != (request.group, request.shard_count):
+        return f"it is group {state.group} of a store with {state.shard_count} shards already"
+    return ""
+
+
+class Conversion:
+    """Decides on the leader when to append `EnableSharding`: at an operator's request, or by itself
+    for a replica that was started with an `identity`.
+
+    A store that keeps its keys serves all shards as soon as it is converted. It might be the empty
+    successor of a group that has lost its data, so it needs the consent of the controller first.
+    """
+
+    def __init__(self, identity: GroupIdentity | None, send: Send) -> None:
+        self._identity, self._send = identity, send
+        self.is_active = identity is not None
+        """Set while `step` has something to do on a leader."""
+        self.poll_at: Nanos = 0
+        self._operators: dict[tuple[Link, int], RequestSharding] = {}
+        self._unconfirmed: RequestSharding | None = None
+        self._deadline: Nanos = 0
+        self._commands: list[EnableSharding] = []
+
+    def on_request(self, now: Nanos, link: Link, request: RequestSharding) -> None:
+        """Begin the conversion that an operator requests, unless the request is a retry."""
+        if (link, request.number) in self._operators:
+            return
+        self._operators[link, request.number] = request
+        self.is_active, self.poll_at = True, now
+        if request.holds_all:
+            self._unconfirmed, self._deadline = request, now + CONSENT_TIMEOUT
+        else:
+            self._commands.append(EnableSharding(0, *request[1:]))
+
+    def on_connect(self) -> None:
+        """Repeat the requests that were lost before a connection was open."""
+        self.poll_at = 0
+
+    def on_disconnect(self, link: Link) -> None:
+        """Forget an operator."""
+        self._operators = {key: one for key, one in self._operators.items() if key[0] != link}
+
+    def step(self, now: Nanos) -> list[EnableSharding]:
+        """Ask the controller if that is due, and return the commands to append to the log."""
+        request = self._unconfirmed
+        if request is not None and now >= self._deadline:
+            self.fail(NO_CONSENT)
+        elif now >= self.poll_at:
+            self.poll_at = now + POLL_INTERVAL
+            if request is not None:
+                claim = GetAdmission(request.group, "", "", CONVERTING, request.shard_count, -1, 0)
+                self._ask(request.controllers, claim, GetConfiguration(WITHOUT_ADMISSION, 0))
+            elif self._identity is not None:  # any configuration has the number of shards
+                self._ask(self._identity.controllers, GetConfiguration(0, 0))
+        self.is_active = self._identity is not None or self._unconfirmed is not None
+        commands, self._commands = self._commands, []
+        return commands
+
+    def _ask(self, controllers: tuple[str, ...], *requests: Any) -> None:
+        for controller in controllers:
+            for request in requests:
+                self._send(peer(controller), request)
+
+    def on_message(self, message: Admission | Configuration) -> None:
+        """Handle an answer of the controller."""
+        request, identity = self._unconfirmed, self._identity
+        if isinstance(message, Admission) and message.refusal:
+            self.fail(message.refusal)
+        elif isinstance(message, Admission) or message.configuration is not None:
+            if request is not None:
+                self._unconfirmed = None
+                self._commands.append(EnableSharding(0, *request[1:]))
+            elif identity is not None and message.configuration is not None:
+                count = len(message.configuration.owners)
+                group, controllers = identity
+                self._commands = [EnableSharding(0, group, count, controllers, False)]
+
+    def finish(self, state: GroupState | None) -> None:
+        """Answer the operators after `EnableSharding` was applied, with this result."""
+        for (link, number), request in self._operators.items():
+            self._send(link, AdminReply(number, sharding_refusal(state, request), NO_NODE))
+        self._operators, self._unconfirmed = {}, None
+
+    def fail(self, reason: str, leader: int = NO_NODE) -> None:
+        """Refuse the requests of all operators."""
+        for link, number in self._operators:
+            self._send(link, AdminReply(number, reason, leader))
+        self._operators, self._unconfirmed, self._commands = {}, None, []
+        self.is_active = self._identity is not None

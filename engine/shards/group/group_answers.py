@@ -1,0 +1,74 @@
+"""Answers that any replica of a group gives from its state alone."""
+
+from __future__ import annotations
+
+from engine.kv.format_level import FIRST_LEVEL, refusal
+from engine.kv.messages import Groups
+from engine.shards.group.group_state import GroupState
+from engine.shards.messages import (
+    Addressed,
+    FetchShard,
+    GetTakeovers,
+    GroupDetails,
+    ShardFigures,
+    TakeoverStates,
+)
+
+RETIRED = "the group was taken for lost, and a restored one has its number: stop it"
+
+
+def shard_figures(state: GroupState) -> tuple[ShardFigures, ...]:
+    """Return the shards that a group has stored."""
+    rows = [(shard, "serving", 0, one.machine) for shard, one in state.serving.items()]
+    rows += [(shard, "frozen", one.group, one.machine) for shard, one in state.frozen.items()]
+    rows += [
+        (shard, "arriving", state.likely_holder(shard), one.machine)
+        for shard, one in state.arriving.items()
+    ]
+    figures = [
+        ShardFigures(
+            shard, name, group, len(machine.key_table.records), machine.size, machine.revision
+        )
+        for shard, name, group, machine in sorted(rows, key=lambda row: row[:2])
+    ]
+    return tuple(figures)
+
+
+def group_details(state: GroupState, number: int, controller_refusal: str) -> GroupDetails:
+    """Return the place of a group in its store, given the last refusal of the controller."""
+    reason = RETIRED if state.is_retired else controller_refusal
+    if state.is_empty and state.format_level == FIRST_LEVEL:
+        reason = refusal("joining a sharded store")
+    history = tuple(state.owner_history)
+    return GroupDetails(
+        number, state.identity, state.registry, dict(state.endpoints), history, reason
+    )
+
+
+def known_groups(state: GroupState) -> Groups:
+    """Return the identity of the store and the client endpoints of all its groups."""
+    endpoints = {group: one.clients for group, one in state.endpoints.items()}
+    return Groups(state.registry.store if state.registry else "", endpoints)
+
+
+def accepted_request(
+    state: GroupState, message: Addressed | FetchShard | GetTakeovers
+) -> FetchShard | GetTakeovers | None:
+    """Return the request of another group, or None if it is meant for another group than this one,
+    or comes from one that does not belong to the store."""
+    if state.is_retired:
+        return None
+    if isinstance(message, FetchShard):
+        return None if state.identity_of(message.group) else message
+    if isinstance(message, GetTakeovers):
+        return None if state.registry and all(map(state.identity_of, state.endpoints)) else message
+    is_sender = state.identity_of(message.group) in ("", message.sender_identity)
+    is_known = isinstance(message.request, FetchShard | GetTakeovers)
+    return (
+        message.request if is_known and is_sender and message.receiver == state.identity else None
+    )
+
+
+def takeover_states(state: GroupState, request: GetTakeovers) -> TakeoverStates:
+    """Return the states of moves to a group."""
+    return TakeoverStates(tuple([(*move, state.takeover_state(*move)) for move in request.moves]))

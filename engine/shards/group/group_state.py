@@ -1,0 +1,479 @@
+"""Replicated state of one group in a sharded store.
+
+Each shard is a `KvStateMachine` of its own, with its own revision, clock, sessions, leases and
+event history, so it can move to another group without a trace. Whether this group may carry out a
+request is decided when its entry is applied, not when it arrives.
+
+A shard that this group has stored is in one of three states:
+
+* *serving*: requests are carried out. That is still so while another group already owns the shard
+  but has not taken it over.
+* *frozen*: another group takes it over or has done so. The copy here is kept until that group has
+  stored the shard durably.
+* *arriving*: this group owns the shard and copies it from the group that holds it.
+
+At any time at most one group serves a shard. The owner copies a snapshot and the entries that
+follow it. Then the holder freezes the shard, which is an entry in its log, and hands over the last
+entries with a digest. The new owner serves the shard once its copy has the same digest. Where two
+groups hold the same shard frozen and arriving, `since`, the number of the configuration that caused
+the move, distinguishes this move from earlier and later ones.
+
+Time stands still for a shard while it is frozen, so leases can only last longer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from engine.errors import DamagedData
+from engine.kernels.checksum import crc32c
+from engine.kernels.request_frames import decode_entry, group_by_shard, shard_of_frame
+from engine.kv.format_level import FIRST_LEVEL, level_after
+from engine.kv.sharding import (
+    NO_GROUP,
+    SHARDS_MAX,
+    GroupEndpoints,
+    ShardConfiguration,
+    initial_sharding,
+    shard_of,
+)
+from engine.kv.state.leases import ALL_SHARDS_LEASE, LeaseEntry, LeaseTable
+from engine.kv.state.limits import Limits
+from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.store_state import StateInfo
+from engine.sansio import Nanos
+from engine.shards.group.held_shards import ArrivingShard, FrozenShard, ServedShard
+from engine.shards.group.held_shards import apply_to_shard as apply_to_shard
+from engine.shards.group.log_commands import (
+    COMMAND_VERSION,
+    AdoptConfiguration,
+    DeleteShard,
+    EnableSharding,
+    FreezeShard,
+    LoadShard,
+    LogCommand,
+    RecordIdentities,
+    RecordOldLocks,
+    ResumeShard,
+    decode_command,
+)
+from engine.shards.messages import ABANDONED, PENDING, TAKEN_OVER
+from engine.shards.registry import Registry, merge_registries
+
+REFUSED = b"\xc1"
+"""Answer to frames of shards that this group does not serve; no answer frame begins with this
+byte."""
+DEFAULT_LIMITS = Limits()
+HISTORY_BYTES_MIN = 1 << 20
+HISTORY_EVENTS_MIN = 1 << 10
+"""Limits of a shard's event history that many shards do not reduce any further."""
+
+
+class GroupState:
+    """State of group `group`. It implements `engine.kv.server.replicated_store.ReplicatedStore`.
+
+    `raft_group` is the number in log entries, which is the same in all groups.
+    """
+
+    def __init__(
+        self,
+        raft_group: int,
+        group: int,
+        shard_count: int,
+        controllers: tuple[str, ...] = (),
+        limits: Limits = DEFAULT_LIMITS,
+    ) -> None:
+        self.raft_group, self.group = raft_group, group
+        self.limits = limits
+        """Limits of new shards."""
+        self.time: Nanos = 0
+        self.idle_time: Nanos = 0
+        """See `StoreState.idle_time`."""
+        self.digest = 0
+        self.format_level = FIRST_LEVEL
+        self.identity = ""
+        self.registry: Registry | None = None
+        """Copy of the controller's registry, from the time when it has admitted this group."""
+        self.old_lock_keys: tuple[bytes, ...] | None = None
+        """See `engine.shards.group.old_locks`; None until they are known for all shards."""
+        start = initial_sharding(shard_count, controllers)
+        self.configuration: ShardConfiguration = start._replace(number=-1)
+        """The last configuration that was adopted; -1 is before the first."""
+        self.serving: dict[int, ServedShard] = {}
+        self.frozen: dict[int, FrozenShard] = {}
+        self.arriving: dict[int, ArrivingShard] = {}
+        self.received: dict[int, int] = {}
+        """Configuration by which this group last took over each shard."""
+        self.owner_history: list[tuple[int, ...]] = [()] * shard_count
+        """All groups that have owned each shard, the latest first. One of them holds it."""
+        self.endpoints: dict[int, GroupEndpoints] = {}
+        """Endpoints of all groups, also of those that have left."""
+        self.changed_shards: set[int] = set()
+        """Shards that have changed since the caller last cleared this set."""
+        self.applied_commands: list[LogCommand] = []
+        """Commands that were applied since the caller last cleared this list."""
+        self._deadlines: dict[int, Nanos] = {}
+        """Time of this group at which the next lease of each shard ends."""
+
+    @property
+    def shard_count(self) -> int:
+        return len(self.configuration.owners)
+
+    @property
+    def is_empty(self) -> bool:
+        """Return whether the group has neither a configuration nor shards."""
+        return self.configuration.number < 0 and not self.serving
+
+    @property
+    def is_retired(self) -> bool:
+        """Return whether this group was taken for lost, and another one has its number."""
+        return self.registry is not None and self.identity in self.registry.retired
+
+    def identity_of(self, group: int) -> str:
+        """Return the identity of a group, or "" if it is unknown here."""
+        return "" if self.registry is None else self.registry.identity_of(group)
+
+    def new_machine(self, shard: int) -> KvStateMachine:
+        """Return an empty state machine for a shard."""
+        machine = KvStateMachine(self.raft_group)
+        machine.leases.id_step, machine.leases.id_residue = self.shard_count, shard
+        machine.limits, machine.group_level = self.limits, self.format_level
+        return machine
+
+    # --- entries ----------------------------------------------------------------------------------
+
+    def apply(self, body: bytes) -> list[bytes]:
+        """Apply a committed entry. Returns one answer for each request frame: `REFUSED` if this
+        group does not serve its shard."""
+        answers: list[bytes] = []
+        if body[:1] == bytes((COMMAND_VERSION,)):
+            command = decode_command(body)
+            if command is not None:
+                self.apply_command(command)
+                self.applied_commands.append(command)
+        else:
+            entry = decode_entry(body)
+            if entry is not None and entry[0] == self.raft_group:
+                self.time = max(self.time, entry[1])
+                answers = self._apply_frames(entry[2])
+            else:
+                self.format_level = level_after(body, self.format_level)
+                for held in (self.serving, self.frozen, self.arriving):
+                    for shard in held.values():
+                        shard.machine.group_level = self.format_level
+        self.digest = crc32c(b"".join(answers), crc32c(body, self.digest))
+        return answers
+
+    def _apply_frames(self, frames: list[bytes]) -> list[bytes]:
+        answers = [REFUSED] * len(frames)
+        for shard, (positions, batch) in group_by_shard(frames).items():
+            served = self.serving.get(shard)
+            if served is not None:
+                results = served.apply(self.time, batch)
+                self._on_shard_changed(shard, served)
+                for position, answer in zip(positions, results, strict=True):
+                    answers[position] = answer
+        if self._deadlines:
+            self._expire_leases()
+        return answers
+
+    def _on_shard_changed(self, shard: int, served: ServedShard) -> None:
+        self.changed_shards.add(shard)
+        if served.machine.leases.rows:
+            deadline = served.machine.next_deadline()
+            assert deadline is not None
+            self._deadlines[shard] = deadline - served.offset
+        elif shard in self._deadlines:
+            del self._deadlines[shard]
+
+    def _expire_leases(self) -> None:
+        """Let leases end in the shards whose next deadline has passed."""
+        for shard in [one for one, at in self._deadlines.items() if at <= self.time]:
+            served = self.serving[shard]
+            served.apply(self.time, [])
+            self._on_shard_changed(shard, served)
+
+    def next_deadline(self) -> Nanos | None:
+        """Return the time at which the next lease ends: see `KvStateMachine.next_deadline`."""
+        return min(self._deadlines.values()) if self._deadlines else None
+
+    # --- moves ------------------------------------------------------------------------------------
+
+    def apply_command(self, command: LogCommand) -> None:
+        """Apply a command of `engine.shards.group.log_commands`. One that arrives too late, or
+        twice, has no effect."""
+        is_new = isinstance(command, RecordIdentities | RecordOldLocks)
+        if is_new and self.format_level == FIRST_LEVEL:
+            return
+        self.time = max(self.time, command.time)
+        if self.is_retired:
+            return
+        if isinstance(command, RecordIdentities):
+            self._record_identities(command)
+        elif isinstance(command, RecordOldLocks):
+            self.old_lock_keys = command.keys
+            for served in self.serving.values():
+                served.machine.old_lock_keys = command.keys
+        elif isinstance(command, AdoptConfiguration):
+            self._adopt(command.configuration)
+        elif isinstance(command, LoadShard):
+            self._load(command)
+        elif isinstance(command, FreezeShard):
+            self._freeze(command)
+        elif isinstance(command, ResumeShard | DeleteShard):
+            frozen = self.frozen.get(command.shard)
+            if frozen is not None and frozen.since == command.since:
+                del self.frozen[command.shard]
+                if isinstance(command, ResumeShard):
+                    self._resume(command.shard, frozen.machine)
+
+    def _record_identities(self, command: RecordIdentities) -> None:
+        """Record identities. A group that is retired by them freezes its shards for good."""
+        self.identity = self.identity or command.identity
+        if command.registry is not None:
+            self.registry = merge_registries(self.registry or command.registry, command.registry)
+        if self.is_retired:
+            self.arriving.clear()
+            for shard in sorted(self.serving):
+                self._stop_serving(shard, NO_GROUP, self.configuration.number)
+
+    def can_adopt(self, following: ShardConfiguration) -> bool:
+        """Return whether a configuration is the next one. None is left out, since each may move a
+        shard on, except before the first of a rebuilt controller, which assigns all shards anew."""
+        if {len(following.owners), len(following.since)} != {self.shard_count}:
+            return False
+        distance = following.number - self.configuration.number
+        if distance > 1 and self.format_level > FIRST_LEVEL:
+            return set(following.since) == {following.number}
+        return distance == 1
+
+    def _adopt(self, following: ShardConfiguration) -> None:
+        current = self.configuration
+        if not self.can_adopt(following):
+            return
+        self.configuration = following
+        self.endpoints.update(following.groups)
+        for shard, (before, owner) in enumerate(zip(current.owners, following.owners, strict=True)):
+            if following.number > current.number + 1:  # any group may have got the shard meanwhile
+                history = (*self.owner_history[shard], *following.groups)
+                self.owner_history[shard] = tuple(dict.fromkeys(history))
+            is_reassigned = following.since[shard] != current.since[shard]
+            if owner == before and not (is_reassigned and self.format_level > FIRST_LEVEL):
+                continue
+            if owner == self.group:
+                self._gain(shard, following.since[shard])
+            elif before == self.group:
+                self.arriving.pop(shard, None)
+            if owner != NO_GROUP:
+                earlier = [group for group in self.owner_history[shard] if group != owner]
+                self.owner_history[shard] = (owner, *earlier)
+
+    def _gain(self, shard: int, since: int) -> None:
+        if shard in self.serving:  # no other group has taken it over
+            self.received[shard] = since
+        elif not self.owner_history[shard]:  # it never had an owner, so it is empty
+            self._serve(shard, self.new_machine(shard), since)
+        else:
+            self.arriving[shard] = ArrivingShard(self.new_machine(shard), since)
+
+    def _serve(self, shard: int, machine: KvStateMachine, since: int) -> None:
+        self.received[shard] = since
+        self.frozen.pop(shard, None)  # a copy from before the shard came back
+        self.arriving.pop(shard, None)
+        self.add_served(shard, machine, machine.time - self.time)
+
+    def add_served(self, shard: int, machine: KvStateMachine, offset: Nanos) -> None:
+        """Serve a shard from now on."""
+        machine.old_lock_keys = self.old_lock_keys
+        served = self.serving[shard] = ServedShard(machine, offset)
+        self._on_shard_changed(shard, served)
+
+    def _load(self, command: LoadShard) -> None:
+        shard, position = command.shard, command.position
+        arriving = self.arriving.get(shard)
+        if arriving is None or arriving.since != command.since:
+            return
+        if position == 0 and command.copy != arriving.copy:  # the copy starts again
+            arriving = ArrivingShard(self.new_machine(shard), command.since)
+            self.arriving[shard], arriving.copy = arriving, command.copy
+        if (arriving.copy, arriving.position) != (command.copy, position):
+            return
+        try:
+            for item in command.items:
+                arriving.load(item)
+        except DamagedData:  # the other group has another version, or is corrupt
+            self.arriving[shard] = ArrivingShard(self.new_machine(shard), command.since)
+            return
+        arriving.position += len(command.items)
+        if command.digest is not None:
+            if arriving.loader.complete and arriving.machine.digest == command.digest:
+                self._serve(shard, arriving.machine, command.since)
+            else:
+                self.arriving[shard] = ArrivingShard(self.new_machine(shard), command.since)
+
+    def _freeze(self, command: FreezeShard) -> None:
+        """Freeze a shard for its owner according to the latest configuration adopted here."""
+        shard, configuration = command.shard, self.configuration
+        if shard not in self.serving or command.group == self.group:
+            return
+        if (configuration.owners[shard], configuration.since[shard]) != (
+            command.group,
+            command.since,
+        ):
+            return
+        self._stop_serving(shard, command.group, command.since)
+
+    def _stop_serving(self, shard: int, group: int, since: int) -> None:
+        served = self.serving[shard]
+        served.apply(self.time, [])  # the new owner continues from this time
+        del self.serving[shard]
+        self._deadlines.pop(shard, None)
+        self.changed_shards.add(shard)
+        self.frozen[shard] = FrozenShard(served.machine, group, since)
+
+    def _resume(self, shard: int, machine: KvStateMachine) -> None:
+        """Serve a shard again, as its owner or until the current owner takes it over."""
+        since = self.received.get(shard, 0)
+        if self.configuration.owners[shard] == self.group:
+            since = self.configuration.since[shard]
+        self._serve(shard, machine, since)
+
+    def likely_holder(self, shard: int) -> int:
+        """Return another group that probably serves a shard that this one does not serve, or
+        `NO_GROUP`."""
+        if shard in self.frozen:
+            return self.frozen[shard].group
+        others = [group for group in self.owner_history[shard] if group != self.group]
+        return others[0] if others else NO_GROUP
+
+    def takeover_state(self, shard: int, since: int) -> int:
+        """Return whether this group has taken over a shard that it owned by configuration `since`,
+        or still can: one of the states of `TakeoverStates`. `TAKEN_OVER` and `ABANDONED` are
+        final."""
+        if self.received.get(shard, -1) >= since:
+            return TAKEN_OVER
+        arriving = self.arriving.get(shard)
+        waits = arriving is not None and arriving.since == since
+        return PENDING if waits or self.configuration.number < since else ABANDONED
+
+    # --- reads ------------------------------------------------------------------------------------
+
+    def read(self, frame: bytes) -> bytes:
+        """Carry out a frame of reads and return the answer frame; `REFUSED` if this group does not
+        serve the shard."""
+        served = self.serving.get(shard_of_frame(frame))
+        if served is None:
+            return REFUSED
+        served.machine.time = self.time + served.offset  # it may be behind without requests
+        served.machine.idle_time = self.idle_time
+        return served.machine.read(frame)
+
+    def time_of(self, shard: int) -> Nanos | None:
+        """Return the replicated time of a shard, or None if this group does not serve it."""
+        served = self.serving.get(shard)
+        return None if served is None else self.time + served.offset
+
+    # --- figures ----------------------------------------------------------------------------------
+
+    def info(self) -> StateInfo:
+        """Return the sums over all shards that this group serves."""
+        infos = [served.machine.info() for served in self.serving.values()]
+        columns = zip(*infos, strict=True) if infos else [(0,)] * len(StateInfo._fields)
+        return StateInfo(*map(sum, columns))._replace(time=self.time)
+
+    @property
+    def revision(self) -> int:
+        """Return the sum of the shards' revisions."""
+        return sum([served.machine.revision for served in self.serving.values()])
+
+    @property
+    def size(self) -> int:
+        return sum([served.machine.size for served in self.serving.values()])
+
+    def state_hash(self) -> Iterator[int]:
+        """Yield running checksums over the shards, as they are now; the last one covers all."""
+        return _chain_hashes(
+            [self.serving[shard].machine.state_hash() for shard in sorted(self.serving)]
+        )
+
+
+def _chain_hashes(hashes: list[Iterator[int]]) -> Iterator[int]:
+    total = 0
+    yield total
+    for steps in hashes:
+        crc = 0
+        for step in steps:
+            crc = step
+            yield total
+        total = crc32c(crc.to_bytes(4, "little"), total)
+    yield total
+
+
+# --- growth ---------------------------------------------------------------------------------------
+
+
+def shard_limits(limits: Limits, shard_count: int) -> Limits:
+    """Return the limits of a shard, given those of a whole store. All shards together may have four
+    times its event history, since some change more often than others."""
+    events, size = limits.history_events, limits.history_bytes
+    return limits._replace(
+        history_events=min(events, max(HISTORY_EVENTS_MIN, 4 * events // shard_count)),
+        history_bytes=min(size, max(HISTORY_BYTES_MIN, 4 * size // shard_count)),
+    )
+
+
+def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | None:
+    """Return the state of a group that continues an unsharded store, or None if that is impossible:
+    a store with keys can only be the first group, which holds all shards.
+
+    `store` must not be used afterwards. Its sessions are copied to every shard, since they do not
+    say for which keys they were used.
+    """
+    is_empty = not store.revision and not store.leases.rows
+    if not 1 <= command.shard_count <= SHARDS_MAX or not (is_empty or command.holds_all):
+        return None
+    limits = shard_limits(store.limits, command.shard_count)
+    state = GroupState(store.group, command.group, command.shard_count, command.controllers, limits)
+    state.time = max(store.time, command.time)
+    state.digest, state.format_level = store.digest, store.format_level
+    if not command.holds_all:
+        return state
+    machines = [state.new_machine(shard) for shard in range(command.shard_count)]
+    for machine, records in zip(
+        machines, store.key_table.records.split(command.shard_count), strict=True
+    ):
+        machine.key_table.records = records
+        machine.revision, machine.time, machine.digest = store.revision, store.time, store.digest
+        machine.sessions.copy_sessions(store.sessions)
+        machine.history.compacted = store.history.compacted
+        machine.replaced.compacted = store.replaced.compacted
+    for event in store.history.events[store.history.head :]:
+        machines[shard_of(event[2], command.shard_count)].history.add(*event)
+    for event in store.replaced.events[store.replaced.head :]:
+        machines[shard_of(event[2], command.shard_count)].replaced.add(*event)
+    _split_leases(store, machines)
+    for shard, machine in enumerate(machines):
+        machine.trim_history()
+        state._serve(shard, machine, 0)
+    return state
+
+
+def _split_leases(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
+    """Give a lease with a single key to the shard of that key, as if it had been granted there, and
+    any other to all shards. Clients take a lease for ended if it is in some shards but not in all,
+    or if it has the id of a lease for all shards and is missing in one."""
+    shared = LeaseTable()
+    own: list[list[LeaseEntry]] = [[] for _ in machines]
+    for lease in store.leases.by_id.values():
+        is_single = lease.id < ALL_SHARDS_LEASE and store.leases.key_count(lease.id) == 1
+        if is_single and store.format_level > FIRST_LEVEL:
+            own[shard_of(store.leases.attached_keys(lease.id)[0], len(machines))].append(lease)
+        else:
+            shared.extend((lease,))
+    shared.greatest_id = store.leases.greatest_id
+    for machine, leases in zip(machines, own, strict=True):
+        machine.leases.copy_leases(shared)
+        machine.leases.extend(leases)
+    for number in store.leases.rows:
+        for key in store.leases.attached_keys(number):
+            machines[shard_of(key, len(machines))].leases.attach(number, key)

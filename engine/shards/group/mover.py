@@ -1,0 +1,420 @@
+"""Shard mover: follows the configurations and copies shards between groups, without I/O.
+
+It is active on the leader of a group only. Everything that must survive a change of leadership is
+in `GroupState`, so a new leader continues from there. Its work, which never waits for other work:
+
+* ask the controllers for the next configuration, and adopt it (`engine.shards.group.follower`)
+* copy arriving shards, a few at a time, from the groups that hold them
+* hand over shards to their new owners: a snapshot first, then the entries since; when the new owner
+  has almost all of them, freeze the shard and send the rest
+* ask the new owners of frozen shards whether they have stored them, and delete the copies here
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from engine.kv.messages import Configuration
+from engine.kv.state.state_machine import KvStateMachine
+from engine.sansio import SECOND, Link, Nanos, earliest, peer
+from engine.shards.group.follower import POLL_INTERVAL, ControllerFollower, Send
+from engine.shards.group.group_state import GroupState
+from engine.shards.group.log_commands import (
+    AdoptConfiguration,
+    DeleteShard,
+    FreezeShard,
+    LoadShard,
+    LogCommand,
+    RecordIdentities,
+    ResumeShard,
+)
+from engine.shards.group.shard_copy import ShardCopy
+from engine.shards.messages import (
+    ABANDONED,
+    ELSEWHERE,
+    NOT_LEADER,
+    PART,
+    PENDING,
+    SUPERSEDED,
+    WAIT,
+    Addressed,
+    Admission,
+    FetchShard,
+    GetTakeovers,
+    ShardPart,
+    TakeoverStates,
+    items_checksum,
+)
+
+RETRY_INTERVAL: Nanos = SECOND // 50
+"""Delay before a group is asked again that could not answer a request."""
+RESPONSE_TIMEOUT: Nanos = SECOND // 5
+DOUBLINGS_MAX = 3
+"""Number of times that the timeout doubles."""
+FETCHES_MAX = 4
+"""Number of shards that are copied at the same time."""
+PART_BYTES = 1 << 17
+"""Size from which on a part of a copy is sent. Each part becomes a log entry of the new owner."""
+OVERRUNS_MAX = 8
+"""Number of times that the writes to a shard may outrun its copy. Then the shard is frozen,
+since its copy would never be complete."""
+COPY_TIMEOUT: Nanos = 10 * SECOND
+"""Time after which a copy that its receiver does not continue is dropped."""
+MOVES_MAX = 1024
+"""Maximum number of moves in one `GetTakeovers`."""
+
+
+class ShardFetch:
+    """Progress of this leader with an arriving shard: which group and replica it asks, and when.
+    `number` is that of the pending request to the replica at `address`, 0 if there is none."""
+
+    __slots__ = (
+        "address",
+        "candidate",
+        "failures",
+        "group",
+        "leader",
+        "loading",
+        "next_at",
+        "number",
+        "server",
+        "since",
+        "timeouts",
+    )
+
+    def __init__(self, since: int) -> None:
+        self.since = since
+        self.candidate = self.server = self.timeouts = self.number = self.group = 0
+        self.failures = 0
+        """Number of requests in a row that `group` could not answer."""
+        self.address = self.leader = ""
+        self.next_at: Nanos = 0
+        self.loading = False
+        """Set while a part that has arrived is being appended to the log."""
+
+    def try_next_server(self) -> None:
+        self.server, self.failures, self.leader = self.server + 1, self.failures + 1, ""
+
+    def try_next_group(self) -> None:
+        self.candidate, self.failures, self.leader = self.candidate + 1, 0, ""
+
+
+class ShardMover:
+    """Moves shards for the leader of a group. Call `step` in each iteration of the event loop,
+    `on_message` for messages of other groups, and `on_applied` for each applied command.
+    `identity` is the one that the group gets if it has none yet."""
+
+    def __init__(
+        self,
+        state: GroupState,
+        term: int,
+        send: Send,
+        part_bytes: int = PART_BYTES,
+        identity: str = "",
+    ) -> None:
+        self._state, self._term, self._send = state, term, send
+        self._part_bytes = part_bytes
+        self._now: Nanos = 0
+        self._commands: list[LogCommand] = []
+        self._in_flight: set[tuple[type, int]] = set()
+        """Class and shard of the commands that were proposed and are not applied yet."""
+        self.follower = ControllerFollower(state, identity, send, self._propose)
+        self._fetches: dict[int, ShardFetch] = {}
+        self._active: set[int] = set()
+        self._number = 0
+        self._copies: dict[int, ShardCopy] = {}
+        self._copy_number = 0
+        self._check_at: Nanos = 0
+        self._check_server = 0
+        self.next_wakeup: Nanos | None = 0
+        """Time of the next step if nothing arrives."""
+
+    def step(self, now: Nanos) -> list[LogCommand]:
+        """Do what is due, and return the commands to append to the log. The caller sets their
+        time."""
+        self._now = now
+        if self.next_wakeup is not None and now >= self.next_wakeup:
+            self.follower.poll(now)
+            self._fetch_shards()
+            self._check_takeovers()
+            self._drop_unused_copies()
+            self._schedule()
+        commands, self._commands = self._commands, []
+        return commands
+
+    def stop(self) -> None:
+        """Drop all copies, since this replica no longer leads the group."""
+        for shard in list(self._copies):
+            self._drop_copy(shard)
+
+    def _schedule(self) -> None:
+        active = [self._fetches[shard] for shard in self._active]
+        times = [self.follower.poll_at, *[fetch.next_at for fetch in active if not fetch.loading]]
+        if self._state.frozen:
+            times.append(self._check_at)
+        self.next_wakeup = earliest(*times)
+
+    def _wake_now(self) -> None:
+        self.next_wakeup = self._now
+
+    # --- commands ---------------------------------------------------------------------------------
+
+    def _propose(self, command: LogCommand) -> None:
+        """Propose a command unless one of the same kind is in flight for the shard."""
+        key = _command_key(command)
+        if key not in self._in_flight:
+            self._in_flight.add(key)
+            self._commands.append(command)
+
+    def on_refused(self, command: LogCommand) -> None:
+        """Handle that a command was not appended; it is proposed again when it is due."""
+        self._in_flight.discard(_command_key(command))
+        if isinstance(command, LoadShard) and command.shard in self._fetches:
+            fetch = self._fetches[command.shard]
+            fetch.loading, fetch.next_at = False, self._now + RETRY_INTERVAL
+            self._wake_now()
+
+    def on_applied(self, command: LogCommand) -> None:
+        """Continue with the work that waited for a command."""
+        self._in_flight.discard(_command_key(command))
+        if isinstance(command, AdoptConfiguration | RecordIdentities):
+            self.follower.poll_at = 0
+        elif isinstance(command, LoadShard):
+            fetch, arriving = self._fetches.get(command.shard), self._state.arriving
+            if fetch is not None:
+                has_progress = command.shard in arriving and arriving[command.shard].position > 0
+                fetch.next_at = self._now + (0 if has_progress else POLL_INTERVAL)
+                fetch.loading = False
+        elif isinstance(command, FreezeShard):
+            copy = self._copies.get(command.shard)
+            if copy is not None and copy.waiting is not None:
+                waiting, copy.waiting = copy.waiting, None
+                self._on_fetch(*waiting)
+            self._check_at = self._now + RETRY_INTERVAL
+        elif isinstance(command, DeleteShard | ResumeShard):
+            self._drop_copy(command.shard)
+        self._wake_now()
+
+    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+        """Handle a message of a controller or of another group."""
+        self._now = now
+        if isinstance(message, FetchShard):
+            self._on_fetch(link, message)
+        elif isinstance(message, ShardPart):
+            self._on_part(message)
+        elif isinstance(message, TakeoverStates):
+            self._on_takeover_states(message)
+        elif isinstance(message, Admission | Configuration):
+            self.follower.on_message(message)
+
+    def on_connect(self, now: Nanos, address: str) -> None:
+        """Repeat the requests to a replica, which were lost before the connection was open."""
+        self._now = now
+        for fetch in self._fetches.values():
+            if fetch.number and fetch.address == address:
+                fetch.number, fetch.next_at = 0, now
+        if address in self.follower.controllers:
+            self.follower.poll_at = now
+        self._check_at = now
+        self._wake_now()
+
+    # --- other groups -----------------------------------------------------------------------------
+
+    def _ask(self, group: int, server: str, request: FetchShard | GetTakeovers) -> None:
+        """Send a request to a replica of a group, so that no other group answers it."""
+        state = self._state
+        receiver = state.identity_of(group)
+        addressed = Addressed(receiver, state.group, state.identity, request)
+        self._send(peer(server), addressed if receiver else request)
+
+    # --- arriving shards --------------------------------------------------------------------------
+
+    def _fetch_shards(self) -> None:
+        """Ask for the next part of each active copy whose time has come."""
+        arriving = self._state.arriving
+        for shard, fetch in list(self._fetches.items()):
+            if shard not in arriving or arriving[shard].since != fetch.since:
+                del self._fetches[shard]
+                self._active.discard(shard)
+        if len(arriving) > len(self._active) < FETCHES_MAX:
+            for shard in arriving.keys() - self._fetches.keys():
+                self._fetches[shard] = ShardFetch(arriving[shard].since)
+            idle = sorted(
+                self._fetches.keys() - self._active,
+                key=lambda shard: (self._fetches[shard].next_at, shard),
+            )
+            self._active.update(idle[: FETCHES_MAX - len(self._active)])
+        for shard in sorted(self._active):
+            fetch = self._fetches[shard]
+            if not fetch.loading and self._now >= fetch.next_at:
+                self._request_part(shard, fetch)
+
+    def _request_part(self, shard: int, fetch: ShardFetch) -> None:
+        state = self._state
+        arriving = state.arriving[shard]
+        if fetch.number:  # the last request had no response
+            fetch.try_next_server()
+            fetch.timeouts += 1
+            self._yield_turn(shard)
+        candidates = [group for group in state.owner_history[shard] if group != state.group]
+        fetch.next_at = self._now + (RESPONSE_TIMEOUT << min(fetch.timeouts, DOUBLINGS_MAX))
+        if not candidates:
+            return  # the only copy is frozen here, until it is clear that it is the latest
+        if fetch.failures and fetch.failures >= len(state.endpoints[fetch.group].peers):
+            fetch.try_next_group()  # one that is down may never have held the shard
+        fetch.group = candidates[fetch.candidate % len(candidates)]
+        endpoints = state.endpoints[fetch.group].peers
+        server = fetch.leader or (endpoints[fetch.server % len(endpoints)] if endpoints else "")
+        self._number += 1
+        fetch.number = self._number
+        digest = arriving.machine.digest if arriving.loader.complete else None
+        position = arriving.copy, arriving.position
+        request = FetchShard(fetch.number, state.group, shard, fetch.since, *position, digest)
+        fetch.address = server
+        if server:
+            self._ask(fetch.group, server, request)
+
+    def source_of(self, shard: int) -> int:
+        """Return the group from which a shard was last requested, or 0."""
+        return self._fetches[shard].group if shard in self._fetches else 0
+
+    def _yield_turn(self, shard: int) -> None:
+        """Let other shards have the turn of one whose copy makes no progress."""
+        if len(self._state.arriving) > FETCHES_MAX:
+            self._active.discard(shard)
+
+    def _on_part(self, part: ShardPart) -> None:
+        fetch, arriving = self._fetches.get(part.shard), self._state.arriving.get(part.shard)
+        if fetch is None or arriving is None or part.number != fetch.number:
+            return
+        if part.checksum != items_checksum(part.items):
+            return  # it is requested again, like a lost one
+        fetch.number, fetch.next_at = 0, self._now + RETRY_INTERVAL
+        if part.status == PART:
+            fetch.loading, fetch.timeouts, fetch.failures = True, 0, 0
+            content = part.copy, part.position, part.items, part.digest
+            self._propose(LoadShard(0, part.shard, fetch.since, *content))
+            return
+        if part.status == NOT_LEADER and part.leader not in ("", fetch.address):
+            fetch.leader, fetch.next_at = part.leader, self._now
+        elif part.status in (NOT_LEADER, WAIT):
+            fetch.try_next_server()
+        elif part.status == ELSEWHERE:
+            fetch.try_next_group()
+            if fetch.candidate % len(self._state.owner_history[part.shard]):
+                fetch.next_at = self._now  # all others are asked before the first one again
+        if part.status != NOT_LEADER:
+            self._yield_turn(part.shard)
+        self._wake_now()
+
+    # --- shards that other groups take over -------------------------------------------------------
+
+    def _on_fetch(self, link: Link, request: FetchShard) -> None:
+        """Answer a request for a part of a shard, now or when the shard is frozen."""
+        state, shard = self._state, request.shard
+        receiver = request.group, request.since
+        frozen, served = state.frozen.get(shard), state.serving.get(shard)
+        if not 0 <= shard < state.shard_count:
+            return
+        if request.since > state.configuration.number:
+            self._refuse(link, request, WAIT)
+        elif frozen is not None and (frozen.group, frozen.since) == receiver:
+            if request.digest == frozen.machine.digest:  # the copy is complete already
+                content = request.copy, request.position, (), request.digest
+                self._send(link, ShardPart(request.number, shard, PART, *content))
+            else:
+                self._send_part(link, request, frozen.machine)
+        elif served is None:
+            self._refuse(link, request, ELSEWHERE)
+        elif (state.configuration.owners[shard], state.configuration.since[shard]) != receiver:
+            self._refuse(link, request, SUPERSEDED)
+        else:
+            self._send_part(link, request, served.machine)
+
+    def _refuse(self, link: Link, request: FetchShard, status: int) -> None:
+        self._send(link, ShardPart(request.number, request.shard, status))
+
+    def _send_part(self, link: Link, request: FetchShard, machine: KvStateMachine) -> None:
+        """Send the next part of a copy, or the last one again if the request is repeated. Any other
+        request starts a new copy."""
+        shard, position = request.shard, (request.copy, request.position)
+        copy = self._copies.get(shard)
+        if (
+            copy is None
+            or copy.machine is not machine
+            or copy.receiver != (request.group, request.since)
+            or position not in (copy.last_request, copy.next_request)
+        ):
+            copy = self._start_copy(request, machine)
+        copy.used_at = self._now
+        if copy.last_part is not None and position == copy.last_request:
+            self._send(link, copy.last_part._replace(number=request.number))
+            return
+        is_frozen = shard in self._state.frozen
+        cannot_catch_up = not is_frozen and copy.overruns >= OVERRUNS_MAX
+        is_complete = not cannot_catch_up and copy.read(self._part_bytes)
+        if cannot_catch_up or (is_complete and not is_frozen):
+            copy.waiting = link, request
+            self._propose(FreezeShard(0, shard, request.since, request.group))
+            return
+        digest = machine.digest if is_complete else None
+        items = copy.take_items()
+        content = copy.number, copy.position, items, digest
+        part = ShardPart(request.number, shard, PART, *content, checksum=items_checksum(items))
+        copy.position += len(part.items)
+        copy.last_part, copy.last_request = part, position
+        copy.next_request = copy.number, copy.position
+        self._send(link, part)
+
+    def _start_copy(self, request: FetchShard, machine: KvStateMachine) -> ShardCopy:
+        """Start a copy with a new number, greater than that of any earlier leader."""
+        self._drop_copy(request.shard)
+        self._copy_number += 1
+        copy = ShardCopy(self._term << 32 | self._copy_number, request, machine)
+        self._copies[request.shard] = copy
+        served = self._state.serving.get(request.shard)
+        if served is not None:
+            served.tap = copy.tap
+        return copy
+
+    def _drop_copy(self, shard: int) -> None:
+        copy = self._copies.pop(shard, None)
+        if copy is not None:
+            copy.close()
+            served = self._state.serving.get(shard)
+            if served is not None and served.tap is copy.tap:
+                served.tap = None
+
+    def _drop_unused_copies(self) -> None:
+        for shard, copy in list(self._copies.items()):
+            if self._now - copy.used_at > COPY_TIMEOUT:
+                self._drop_copy(shard)
+
+    # --- frozen shards ----------------------------------------------------------------------------
+
+    def _check_takeovers(self) -> None:
+        """Ask the new owners of frozen shards whether they have stored them."""
+        if not self._state.frozen or self._now < self._check_at:
+            return
+        self._check_at = self._now + POLL_INTERVAL
+        self._check_server += 1
+        moves: dict[int, list[tuple[int, int]]] = {}
+        for shard, frozen in self._state.frozen.items():
+            moves.setdefault(frozen.group, []).append((shard, frozen.since))
+        for group, rows in moves.items():
+            servers = self._state.endpoints[group].peers
+            if servers:
+                server = servers[self._check_server % len(servers)]
+                self._ask(group, server, GetTakeovers(tuple(rows[:MOVES_MAX])))
+
+    def _on_takeover_states(self, message: TakeoverStates) -> None:
+        for shard, since, takeover in message.moves:
+            frozen = self._state.frozen.get(shard)
+            if frozen is None or frozen.since != since or takeover == PENDING:
+                continue
+            command = ResumeShard if takeover == ABANDONED else DeleteShard
+            self._propose(command(0, shard, since))
+
+
+def _command_key(command: LogCommand) -> tuple[type, int]:
+    return type(command), getattr(command, "shard", -1)
