@@ -15,13 +15,13 @@ from typing import IO, Any
 from engine.bounded_input import over_limit
 from engine.closeable import Closeable
 from engine.errors import JobFailed, RefusedError, UsageError
-from engine.mapreduce.inputs.compression import DamagedInput
+from engine.mapreduce.inputs.decoding.compression import DamagedInput
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.decoding.text_encodings import detect_encoding
+from engine.mapreduce.inputs.decoding.unpacking import OpenInput, Unpacker
 from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.file_types import check_supported
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
-from engine.mapreduce.inputs.source import PIECE_BYTES, Source
-from engine.mapreduce.inputs.text_encodings import detect_encoding
-from engine.mapreduce.inputs.unpacking import OpenInput, Unpacker
 from engine_cmd.flags import standard_input
 
 CHARACTERS_MAX = 128 << 20

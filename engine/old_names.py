@@ -11,6 +11,10 @@ _MOVES = {
     "locked_command signals terminal",
     ("engine.locks", "engine.labs.locks"): "client lock_server messages process",
     ("engine.locks", "engine.testing.simulations"): "trial=locks",
+    ("engine.mapreduce.inputs", "engine.mapreduce.inputs.decoding"): "malformed_text "
+    "text_encodings",
+    ("engine.mapreduce.inputs", "engine.mapreduce.inputs.records"): "csv_records parquet_records",
+    ("engine.mapreduce.inputs", "engine.mapreduce.inputs.remote"): "remote_files",
     ("engine.raft", "engine.testing"): "trial_explorer=model_checker",
     ("engine.redis", "engine.redis.commands"): "client_commands cluster_commands command_info "
     "command_table connection_commands info key_pages keyspace_commands multi pending_command "

@@ -157,7 +157,7 @@ def not_storage(path: str) -> bool:
     return python_files("engine")(path) and not path.startswith("engine/storage/")
 
 
-BACKOFF = "engine/mapreduce/inputs/remote_requests.py"
+BACKOFF = "engine/mapreduce/inputs/remote/remote_requests.py"
 """The module that pauses between requests to servers of others, which signal nothing."""
 NOT_PRODUCTION = (
     "engine/bench/",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from engine.errors import RefusedError
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import find_inputs, is_excluded
-from engine.mapreduce.inputs.url_names import released_path
+from engine.mapreduce.inputs.remote.url_names import released_path
 from engine.mapreduce.job import Job, Pipeline
 from engine.mapreduce.loading.job_loader import absolute_job_name, find_job_class, step_classes
 from engine.mapreduce.manifest import input_entries, inputs_digest

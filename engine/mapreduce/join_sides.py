@@ -80,7 +80,7 @@ def _absolute(name: str) -> str:
 
         name = unquote(name.removeprefix("file://").removeprefix("localhost"))
     if is_url(name):
-        from engine.mapreduce.inputs.url_names import path_of_url
+        from engine.mapreduce.inputs.remote.url_names import path_of_url
 
         return path_to_text(path_of_url(name)).rstrip("/")
     return STDIN if name == "-" else path_to_text(os.path.abspath(name))

@@ -164,7 +164,7 @@ def make_plan(
     documents = DocumentReader(reading_of(job, extra["encoding"]), len(inputs) > 1)
     extra |= {"inputs": _inputs_checksum(inputs), "workers": journaled.get("workers", str(workers))}
     if documents.reading.parquet_columns or documents.reading.partition_columns:
-        from engine.mapreduce.inputs.named_columns import check_named_columns
+        from engine.mapreduce.inputs.records.named_columns import check_named_columns
 
         check_named_columns(type(job).__name__, inputs, documents)
     if is_join(type(job)):
@@ -330,7 +330,7 @@ def _job_fingerprint(
     extra.append(("manifest", request.manifest))
     encoding = request.encoding
     if encoding:
-        from engine.mapreduce.inputs.text_encodings import check_encoding
+        from engine.mapreduce.inputs.decoding.text_encodings import check_encoding
 
         encoding = check_encoding(encoding)
     return (*extra, ("encoding", encoding))

@@ -14,7 +14,7 @@ from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile, file_identity, is_url
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import is_excluded
-from engine.mapreduce.inputs.url_names import decode_path
+from engine.mapreduce.inputs.remote.url_names import decode_path
 from engine.mapreduce.messages import JobPlanned, Split
 
 

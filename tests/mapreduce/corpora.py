@@ -24,7 +24,7 @@ from support import CommandResult, import_or_skip
 
 from engine.mapreduce import Job, run
 from engine.mapreduce.apps.wordcount import WordCount, words
-from engine.mapreduce.inputs import compression
+from engine.mapreduce.inputs.decoding import compression
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 from engine_cmd.main import main
 
@@ -175,9 +175,14 @@ def command(capsys: pytest.CaptureFixture[str], line: str) -> CommandResult:
 
 def set_sizes(patch: pytest.MonkeyPatch, **sizes: int) -> None:
     """Replace constants of `engine.mapreduce` in every module that has them."""
-    for name in ("archives", "csv_records", "gutenberg", "parquet_records", "word_records"):
-        import_module(f"engine.mapreduce.inputs.{name}")
-    for name in ("execution.text_executors", "small_word_count"):
+    for name in ("csv", "parquet", "word"):
+        import_module(f"engine.mapreduce.inputs.records.{name}_records")
+    for name in (
+        "inputs.decoding.archives",
+        "inputs.gutenberg",
+        "execution.text_executors",
+        "small_word_count",
+    ):
         import_module(f"engine.mapreduce.{name}")
     modules = [one for name, one in sys.modules.items() if name.startswith("engine.mapreduce.")]
     for name, size in sizes.items():

@@ -23,9 +23,9 @@ from engine.errors import EngineError
 from engine.mapreduce import client
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.execution.task_runner import make_executor
-from engine.mapreduce.inputs import remote_requests
 from engine.mapreduce.inputs.listing import find_inputs
-from engine.mapreduce.inputs.remote_files import RemoteFile
+from engine.mapreduce.inputs.remote import remote_requests
+from engine.mapreduce.inputs.remote.remote_files import RemoteFile
 from engine.mapreduce.messages import Map, Split
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import make_job_config, make_plan

@@ -34,11 +34,11 @@ from support import ci_or_full
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
 from engine.mapreduce import JoinJob, run
-from engine.mapreduce.inputs import archives
 from engine.mapreduce.inputs.blocks import Reading
+from engine.mapreduce.inputs.decoding import archives
+from engine.mapreduce.inputs.decoding.unpacking import open_data
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
-from engine.mapreduce.inputs.unpacking import open_data
 
 TEXTS = [("a.txt", "one two\n"), ("b/c.txt", "two three\n"), ("b/empty.txt", "")]
 MEMBERS = [(name, text.encode()) for name, text in TEXTS]

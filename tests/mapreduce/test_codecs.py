@@ -18,7 +18,7 @@ from mapreduce.input_jobs import records
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.inputs import compression
+from engine.mapreduce.inputs.decoding import compression
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 
 ROSES = [f"a rose is a rose {number}" for number in range(3)]
@@ -131,7 +131,7 @@ def test_zlib_is_read_without_isal(monkeypatch):
 
 def test_codec_of_pyarrow_is_refused_without_it(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
-    monkeypatch.delitem(sys.modules, "engine.mapreduce.inputs.arrow_codecs", raising=False)
+    monkeypatch.delitem(sys.modules, "engine.mapreduce.inputs.decoding.arrow_codecs", raising=False)
     with pytest.raises(UsageError, match=r"a\.snappy is .*Hadoop's Snappy.* pip install .*pyarrow"):
         records(save("a.snappy", bytes.fromhex(FROM_SPARK["snappy"])))
 

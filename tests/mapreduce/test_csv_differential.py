@@ -12,7 +12,7 @@ from mapreduce.corpora import PythonCount, compress, run_inline, tar_of, write
 from support import ci_or_full
 
 from engine.mapreduce import Job
-from engine.mapreduce.inputs import csv_syntax
+from engine.mapreduce.inputs.records import csv_syntax
 
 PIECES = ["one", "two", "été", "𐐀", "12", " ", *",;\t|:", *"\"\"''\\^#", "\n", "\r\n", "\n#"]
 SEEDS = range(ci_or_full(40, 2000))

@@ -24,7 +24,8 @@ from support import ci_or_full
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.client import run
-from engine.mapreduce.inputs import blocks, csv_syntax
+from engine.mapreduce.inputs import blocks
+from engine.mapreduce.inputs.records import csv_syntax
 from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.loading.job_loader import create_job
 

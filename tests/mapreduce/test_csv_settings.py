@@ -18,7 +18,7 @@ from support import import_or_skip, scaled_timeout
 
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce import Job, JoinJob, Pipeline, client, run
-from engine.mapreduce.inputs import csv_layout
+from engine.mapreduce.inputs.records import csv_layout
 
 CITIES = [{"city": "Oslo", "amount": "1"}, {"city": "Lima", "amount": "2"}]
 TABLE = "city,amount\nOslo,1\nLima,2\n"

@@ -20,7 +20,8 @@ from mapreduce.input_jobs import entry_of, reader_of, records_in
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.inputs import compression, task_input, text_encodings
+from engine.mapreduce.inputs import task_input
+from engine.mapreduce.inputs.decoding import compression, text_encodings
 from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE

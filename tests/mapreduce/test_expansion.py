@@ -15,7 +15,9 @@ from mapreduce.input_jobs import records, request
 
 from engine.errors import EngineError, JobFailed
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.inputs import disk_reserve, line_records, unpacking
+from engine.mapreduce.inputs import disk_reserve
+from engine.mapreduce.inputs.decoding import unpacking
+from engine.mapreduce.inputs.records import line_records
 from engine.runtime import limits
 from engine.testing.chaos.small_disk import SmallDisk
 

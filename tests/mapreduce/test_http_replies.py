@@ -17,7 +17,7 @@ from mapreduce.remote_jobs import environment, job_process
 from mapreduce.web_servers import Answer, part_of, scripted_server, with_ranges
 from support import import_or_skip, run, scaled_timeout
 
-from engine.mapreduce.inputs.url_names import path_of_url, query_digest
+from engine.mapreduce.inputs.remote.url_names import path_of_url, query_digest
 
 LINES = [f"{number:099}" for number in range(7000)]
 TEXT = "".join(f"{line}\n" for line in LINES).encode()

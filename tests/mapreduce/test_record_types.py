@@ -24,7 +24,7 @@ from support import import_or_skip
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.inputs import parquet_records
+from engine.mapreduce.inputs.records import parquet_records
 from engine.mapreduce.outputs.pair_files import pair_encoder
 
 

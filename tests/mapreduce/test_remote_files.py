@@ -229,7 +229,7 @@ def test_large_and_many_files_are_read_over_connections_that_break(web):
 
 SEEKING_PROGRAM = """
 import sys
-from engine.mapreduce.inputs.remote_files import RemoteFile
+from engine.mapreduce.inputs.remote.remote_files import RemoteFile
 from engine.mapreduce.inputs.listing import find_inputs
 
 (entry,), data = find_inputs(sys.argv[1:]), open("site/ranges", "rb").read()

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from engine.mapreduce.inputs import source
-from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.decoding import source
+from engine.mapreduce.inputs.decoding.source import Source
 
 
 @pytest.mark.parametrize("seed", range(20))

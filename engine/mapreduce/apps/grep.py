@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 from engine.errors import UsageError
 from engine.mapreduce.apps.text_job import TEXT_OPTIONS, TextJob, text_option
-from engine.mapreduce.inputs.line_records import split_lines
+from engine.mapreduce.inputs.records.line_records import split_lines
 from engine.mapreduce.job import Pair
 
 

@@ -11,10 +11,10 @@ from engine.bounded_input import over_limit, parse_json, read_limited
 from engine.errors import UsageError, unreadable_file
 from engine.kernels.lines import is_utf8
 from engine.mapreduce.inputs.blocks import Reading
+from engine.mapreduce.inputs.decoding.unpacking import open_data
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
-from engine.mapreduce.inputs.record_formats import LINES
-from engine.mapreduce.inputs.unpacking import open_data
+from engine.mapreduce.inputs.records.record_formats import LINES
 
 BYTES_MAX = 4 << 20
 

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from engine.mapreduce.execution.input_report import InputReport
 from engine.mapreduce.inputs.blocks import Block, OnUnreadable, RecordReader
-from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.job import Job
 
 MISSING_COUNTER = "records without the field"

@@ -96,7 +96,7 @@ class InputReport:
 
     def note_malformed(self, block: Block) -> None:
         """Add the note for a block that has malformed text."""
-        from engine.mapreduce.inputs.malformed_text import describe_malformed
+        from engine.mapreduce.inputs.decoding.malformed_text import describe_malformed
 
         note = describe_malformed(block, self._documents.reading.encoding)
         if note.amount:

@@ -19,7 +19,7 @@ from engine.mapreduce.execution.field_text import field_values
 from engine.mapreduce.execution.input_report import SAMPLES_MAX
 from engine.mapreduce.execution.partition_reducer import PartitionReducer
 from engine.mapreduce.inputs.blocks import Block
-from engine.mapreduce.inputs.record_formats import FORMATS, TEXT
+from engine.mapreduce.inputs.records.record_formats import FORMATS, TEXT
 from engine.mapreduce.job import Job, MapFunction, Pair, bind_input, job_counters, restore_counters
 from engine.mapreduce.loading.job_errors import (
     JOB_EXCEPTIONS,

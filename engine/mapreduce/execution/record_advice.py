@@ -7,7 +7,7 @@ from typing import Any
 
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.file_types import looks_like_json_lines
-from engine.mapreduce.inputs.record_formats import LINES, format_advice, format_suffix
+from engine.mapreduce.inputs.records.record_formats import LINES, format_advice, format_suffix
 
 _DOCUMENTS = 'read JSON documents with records = "files" and json.loads'
 
@@ -41,7 +41,7 @@ def _missing_key(block: Block, record: dict[Any, Any], key: Any) -> str:
             return f"the record has {name!r:.80}"
     if block.document.format != "csv":
         return ""
-    from engine.mapreduce.inputs.csv_layout import layout_from
+    from engine.mapreduce.inputs.records.csv_layout import layout_from
 
     layout = layout_from(block.document.layout)
     if layout.remark or key in layout.names:

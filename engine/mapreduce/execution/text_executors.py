@@ -18,8 +18,8 @@ from engine.mapreduce.execution.field_text import field_text
 from engine.mapreduce.execution.native_executor import word_too_long
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.inputs.blocks import BYTE_ORDER_MARK, Block
-from engine.mapreduce.inputs.line_records import split_lines
-from engine.mapreduce.inputs.record_formats import LINES
+from engine.mapreduce.inputs.records.line_records import split_lines
+from engine.mapreduce.inputs.records.record_formats import LINES
 from engine.mapreduce.inputs.task_input import BLOCK_BYTES
 from engine.mapreduce.job import Job, Pair, path_to_text
 from engine.mapreduce.messages import JobConfig, Map

@@ -3,7 +3,7 @@
 The planner lists the files (`listing`) and cuts them (`splits`). A worker reads a task
 (`task_input`) through these stages, none of which writes a copy:
 
-    file or URL -> `unpacking` -> `text_encodings` -> `blocks` -> records
+    file or URL -> `decoding` -> `blocks` -> `records`
 
-`documents` connects the stages, and `record_formats` has the table of the formats of records.
+`documents` connects the stages, and `remote` has what is particular to URLs.
 """

@@ -13,8 +13,14 @@ from collections.abc import Callable, Iterator, Sequence
 from engine.errors import JobFailed
 from engine.kernels.lines import count_lines
 from engine.mapreduce.apps.text_job import text_option
-from engine.mapreduce.inputs.record_formats import AUTO, FORMATS, LINES, RECORD_BYTES_MAX, WORDS
-from engine.mapreduce.inputs.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.records.record_formats import (
+    AUTO,
+    FORMATS,
+    LINES,
+    RECORD_BYTES_MAX,
+    WORDS,
+)
 from engine.mapreduce.inputs.splits import SPLIT_BYTES_MIN, even_ends
 from engine.mapreduce.job import (
     TABLE_SETTINGS,
@@ -27,7 +33,7 @@ from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any, BinaryIO
 
 if TYPE_CHECKING:
-    from engine.mapreduce.inputs.csv_settings import CsvSettings
+    from engine.mapreduce.inputs.records.csv_settings import CsvSettings
     from engine.mapreduce.messages import InputNote
 
 NO_END = 1 << 62

@@ -17,7 +17,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.inputs.blocks import Block, Document
-from engine.mapreduce.inputs.source import PIECE_BYTES
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES
 from engine.storage.files import unlink_if_exists, write_all
 
 PREFIX = "chunk-"

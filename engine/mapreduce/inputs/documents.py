@@ -10,10 +10,12 @@ from itertools import chain
 
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading, RecordReader
-from engine.mapreduce.inputs.compression import DamagedInput
+from engine.mapreduce.inputs.decoding.compression import DamagedInput
+from engine.mapreduce.inputs.decoding.source import Source
+from engine.mapreduce.inputs.decoding.unpacking import OpenInput, Unpacker
 from engine.mapreduce.inputs.file_types import is_packed, is_plain_file, is_plain_text
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, is_url
-from engine.mapreduce.inputs.record_formats import (
+from engine.mapreduce.inputs.records.record_formats import (
     AUTO,
     BINARY,
     FORMATS,
@@ -26,8 +28,6 @@ from engine.mapreduce.inputs.record_formats import (
     format_by_text,
     format_suffix,
 )
-from engine.mapreduce.inputs.source import Source
-from engine.mapreduce.inputs.unpacking import OpenInput, Unpacker
 from engine.mapreduce.store_url import is_store_url
 from engine.static_typing import BinaryIO
 
@@ -51,9 +51,9 @@ class DocumentReader:
         """Return the reader of a format."""
         if name not in self._readers:
             module, _, cls = FORMATS[name].reader.partition(":")
-            reader = getattr(import_module(f"{__package__}.{module}"), cls)(self.reading)
+            reader = getattr(import_module(f"{__package__}.records.{module}"), cls)(self.reading)
             if FORMATS[name].has_fields:
-                from engine.mapreduce.inputs.partitions import PartitionedReader
+                from engine.mapreduce.inputs.records.partitions import PartitionedReader
 
                 reader = PartitionedReader(reader)
             self._readers[name] = reader
@@ -237,7 +237,7 @@ class DocumentReader:
         self, found: OpenInput, head: bytes, open_again: Callable[[], OpenInput] | None
     ) -> tuple[Source, str]:
         """Return a text as UTF-8, and the encoding in which it is read."""
-        from engine.mapreduce.inputs import text_encodings
+        from engine.mapreduce.inputs.decoding import text_encodings
 
         file_types.check_supported(found.path, head)
         encoding = text_encodings.detect_encoding(head, self.reading.encoding)
@@ -250,7 +250,7 @@ class DocumentReader:
 
     def _is_utf8(self, found: OpenInput, open_again: Callable[[], OpenInput] | None) -> bool:
         """Return whether all of a file is UTF-8, or the first 64 MiB of a member."""
-        from engine.mapreduce.inputs.text_encodings import is_all_utf8
+        from engine.mapreduce.inputs.decoding.text_encodings import is_all_utf8
 
         size = 1 << 20
         while True:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from engine.mapreduce.inputs.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 
 HEADER_BYTES = 64 << 10
 _MARKER_BYTES = 1024

@@ -32,7 +32,7 @@ from engine.static_typing import TYPE_CHECKING, Any, Callable, Iterable, Iterato
 
 if TYPE_CHECKING:
     from engine.mapreduce.inputs.folder_rules import FolderRules
-    from engine.mapreduce.inputs.remote_listing import RemoteFinder
+    from engine.mapreduce.inputs.remote.remote_listing import RemoteFinder
 
 _TYPE_AND_ACCESS, _PUBLIC_FILE = 0o170000 | S_IROTH, S_IFREG | S_IROTH
 _MANY_FILES = 200
@@ -88,14 +88,14 @@ class _Finder:
 
     def _find_other(self, name: str) -> Iterator[InputFile]:
         """Yield the inputs of `-` or a URL."""
-        from engine.mapreduce.inputs.url_names import canonical_url, query_digest
+        from engine.mapreduce.inputs.remote.url_names import canonical_url, query_digest
 
         if name == "-":
             entries = [stream_input(STDIN)]
         elif is_store_url(name):
             entries = [stream_input(str(parse_store_url(name)), name)]
         else:
-            from engine.mapreduce.inputs.remote_listing import RemoteFinder
+            from engine.mapreduce.inputs.remote.remote_listing import RemoteFinder
 
             if self._remote is None:
                 self._remote = RemoteFinder(self._inputs.warn, self._warn_of_spreadsheet)

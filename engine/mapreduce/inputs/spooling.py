@@ -18,8 +18,8 @@ from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.input_files import STDIN, InputFile, file_identity
 from engine.mapreduce.inputs.input_list import InputList
-from engine.mapreduce.inputs.record_formats import format_suffix
-from engine.mapreduce.inputs.url_names import query_digest, released_path
+from engine.mapreduce.inputs.records.record_formats import format_suffix
+from engine.mapreduce.inputs.remote.url_names import query_digest, released_path
 from engine.mapreduce.job import Job
 from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.storage.files import is_disk_full, sync_directory, sync_file
@@ -111,7 +111,7 @@ def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> 
     elif is_store_url(entry.path):
         return _copy_store(entry, job, file)
     else:
-        from engine.mapreduce.inputs.remote_files import download
+        from engine.mapreduce.inputs.remote.remote_files import download
 
         return download(entry.source, file)
     return ""

@@ -16,12 +16,12 @@ from itertools import islice
 from engine.kernels.small_files import read_unchanged
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.blocks import Block, Reading
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.decoding.unpacking import OpenInput, open_data
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, check_unchanged, is_url
-from engine.mapreduce.inputs.record_formats import WORDS
-from engine.mapreduce.inputs.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.records.record_formats import WORDS
 from engine.mapreduce.inputs.splits import chunk_size
-from engine.mapreduce.inputs.unpacking import OpenInput, open_data
 from engine.mapreduce.messages import Map, TaskFile
 from engine.static_typing import BinaryIO
 
@@ -178,7 +178,7 @@ class _Opener:
     def open(self) -> OpenInput:
         entry = self._entry
         if is_url(entry.source):
-            from engine.mapreduce.inputs.remote_files import RemoteFile
+            from engine.mapreduce.inputs.remote.remote_files import RemoteFile
 
             remote = RemoteFile(entry.source, entry.identity, *self._folders)
             self.check_unchanged = remote.check_unchanged
@@ -235,7 +235,7 @@ def _read_small(file: TaskFile) -> bytes | None:
         return read_unchanged(path, *identity)
     if _is_spooled(location):
         return None
-    from engine.mapreduce.inputs.remote_files import RemoteFile
+    from engine.mapreduce.inputs.remote.remote_files import RemoteFile
 
     with RemoteFile(location, identity) as remote:
         data = remote.readall()

@@ -77,7 +77,7 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
     except (Exception, SystemExit) as error:
         raise _constructor_failed(error, app) from error
     if job.records != "lines":
-        from engine.mapreduce.inputs.record_formats import check_record_type
+        from engine.mapreduce.inputs.records.record_formats import check_record_type
 
         check_record_type(job, app)
     if job.native and not is_native(cls):
@@ -90,7 +90,7 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
 def _bind_csv_settings(job: Job, flags: dict[str, str], app: str) -> None:
     """Check the settings of a job that may read CSV, and keep them for `reading_of`."""
     if job.records in ("csv", "auto") or (job.records == "lines" and text_option(job, "field")):
-        from engine.mapreduce.inputs.csv_settings import csv_settings
+        from engine.mapreduce.inputs.records.csv_settings import csv_settings
 
         vars(job)["_engine_csv"] = csv_settings(job, flags, app)
     elif flags:

@@ -17,8 +17,8 @@ from typing import Any
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError, UsageError
 from engine.mapreduce.inputs.input_files import UPLOADING, is_url, public_name
 from engine.mapreduce.inputs.listing import find_inputs, inside_output
-from engine.mapreduce.inputs.remote_requests import is_s3, open_system, s3_reply
-from engine.mapreduce.inputs.url_names import canonical_url
+from engine.mapreduce.inputs.remote.remote_requests import is_s3, open_system, s3_reply
+from engine.mapreduce.inputs.remote.url_names import canonical_url
 from engine.mapreduce.outputs.output_committer import (
     BESIDE,
     MANIFESTS,

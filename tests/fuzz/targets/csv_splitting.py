@@ -12,13 +12,13 @@ from typing import Any
 from unittest.mock import patch
 
 from engine.errors import JobFailed
-from engine.mapreduce.inputs import csv_syntax
 from engine.mapreduce.inputs.blocks import Block, Document, Reading
-from engine.mapreduce.inputs.csv_advice import find_merged_rows
-from engine.mapreduce.inputs.csv_layout import layout_from
-from engine.mapreduce.inputs.csv_records import CsvReader
-from engine.mapreduce.inputs.csv_settings import CsvSettings
-from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.decoding.source import Source
+from engine.mapreduce.inputs.records import csv_syntax
+from engine.mapreduce.inputs.records.csv_advice import find_merged_rows
+from engine.mapreduce.inputs.records.csv_layout import layout_from
+from engine.mapreduce.inputs.records.csv_records import CsvReader
+from engine.mapreduce.inputs.records.csv_settings import CsvSettings
 
 KERNELS = ("fields", "lines")
 ROUNDS = 500

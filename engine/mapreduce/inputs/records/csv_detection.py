@@ -5,7 +5,12 @@ from __future__ import annotations
 import re
 from itertools import islice
 
-from engine.mapreduce.inputs.csv_syntax import BETWEEN_RECORDS, Dialect, parse_rows, state_after
+from engine.mapreduce.inputs.records.csv_syntax import (
+    BETWEEN_RECORDS,
+    Dialect,
+    parse_rows,
+    state_after,
+)
 from engine.record import Record
 
 DELIMITERS = "\t;,|"

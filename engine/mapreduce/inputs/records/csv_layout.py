@@ -8,8 +8,8 @@ from typing import IO, Any
 
 from engine.errors import JobFailed
 from engine.kernels.lines import is_utf8
-from engine.mapreduce.inputs.csv_advice import explain_row
-from engine.mapreduce.inputs.csv_detection import (
+from engine.mapreduce.inputs.records.csv_advice import explain_row
+from engine.mapreduce.inputs.records.csv_detection import (
     DELIMITERS,
     choose_dialect,
     filled_width,
@@ -20,8 +20,8 @@ from engine.mapreduce.inputs.csv_detection import (
     sample_rows,
     shows_quoting,
 )
-from engine.mapreduce.inputs.csv_settings import NO_QUOTE, CsvSettings, setting_advice
-from engine.mapreduce.inputs.csv_syntax import (
+from engine.mapreduce.inputs.records.csv_settings import NO_QUOTE, CsvSettings, setting_advice
+from engine.mapreduce.inputs.records.csv_syntax import (
     Dialect,
     blank_comments,
     find_record_end,
@@ -29,7 +29,7 @@ from engine.mapreduce.inputs.csv_syntax import (
     parse_rows,
     read_line,
 )
-from engine.mapreduce.inputs.record_formats import format_suffix
+from engine.mapreduce.inputs.records.record_formats import format_suffix
 from engine.record import Record
 
 SAMPLE_BYTES = 16 << 10

@@ -16,9 +16,10 @@ from typing import Any
 from urllib.parse import quote, urljoin, urlsplit
 
 from engine.errors import EngineError
-from engine.mapreduce.inputs.compression import DamagedInput, decompress
+from engine.mapreduce.inputs.decoding.compression import DamagedInput, decompress
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.input_files import public_name
-from engine.mapreduce.inputs.remote_requests import (
+from engine.mapreduce.inputs.remote.remote_requests import (
     Info,
     RequestFailed,
     explain_errors,
@@ -27,8 +28,7 @@ from engine.mapreduce.inputs.remote_requests import (
     retry,
     status_error,
 )
-from engine.mapreduce.inputs.source import PIECE_BYTES, Source
-from engine.mapreduce.inputs.url_names import path_of_url
+from engine.mapreduce.inputs.remote.url_names import path_of_url
 
 REDIRECTS_MAX = 10
 _REDIRECTS, _WHOLE, _PARTIAL = (301, 302, 303, 307, 308), (200, 203), 206

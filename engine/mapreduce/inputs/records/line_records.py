@@ -18,8 +18,8 @@ from engine.mapreduce.inputs.blocks import (
     OnUnreadable,
     RecordReader,
 )
-from engine.mapreduce.inputs.record_formats import RECORD_BYTES_MAX
-from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.decoding.source import Source
+from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.static_typing import BinaryIO
 from engine.storage.files import read_at
 

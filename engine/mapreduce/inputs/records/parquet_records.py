@@ -27,7 +27,7 @@ from engine.mapreduce.inputs.blocks import (
     Reading,
     RecordReader,
 )
-from engine.mapreduce.inputs.record_formats import PARQUET_MAGIC, format_advice
+from engine.mapreduce.inputs.records.record_formats import PARQUET_MAGIC, format_advice
 from engine.mapreduce.outputs.parquet_values import rows_of
 
 _BATCH_ROWS, _FIELD_BATCH_ROWS = 1024, 8192

@@ -20,10 +20,18 @@ from engine.mapreduce.inputs.blocks import (
     Reading,
     RecordReader,
 )
-from engine.mapreduce.inputs.csv_advice import explain_row, find_merged_rows
-from engine.mapreduce.inputs.csv_layout import SAMPLE_BYTES, Layout, layout_from, read_layout
-from engine.mapreduce.inputs.csv_settings import NO_QUOTE, CsvSettings, setting_advice
-from engine.mapreduce.inputs.csv_syntax import (
+from engine.mapreduce.inputs.decoding.source import Source
+from engine.mapreduce.inputs.input_files import HEAD_BYTES
+from engine.mapreduce.inputs.input_warnings import CSV_COMMENT, CSV_FLAGS, CSV_HEADER, CSV_MERGED
+from engine.mapreduce.inputs.records.csv_advice import explain_row, find_merged_rows
+from engine.mapreduce.inputs.records.csv_layout import (
+    SAMPLE_BYTES,
+    Layout,
+    layout_from,
+    read_layout,
+)
+from engine.mapreduce.inputs.records.csv_settings import NO_QUOTE, CsvSettings, setting_advice
+from engine.mapreduce.inputs.records.csv_syntax import (
     BETWEEN_RECORDS,
     blank_comments,
     find_record_end,
@@ -33,10 +41,7 @@ from engine.mapreduce.inputs.csv_syntax import (
     record_too_long,
     state_after,
 )
-from engine.mapreduce.inputs.input_files import HEAD_BYTES
-from engine.mapreduce.inputs.input_warnings import CSV_COMMENT, CSV_FLAGS, CSV_HEADER, CSV_MERGED
-from engine.mapreduce.inputs.record_formats import RECORD_BYTES_MAX
-from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.mapreduce.messages import InputNote
 
 
@@ -138,7 +143,7 @@ class CsvReader(RecordReader):
         if block.offset == layout.start and layout.remark:
             note(InputNote(CSV_HEADER, path, 1, detail=layout.remark))
         if block.offset == layout.start and layout.malformed_header:
-            from engine.mapreduce.inputs.malformed_text import describe_malformed
+            from engine.mapreduce.inputs.decoding.malformed_text import describe_malformed
 
             header = block._replace(data=layout.malformed_header)
             note(describe_malformed(header, self.reading.encoding))

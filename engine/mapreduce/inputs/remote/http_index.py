@@ -10,9 +10,9 @@ from urllib.parse import urljoin, urlsplit
 
 from engine.bounded_input import over_limit
 from engine.errors import NotFoundError, UsageError
-from engine.mapreduce.inputs.http_replies import Reply
 from engine.mapreduce.inputs.input_files import public_name
-from engine.mapreduce.inputs.url_names import decode_names
+from engine.mapreduce.inputs.remote.http_replies import Reply
+from engine.mapreduce.inputs.remote.url_names import decode_names
 from engine.record import Record
 
 PAGE_BYTES_MAX = 256 << 20

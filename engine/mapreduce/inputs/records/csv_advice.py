@@ -5,9 +5,9 @@ from __future__ import annotations
 import csv
 import re
 
-from engine.mapreduce.inputs.csv_detection import COMMENT_MARKS
-from engine.mapreduce.inputs.csv_settings import NO_QUOTE, setting_advice
-from engine.mapreduce.inputs.csv_syntax import Dialect
+from engine.mapreduce.inputs.records.csv_detection import COMMENT_MARKS
+from engine.mapreduce.inputs.records.csv_settings import NO_QUOTE, setting_advice
+from engine.mapreduce.inputs.records.csv_syntax import Dialect
 
 
 def explain_row(error: Exception, text: str, dialect: Dialect) -> str:

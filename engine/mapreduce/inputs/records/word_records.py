@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 
 from engine.mapreduce.inputs.blocks import Block, Document, RecordReader
-from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.decoding.source import Source
 from engine.static_typing import BinaryIO
 
 _CONTEXT_BYTES = 4096

@@ -9,8 +9,8 @@ from typing import Any
 from engine.errors import UsageError
 from engine.kernels.fields import json_field
 from engine.mapreduce.inputs.blocks import Block, Extracted, OnUnreadable, RecordReader
-from engine.mapreduce.inputs.line_records import split_lines
-from engine.mapreduce.inputs.record_formats import format_advice
+from engine.mapreduce.inputs.records.line_records import split_lines
+from engine.mapreduce.inputs.records.record_formats import format_advice
 
 _SPACE = " \t\r"
 

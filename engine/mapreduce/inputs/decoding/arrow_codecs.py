@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 
 import pyarrow as pa
 
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, DamagedInput, Source
 from engine.mapreduce.inputs.file_types import HADOOP_CHUNK_MAX, HADOOP_LZ4, HADOOP_SNAPPY
-from engine.mapreduce.inputs.source import PIECE_BYTES, DamagedInput, Source
 
 _LZ4_HEADER = b"\x04\x22\x4d\x18\x60\x70\x73"
 """Beginning of a frame of independent blocks of up to 4 MiB, without checksums."""

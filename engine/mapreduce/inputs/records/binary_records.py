@@ -7,8 +7,8 @@ from io import BytesIO
 
 from engine.errors import UsageError
 from engine.mapreduce.inputs.blocks import Block, Document, OnUnreadable, RecordReader
-from engine.mapreduce.inputs.record_formats import format_advice
-from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.decoding.source import Source
+from engine.mapreduce.inputs.records.record_formats import format_advice
 from engine.mapreduce.outputs.pair_files import PAIR_START, decode_pairs
 from engine.static_typing import Any, BinaryIO
 

@@ -16,19 +16,19 @@ from typing import IO, Any
 from urllib.parse import urlsplit
 
 from engine.errors import JobFailed
-from engine.mapreduce.inputs.block_checksums import BLOCK_BYTES, BlockChecksums
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.disk_reserve import DiskReserve
-from engine.mapreduce.inputs.http_replies import Reply, cut_short, http_info
 from engine.mapreduce.inputs.input_files import Identity, public_name
-from engine.mapreduce.inputs.remote_requests import (
+from engine.mapreduce.inputs.remote.block_checksums import BLOCK_BYTES, BlockChecksums
+from engine.mapreduce.inputs.remote.http_replies import Reply, cut_short, http_info
+from engine.mapreduce.inputs.remote.remote_requests import (
     RequestFailed,
     identity_of,
     open_system,
     request_failed,
     retry,
 )
-from engine.mapreduce.inputs.source import PIECE_BYTES, Source
-from engine.mapreduce.inputs.url_names import is_http, path_of_url, query_digest
+from engine.mapreduce.inputs.remote.url_names import is_http, path_of_url, query_digest
 
 _FIRST_BYTES, _REQUEST_BYTES_MAX = 4 << 20, 16 << 20
 """Sizes of requests to an object store, for a file that is read from its beginning."""

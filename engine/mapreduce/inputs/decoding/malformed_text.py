@@ -9,9 +9,9 @@ import codecs
 import re
 
 from engine.mapreduce.inputs.blocks import Block
+from engine.mapreduce.inputs.decoding.text_encodings import is_text
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
 from engine.mapreduce.inputs.input_warnings import MALFORMED
-from engine.mapreduce.inputs.text_encodings import is_text
 from engine.mapreduce.messages import InputNote
 from engine.mapreduce.store_url import is_store_url
 

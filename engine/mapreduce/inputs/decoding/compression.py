@@ -10,8 +10,8 @@ from typing import Protocol
 
 from engine.errors import UsageError
 from engine.extras import install_advice
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, DamagedInput, Source
 from engine.mapreduce.inputs.file_types import DECOMPRESS, HADOOP_LZ4, HADOOP_SNAPPY, unsupported
-from engine.mapreduce.inputs.source import PIECE_BYTES, DamagedInput, Source
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 
 __all__ = ["DamagedInput", "decompress"]
@@ -81,7 +81,7 @@ def decompress(path: str, source: Source, name: str, beat: Callable[[], None]) -
         raise unsupported(path, f"compressed with {variant}{name.split()[-1]}", DECOMPRESS)
     try:
         if name in _ARROW_CODECS:
-            from engine.mapreduce.inputs.arrow_codecs import decompress_with_arrow
+            from engine.mapreduce.inputs.decoding.arrow_codecs import decompress_with_arrow
 
             return decompress_with_arrow(source, name, beat)
         _find_decoder(name)

@@ -13,9 +13,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from engine.errors import EngineError, NotFoundError, UsageError
+from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.folder_rules import FolderRules, is_written_by_job
-from engine.mapreduce.inputs.http_index import read_index
-from engine.mapreduce.inputs.http_replies import Reply, http_info, name_with_target
 from engine.mapreduce.inputs.input_files import (
     HEAD_BYTES,
     InputFile,
@@ -25,8 +24,10 @@ from engine.mapreduce.inputs.input_files import (
     stream_input,
     warn_of_outputs,
 )
-from engine.mapreduce.inputs.record_formats import LINES, format_by_name, format_suffix
-from engine.mapreduce.inputs.remote_requests import (
+from engine.mapreduce.inputs.records.record_formats import LINES, format_by_name, format_suffix
+from engine.mapreduce.inputs.remote.http_index import read_index
+from engine.mapreduce.inputs.remote.http_replies import Reply, http_info, name_with_target
+from engine.mapreduce.inputs.remote.remote_requests import (
     Info,
     explain_errors,
     identity_of,
@@ -36,8 +37,7 @@ from engine.mapreduce.inputs.remote_requests import (
     pause,
     retry,
 )
-from engine.mapreduce.inputs.source import Source
-from engine.mapreduce.inputs.url_names import decode_names, is_http, path_of_url
+from engine.mapreduce.inputs.remote.url_names import decode_names, is_http, path_of_url
 from engine.mapreduce.outputs.output_committer import (
     FORMAT,
     MANIFEST,

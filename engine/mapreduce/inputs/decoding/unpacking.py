@@ -13,11 +13,11 @@ from io import BytesIO
 
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.mapreduce.inputs import file_types
-from engine.mapreduce.inputs.compression import DamagedInput, decompress
+from engine.mapreduce.inputs.decoding.compression import DamagedInput, decompress
+from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.file_types import TAR_HEADER_BYTES, is_packed, is_plain_file
 from engine.mapreduce.inputs.input_files import COMPRESSED_SUFFIXES, HEAD_BYTES
-from engine.mapreduce.inputs.record_formats import format_suffix
-from engine.mapreduce.inputs.source import Source
+from engine.mapreduce.inputs.records.record_formats import format_suffix
 from engine.mapreduce.outputs.output_committer import FORMAT, MANIFEST
 from engine.record import Record
 from engine.static_typing import BinaryIO
@@ -82,7 +82,7 @@ class Unpacker:
             return
         if file_types.is_plain_text(head) and (reason := file_types.failed_download(path, head)):
             raise DamagedInput(reason)
-        from engine.mapreduce.inputs import archives
+        from engine.mapreduce.inputs.decoding import archives
 
         beat, name = self._beat, path
         members: Members
@@ -117,7 +117,7 @@ class Unpacker:
 
     def unpack_bundle(self, bundle: OpenInput) -> Iterator[OpenInput]:
         """Yield the files in a bundle."""
-        from engine.mapreduce.inputs.archives import tar_members
+        from engine.mapreduce.inputs.decoding.archives import tar_members
 
         ended = Source(bundle.source.whole(), iter([bytes(TAR_HEADER_BYTES)]))
         members = tar_members(bundle.path, ended, 0)
@@ -127,7 +127,7 @@ class Unpacker:
         self, archive: OpenInput, members: Members, depth: int, *, with_hidden: bool = False
     ) -> Generator[OpenInput, None, bool]:
         """Yield the files in the members; return whether any of these was not left out."""
-        from engine.mapreduce.inputs.archives import visible_name
+        from engine.mapreduce.inputs.decoding.archives import visible_name
 
         if depth == LAYERS_MAX:
             raise UsageError(f"{archive.path} is inside {depth} archives; {file_types.UNPACK}.")

@@ -11,7 +11,7 @@ from engine.record import Record
 from engine.static_typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from engine.mapreduce.inputs.csv_settings import CsvSettings
+    from engine.mapreduce.inputs.records.csv_settings import CsvSettings
 
 RECORD_BYTES_MAX = 64 << 20
 """A longer line is an error, because several copies of it would have to fit into memory."""

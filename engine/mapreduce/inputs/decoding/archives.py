@@ -17,7 +17,8 @@ from typing import IO, TYPE_CHECKING
 from zlib import adler32
 
 from engine.errors import UsageError
-from engine.mapreduce.inputs.compression import DamagedInput, decompress
+from engine.mapreduce.inputs.decoding.compression import DamagedInput, decompress
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.file_types import (
     TAR_HEADER_BYTES,
     UNPACK,
@@ -26,7 +27,6 @@ from engine.mapreduce.inputs.file_types import (
 )
 from engine.mapreduce.inputs.folder_rules import check_member
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, SYSTEM_FILES, is_hidden
-from engine.mapreduce.inputs.source import PIECE_BYTES, Source
 
 if TYPE_CHECKING:
     from zipfile import ZipInfo

@@ -15,7 +15,7 @@ from io import StringIO
 from typing import IO
 
 from engine.errors import JobFailed
-from engine.mapreduce.inputs.record_formats import RECORD_BYTES_MAX
+from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.record import Record
 
 BETWEEN_RECORDS, IN_QUOTES, AFTER_ESCAPE = _STATES = range(3)

@@ -20,7 +20,7 @@ from urllib.parse import unquote
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine.extras import install_advice
 from engine.mapreduce.inputs.input_files import Identity, public_name
-from engine.mapreduce.inputs.url_names import is_http
+from engine.mapreduce.inputs.remote.url_names import is_http
 from engine.storage.files import is_disk_full
 
 FAILURE_PAUSES = (0.0, 0.5, 1.0)

@@ -1,0 +1,1 @@
+"""Formats of records: `record_formats` has their table, and each has a `RecordReader` here."""

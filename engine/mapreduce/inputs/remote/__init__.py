@@ -1,0 +1,1 @@
+"""Inputs at URLs: `remote_listing` finds them and `remote_files` downloads them."""
