@@ -25,6 +25,8 @@ _MOVES = {
     ("engine.redis", "engine.redis.store"): "divided_batch divided_command expire "
     "group_connections in_flight_frame leader_forwarder optimistic_batches request_buffers "
     "shard_forwarder shard_leases sharded_store store_access store_part whole_store",
+    ("engine.runtime", "engine.runtime.workers"): "process_starters progress_pages supervisor "
+    "zygote zygote_process",
     ("engine.shards", "engine.labs"): "disk_replica",
     ("engine.shards", "engine.shards.admin"): "backup restore shard_map",
     ("engine.shards", "engine.shards.deployments"): "local_store",

@@ -139,7 +139,7 @@ class ProcessExited(Record):
 class ProgressChanged(Record):
     """The progress page of a process changed since it was last read.
 
-    `position` holds the words of the page, as in `engine.runtime.progress_pages`.
+    `position` holds the words of the page, as in `engine.runtime.workers.progress_pages`.
     """
 
     process: int

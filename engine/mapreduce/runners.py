@@ -156,8 +156,8 @@ def run_local(request: Request, output: OutputDirectory, resume: bool, start: fl
     """
     from engine.mapreduce.execution import native_executor, worker  # noqa: F401
     from engine.mapreduce.loading.job_loader import preload
-    from engine.runtime.supervisor import Supervisor
     from engine.runtime.termination import flush_streams
+    from engine.runtime.workers.supervisor import Supervisor
 
     if request.app != "wordcount":
         from engine.mapreduce.execution import python_executor  # noqa: F401

@@ -4,11 +4,10 @@
   `durable_environment` adds a write-ahead log, an fsync thread and a `background_thread`
 * `server_loop`: runs a server until SIGTERM, with the garbage collection of `gc_control`;
   `blocking_client`: runs one client call at a time
-* `supervisor`: starts worker processes and reports their exits. `zygote` and `process_starters` are
-  the ways to start them, `zygote_process` is the process that forks them, `interpreter` starts
-  fresh interpreters and sets hash seeds, `child_setup` runs first in each process
-* `progress_pages`: shared memory with the progress of workers; `limits`: cores, memory and
-  descriptors; `stderr_log`, `termination`: log lines, SIGTERM; `forks`: detects a fork
+* `workers`: starts and supervises worker processes; `interpreter` starts fresh interpreters and
+  sets hash seeds, `child_setup` runs first in each process
+* `limits`: cores, memory and descriptors; `stderr_log`, `termination`: log lines, SIGTERM; `forks`:
+  detects a fork
 * `health`: whether a process works and can serve; `probe_server` reports it over HTTP, at one of
   the `tcp_ports`, and `systemd` to the service manager
 

@@ -31,7 +31,7 @@ from engine.mapreduce.execution.executor import AttemptFailed, Executor
 from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
 from engine.mapreduce.inputs.input_files import file_identity
 from engine.runtime.limits import raise_descriptor_limit
-from engine.runtime.progress_pages import ProgressPages
+from engine.runtime.workers.progress_pages import ProgressPages
 from engine.sansio import Job as WorldJob
 from engine.sansio import Link, ProgressChanged, Received, Send
 from engine.storage import external_merge
@@ -762,7 +762,7 @@ SERVE = """
 import gc, json, os, sys
 from engine.mapreduce import messages as m, progress
 from engine.mapreduce.execution import worker
-from engine.runtime.progress_pages import ProgressPages
+from engine.runtime.workers.progress_pages import ProgressPages
 app, pages, folder = sys.argv[1:]
 ProgressPages.create(pages, 1)
 given = m.JobConfig(7, app, (), 1, 1 << 20, folder, folder, pages, 0, 0, "")
@@ -782,7 +782,7 @@ worker._serve(FakeDialer(), None)
 SLOW_JOB = """
 import time
 from engine.mapreduce import Job, progress
-from engine.runtime.progress_pages import ProgressPages
+from engine.runtime.workers.progress_pages import ProgressPages
 page = ProgressPages.attach({pages!r}).slot(0)
 before, deadline = page[progress.HEARTBEAT], time.monotonic() + 30
 while page[progress.HEARTBEAT] < before + 2:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from engine.mapreduce import progress
-from engine.runtime.progress_pages import PAGE_BYTES, WORDS, ProgressPages
+from engine.runtime.workers.progress_pages import PAGE_BYTES, WORDS, ProgressPages
 
 
 def test_page_size_matches_progress_fields() -> None:

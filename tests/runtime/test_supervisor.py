@@ -53,7 +53,7 @@ def work(node, address, arguments):
         from engine.errors import ConnectionFailed
         raise ConnectionFailed("no server")
     if action == "write_state":
-        from engine.runtime.supervisor import parent_pipe
+        from engine.runtime.workers.supervisor import parent_pipe
         with open(rest[0] + str(node), "w") as file:
             file.write(repr((
                 node, address, os.getppid(), sorted(map(int, os.listdir("/proc/self/fd"))),
@@ -69,7 +69,7 @@ def work(node, address, arguments):
 
 PROGRAM = """
 import json, os, select, signal, sys, threading, time
-from engine.runtime.supervisor import Supervisor
+from engine.runtime.workers.supervisor import Supervisor
 from engine.errors import *
 import targets
 MARK = "the program's own main module"
@@ -378,7 +378,7 @@ def test_process_that_cannot_be_started_is_reported(program: Program) -> None:
     reports, errors = program.run(
         """
         import resource
-        from engine.runtime import zygote_process
+        from engine.runtime.workers import zygote_process
         def no_fork(self):
             raise BlockingIOError(11, "Resource temporarily unavailable")
         real = zygote_process.ForkProcess
@@ -488,7 +488,7 @@ def test_system_without_pidfds_uses_spawn(program: Program, missing: str) -> Non
 
 def test_unknown_start_method_is_rejected() -> None:
     from engine.errors import UsageError
-    from engine.runtime.supervisor import Supervisor
+    from engine.runtime.workers.supervisor import Supervisor
 
     with pytest.raises(UsageError, match="fork or spawn"):
         Supervisor(print, method="forkserver")  # type: ignore[arg-type]
@@ -705,7 +705,7 @@ def test_close_does_not_wait_for_a_zygote_that_still_imports(program: Program) -
 
 def test_hash_seed_needs_an_importable_entry() -> None:
     from engine.errors import UsageError
-    from engine.runtime.supervisor import Supervisor
+    from engine.runtime.workers.supervisor import Supervisor
 
     for method in ("", "spawn"):
         with pytest.raises(UsageError, match="importable"):

@@ -18,8 +18,8 @@ from engine.kernels.zmq_frames import Poller
 from engine.mapreduce import messages, progress
 from engine.mapreduce.environments.job_environment import JobEnvironment, poll_timeout
 from engine.runtime.process_activity import maps_file
-from engine.runtime.progress_pages import ProgressPages
-from engine.runtime.supervisor import Supervisor
+from engine.runtime.workers.progress_pages import ProgressPages
+from engine.runtime.workers.supervisor import Supervisor
 from engine.sansio import Event, Job, Nanos, ProcessExited, ProgressChanged, Send, Synced, Write
 from engine.wire.endpoint import ASSIGNED_NODE_FIRST, Listener
 

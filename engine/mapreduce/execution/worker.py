@@ -22,9 +22,9 @@ from engine.mapreduce.execution.task_runner import (
 )
 from engine.runtime.interpreter import has_exited
 from engine.runtime.limits import raise_descriptor_limit
-from engine.runtime.progress_pages import ProgressPages
-from engine.runtime.supervisor import parent_pipe
 from engine.runtime.termination import flush_streams
+from engine.runtime.workers.progress_pages import ProgressPages
+from engine.runtime.workers.supervisor import parent_pipe
 from engine.wire.endpoint import Dialer
 
 CONNECT_SECONDS = 30.0
@@ -34,7 +34,7 @@ PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
 
 
 def main(node: int, address: str, arguments: tuple[Any, ...]) -> None:
-    """Run a supervised worker (`engine.runtime.supervisor`) until the job has ended."""
+    """Run a supervised worker (`engine.runtime.workers.supervisor`) until the job has ended."""
     token = arguments[0] if arguments else None
     pipe = parent_pipe()
     watch = () if pipe is None else (pipe,)

@@ -29,8 +29,8 @@ from engine.mapreduce.scheduling.failure_tracker import (
 from engine.mapreduce.spark.messages import REDUCE, pack, unpack
 from engine.runtime.child_setup import become_child
 from engine.runtime.limits import peak_memory_of, raise_descriptor_limit
-from engine.runtime.progress_pages import PAGE_BYTES
 from engine.runtime.termination import flush_streams
+from engine.runtime.workers.progress_pages import PAGE_BYTES
 
 PAGE_SAMPLE_SECONDS = 0.05
 

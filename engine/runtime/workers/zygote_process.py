@@ -1,7 +1,7 @@
 """The zygote process: forks workers and reaps them, on request.
 
 It has one thread and no sockets but the channel, so forking from it is always safe.
-`engine.runtime.zygote` starts it and describes the messages.
+`engine.runtime.workers.zygote` starts it and describes the messages.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 from engine.runtime import child_setup
 from engine.runtime.child_setup import Target
 from engine.runtime.interpreter import import_function, pidfd_open
-from engine.runtime.process_starters import PACKET_MAX, pack, report_failure, unpack
+from engine.runtime.workers.process_starters import PACKET_MAX, pack, report_failure, unpack
 
 
 def fork_zygote(

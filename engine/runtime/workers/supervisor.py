@@ -1,8 +1,8 @@
 """Supervisor of worker processes: starts them, reports exits at once, leaves none behind.
 
-On Linux, workers are forked by a zygote (`engine.runtime.zygote`, 1-2 ms each). It needs a process
-with one thread, or a hash seed. Otherwise, and after the zygote died, each worker is a fresh
-interpreter (`engine.runtime.process_starters`, 0.1 s each).
+On Linux, workers are forked by a zygote (`engine.runtime.workers.zygote`, 1-2 ms each). It needs a
+process with one thread, or a hash seed. Otherwise, and after the zygote died, each worker is a
+fresh interpreter (`engine.runtime.workers.process_starters`, 0.1 s each).
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from engine.record import Record
 from engine.runtime.child_setup import Target, parent_pipe
 from engine.runtime.interpreter import has_exited, has_hash_seed, has_pidfd, pidfd_send_signal
 from engine.runtime.limits import peak_memory_of
-from engine.runtime.process_starters import ChildExited, ChildStarted, SpawnStarter, Starter
-from engine.runtime.zygote import ZygoteStarter, can_fork
+from engine.runtime.workers.process_starters import ChildExited, ChildStarted, SpawnStarter, Starter
+from engine.runtime.workers.zygote import ZygoteStarter, can_fork
 from engine.sansio import ProcessExited
 
 __all__ = ["Supervisor", "parent_pipe"]

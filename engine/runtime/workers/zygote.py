@@ -1,9 +1,9 @@
 """Starter that uses a zygote: a small process that forks workers, 1-2 ms each.
 
-The zygote (`engine.runtime.zygote_process`) is created in one of two ways. Without a hash seed the
-main process forks it while it has one thread and no ZeroMQ socket, with everything that workers
-need already imported. With a hash seed it is a fresh interpreter, which imports that itself while
-the main process continues; nothing is forked from the caller, so other threads do not matter.
+The zygote (`engine.runtime.workers.zygote_process`) is created in one of two ways. Without a hash
+seed the main process forks it while it has one thread and no ZeroMQ socket, with everything that
+workers need already imported. With a hash seed it is a fresh interpreter, which imports that itself
+while the main process continues; nothing is forked from the caller, so other threads do not matter.
 
 The channel is a pair of SOCK_SEQPACKET sockets, one msgpack array a packet::
 
@@ -25,7 +25,13 @@ from typing import TYPE_CHECKING, Any
 
 from engine.runtime.child_setup import Target, lasting_parent
 from engine.runtime.interpreter import Interpreter, has_exited, has_pidfd, import_name
-from engine.runtime.process_starters import PACKET_MAX, ChildExited, ChildStarted, pack, unpack
+from engine.runtime.workers.process_starters import (
+    PACKET_MAX,
+    ChildExited,
+    ChildStarted,
+    pack,
+    unpack,
+)
 
 if TYPE_CHECKING:
     from multiprocessing.context import ForkProcess
@@ -63,13 +69,13 @@ class ZygoteStarter:
         self._process: ForkProcess | Interpreter
         try:
             if seed is None:
-                from engine.runtime.zygote_process import fork_zygote
+                from engine.runtime.workers.zygote_process import fork_zygote
 
                 ours = self._channel, self._lifeline
                 self._process = fork_zygote(ours, theirs, pipe, target, modules, title)
             else:
                 # By name, so that only the new process imports that module.
-                entry = "engine.runtime.zygote_process:run_zygote"
+                entry = "engine.runtime.workers.zygote_process:run_zygote"
                 arguments = (lasting_parent(), import_name(target), modules, title)
                 self._process = Interpreter(entry, (theirs.fileno(), pipe), arguments, seed)
         except BaseException:
