@@ -15,7 +15,7 @@ from engine_cmd.kv_values import text_bytes
 
 if TYPE_CHECKING:
     from engine.kv.client.store import Store, WatchStream
-    from engine.kv.client.watch import Event
+    from engine.kv.client.watches.watch import Event
 
 HELP = """\
 Print the changes of a key, one per line, until interrupted; or run a command for each change, in

@@ -7,6 +7,7 @@ _MOVES = {
     ("engine", "engine.labs"): "replication_queue sessions",
     ("engine.backup", "engine.labs.primary_backup"): "client key_table messages process "
     "store_server",
+    ("engine.kv.client", "engine.kv.client.watches"): "store_watch watch watch_registry",
     ("engine.locks", "engine.kv.locks"): "child_command event_command fenced lease_renewal "
     "locked_command signals terminal",
     ("engine.locks", "engine.labs.locks"): "client lock_server messages process",
@@ -105,7 +106,8 @@ RENAMED = {
     "engine.labs.primary_backup.client:StoreCall.send": "harmless=read_only",
     "engine.labs.locks.client": "ARRIVAL=CONNECT_TIMEOUT Clerk=ClientState GRACE=RECONNECT_TIMEOUT "
     "PATIENCE=RESPONSE_TIMEOUT",
-    "engine.labs.locks.client:ClientState": "asking=current_server numbers=request_ids up=connected",
+    "engine.labs.locks.client:ClientState": "asking=current_server numbers=request_ids "
+    "up=connected",
     "engine.labs.locks.client:ClientState.acquire": "patience=timeout",
     "engine.labs.locks.client:ClientState.release": "patience=timeout",
     "engine.labs.locks.client:OperationCall": f"{_CALL} clerk=client_state",

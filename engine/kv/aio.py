@@ -22,7 +22,7 @@ from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
 from engine.kv.client.reads import RangeOptions
 from engine.kv.client.store import resolve_store
-from engine.kv.client.watch_aio import AsyncWatchStream
+from engine.kv.client.watches.watch_aio import AsyncWatchStream
 from engine.runtime.forks import process_identity
 from engine.sansio import to_nanos
 

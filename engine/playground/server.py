@@ -1,8 +1,8 @@
-"""Playground: a store and a word count on real processes, and a web page that disturbs them.
+"""Server of the playground: runs the store and the word count, and serves their page.
 
 The main thread starts all processes. Other threads write to the store, check the writes
-(`playground_writes`), poll the replicas (`playground_replicas`) and the job (`playground_rounds`),
-and serve the page (`playground_html`, `playground_js`). A planted loss changes the store or the
+(`writes`), poll the replicas (`replicas`) and the job (`rounds`),
+and serve the page (`html`, `js`). A planted loss changes the store or the
 output files, never the state of a check.
 """
 

@@ -13,7 +13,7 @@ from support import scaled_timeout
 
 from engine.errors import ConnectionFailed
 from engine.kv.aio import AsyncStore
-from engine.kv.client.watch import Event
+from engine.kv.client.watches.watch import Event
 
 pytestmark = pytest.mark.processes
 UNUSED_ADDRESS = "ipc:///nowhere/at/all"

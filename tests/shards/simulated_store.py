@@ -13,8 +13,8 @@ from typing import Any
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import RoutingCore
-from engine.kv.client.store_watch import StoreWatch
-from engine.kv.client.watch import Event
+from engine.kv.client.watches.store_watch import StoreWatch
+from engine.kv.client.watches.watch import Event
 from engine.kv.messages import GetTime
 from engine.kv.sharding import ShardConfiguration, initial_sharding
 from engine.raft.config import LAN_TIMEOUTS

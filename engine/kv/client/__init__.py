@@ -1,14 +1,13 @@
 """Blocking client of the store (`Store`), and the protocol logic that it shares with `AsyncStore`.
 
-`store.py` and `watch_stream.py` have the public classes. `process_connections.py` lets threads
+`store.py` has the public classes. `process_connections.py` lets threads
 share a `Store`, with the sockets of `connection.py` and the thread of `connection_thread.py`.
-`connection_aio.py` and `watch_aio.py` are their counterparts for `engine.kv.aio`.
+`connection_aio.py` is their counterpart for `engine.kv.aio`.
 
 `operations.py` builds each request and its decoder,
 `response_errors.py` converts result codes to errors; `reads.py` and `deletes.py` take several
 requests. `core.py` is the I/O-free core: batching, retries, leader redirects and sessions against
-duplicate requests; `pending_requests.py` has its records. `watch.py` is the client side of a watch,
-`watch_registry.py` keeps watches on servers, and `store_watch.py` joins those of several shards.
+duplicate requests; `pending_requests.py` has its records. `watches` has the watches.
 `txn_json.py` reads the transactions of the command line.
 
 `key_export.py` and `key_import.py` transfer keys in the format of `key_records.py`, with the client
@@ -27,7 +26,7 @@ from engine.deprecation import keep_old_names
 if TYPE_CHECKING:
     from engine.kv.client.operations import CompareFailed, Info, KeyValue, LeaseInfo, Page, Txn
     from engine.kv.client.store import Lease, Store, VersionUnknown, WatchStream
-    from engine.kv.client.watch import Event
+    from engine.kv.client.watches.watch import Event
     from engine.kv.state.event_history import Compacted
 
 __all__ = [

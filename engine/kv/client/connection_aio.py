@@ -16,7 +16,7 @@ from engine.errors import ConnectionFailed
 from engine.kv.client.connection import CLOSED, ConnectionSettings, StoreConnection
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.store_watch import StoreWatch
+from engine.kv.client.watches.store_watch import StoreWatch
 from engine.kv.sharding import ShardConfiguration
 from engine.runtime.blocking_client import with_connection_error
 from engine.runtime.forks import process_identity

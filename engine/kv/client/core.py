@@ -19,7 +19,7 @@ from engine.bounded_input import over_limit
 from engine.errors import EngineError, RefusedError
 from engine.kv import commands
 from engine.kv.client.pending_requests import InFlightFrame, PendingRequest
-from engine.kv.client.watch_registry import WATCH_MESSAGES, WatchRegistry
+from engine.kv.client.watches.watch_registry import WATCH_MESSAGES, WatchRegistry
 from engine.kv.messages import (
     FRAME_BYTES_MAX,
     SHARDED_STORE,

@@ -37,7 +37,7 @@ from engine.kv.client.shard_operations import (
     merge,
     spans_shards,
 )
-from engine.kv.client.watch_registry import WATCH_MESSAGES
+from engine.kv.client.watches.watch_registry import WATCH_MESSAGES
 from engine.kv.messages import (
     READ,
     WRITE,

@@ -28,8 +28,8 @@ from engine.kv.client.operations import (
 )
 from engine.kv.client.process_connections import ProcessConnections
 from engine.kv.client.reads import RangeOptions
-from engine.kv.client.watch import Event
-from engine.kv.client.watch_stream import WatchStream
+from engine.kv.client.watches.watch import Event
+from engine.kv.client.watches.watch_stream import WatchStream
 from engine.kv.sharding import ShardConfiguration, ShardedEndpoints
 from engine.kv.state.event_history import Compacted
 from engine.runtime.forks import process_identity

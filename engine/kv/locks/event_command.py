@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine.kernels.process import parent_death_signal
-from engine.kv.client.watch import Event
+from engine.kv.client.watches.watch import Event
 from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue, StoppedBySignal
 from engine.runtime.unnamed_files import unnamed_file
 

@@ -26,7 +26,7 @@ from engine.mapreduce.store_url import StoreUrl
 
 if TYPE_CHECKING:
     from engine.kv.client.store import Store
-    from engine.kv.client.watch import Event
+    from engine.kv.client.watches.watch import Event
 
 ATTEMPTS = 3
 """Reads of the range, if the store discards its events before they are replayed."""

@@ -21,7 +21,7 @@ from engine.kv.client.core import (
     ClientCore,
 )
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.watch_registry import CHECK_INTERVAL
+from engine.kv.client.watches.watch_registry import CHECK_INTERVAL
 from engine.kv.messages import (
     LOCAL,
     READ,

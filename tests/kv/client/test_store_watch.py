@@ -8,11 +8,12 @@ from shards.memory_groups import keys_of
 from shards.simulated_store import SimulatedStore, StoreClient
 
 from engine.errors import UsageError
-from engine.kv.client import operations, watch_registry
+from engine.kv.client import operations
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.shard_operations import pack_revisions
-from engine.kv.client.store_watch import StoreWatch
-from engine.kv.client.watch import Event
+from engine.kv.client.watches import watch_registry
+from engine.kv.client.watches.store_watch import StoreWatch
+from engine.kv.client.watches.watch import Event
 from engine.kv.sharding import shard_of
 from engine.kv.state.event_history import Compacted
 from engine.sansio import SECOND

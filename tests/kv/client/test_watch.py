@@ -7,8 +7,8 @@ import random
 import pytest
 
 from engine.kv.client.core import NO_LEADER_BACKOFF, ClientCore
-from engine.kv.client.watch import CREDIT
-from engine.kv.client.watch_registry import CHECK_INTERVAL, RETRY_DELAY, STARTS_MAX
+from engine.kv.client.watches.watch import CREDIT
+from engine.kv.client.watches.watch_registry import CHECK_INTERVAL, RETRY_DELAY, STARTS_MAX
 from engine.kv.messages import (
     WANTS_PROGRESS,
     GetWatchStatus,

@@ -14,8 +14,8 @@ from support import ci_or_full
 
 from engine.kv import commands as c
 from engine.kv.client.core import ClientCore
-from engine.kv.client.watch import WatchState
-from engine.kv.client.watch_registry import CHECK_INTERVAL, RETRY_DELAY
+from engine.kv.client.watches.watch import WatchState
+from engine.kv.client.watches.watch_registry import CHECK_INTERVAL, RETRY_DELAY
 from engine.kv.messages import GetWatchStatus, Watch, WatchProgress, WatchStatus
 from engine.kv.server import watchers
 from engine.kv.server.watchers import Watchers

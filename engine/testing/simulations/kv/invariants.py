@@ -20,7 +20,7 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.checksum import crc32c
-from engine.kv.client.watch import Event
+from engine.kv.client.watches.watch import Event
 from engine.kv.commands import (
     COMPARE_FAILED,
     NOT_FOUND,

@@ -14,7 +14,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.errors import ConnectionFailed
 from engine.kv.client.core import ClientCore
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.watch import Event, WatchState
+from engine.kv.client.watches.watch import Event, WatchState
 from engine.kv.messages import Watch, WatchEvents
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.server.watchers import Watchers

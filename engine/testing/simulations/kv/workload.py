@@ -17,7 +17,7 @@ from engine.kv.client import operations
 from engine.kv.client.core import ClientCore
 from engine.kv.client.operations import CompareFailed, PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.watch import WatchState
+from engine.kv.client.watches.watch import WatchState
 from engine.kv.commands import OK, prefix_end
 from engine.kv.messages import READ
 from engine.kv.state.event_history import Compacted

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from engine.kv.client.watch import Event
+from engine.kv.client.watches.watch import Event
 from engine.kv.sharding import ShardConfiguration, shard_of
 from engine.kv.state.event_history import DELETE, HistoryEvent
 from engine.kv.state.key_table import unpack_head, unpack_value

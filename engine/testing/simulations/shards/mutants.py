@@ -8,7 +8,7 @@ from typing import Any
 from engine.kernels.request_frames import group_by_shard, shard_of_frame
 from engine.kv.client.group_directory import GroupDirectory
 from engine.kv.client.shard_core import ShardCore
-from engine.kv.client.store_watch import StoreWatch
+from engine.kv.client.watches.store_watch import StoreWatch
 from engine.kv.sharding import ShardConfiguration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX

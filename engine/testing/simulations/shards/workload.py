@@ -11,7 +11,7 @@ from engine.kv.client import operations
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import RoutingCore
-from engine.kv.client.store_watch import StoreWatch
+from engine.kv.client.watches.store_watch import StoreWatch
 from engine.kv.commands import OK
 from engine.kv.sharding import shard_of
 from engine.record import Record

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Set
 from itertools import islice
 from typing import Any
 
-from engine.kv.client.watch import CREDIT, Progress, WatchState
+from engine.kv.client.watches.watch import CREDIT, Progress, WatchState
 from engine.kv.messages import (
     WANTS_PROGRESS,
     GetWatchStatus,

@@ -12,8 +12,8 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.kv.client.connection import Task
 from engine.kv.client.process_connections import ProcessConnections
-from engine.kv.client.store_watch import StoreWatch
-from engine.kv.client.watch import Event
+from engine.kv.client.watches.store_watch import StoreWatch
+from engine.kv.client.watches.watch import Event
 from engine.sansio import NEVER, Nanos, to_nanos
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from engine.errors import UsageError
 from engine.kv.client.routing_core import NOT_SHARDED, RoutingCore
 from engine.kv.client.shard_operations import pack_revisions, unpack_revisions
-from engine.kv.client.watch import Event, WatchState
+from engine.kv.client.watches.watch import Event, WatchState
 from engine.kv.commands import INTEGER_MAX
 from engine.kv.sharding import shard_of
 

@@ -9,8 +9,8 @@ from typing import Any, Self
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.kv.client import operations
 from engine.kv.client.connection_aio import LoopConnection, LoopConnections, wake
-from engine.kv.client.store_watch import StoreWatch
-from engine.kv.client.watch import Event
+from engine.kv.client.watches.store_watch import StoreWatch
+from engine.kv.client.watches.watch import Event
 from engine.runtime.forks import process_identity
 from engine.sansio import SECOND, Nanos, to_nanos
 
