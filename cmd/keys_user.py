@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine_cmd.flags import CommandGroup, Parser, print_result
-from engine_cmd.kv_values import read_bytes
+from engine_cmd.kv.values import read_bytes
 
 if TYPE_CHECKING:
     from engine.redis.users import User

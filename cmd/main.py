@@ -24,33 +24,47 @@ if TYPE_CHECKING:
     from engine.errors import EngineError
     from engine.mapreduce import Job
 
-VERBS = {
-    "playground": "kill replicas and workers from a web page, and see that nothing is lost",
-    "mr": "run MapReduce jobs: run, chaos, sequential, coordinator, worker, apps",
-    "data": "fetch the texts of the catalogue, or generate some",
-    "lock": "locks on a primary and a backup: serve, acquire, release",
-    "view": "view service, which assigns primary and backup: serve, get",
-    "pb": "a store on a primary and a backup: serve, get, put, append",
-    "raft": "a replicated log: init, serve, submit, look, status, metrics, members, lead",
-    "kv": "a replicated store: up, down, get, put, delete, cas, range, watch, lease, status, …",
-    "shards": "a store of several groups: up, down, status, join, leave, move, rebalance, query, …",
-    "disk": "replicas that may lose their disks: engine disk serve --dir DIR …",
-    "keys": "keys for connections between hosts: new, allow, revoke, list",
-    "bench": "measure a job or a store, and compare results: mr, kv, compare",
-    "sim": "run a service in the simulator: engine sim mapreduce --seed 7",
-    "chaos": "inject faults into a replicated store and check it: engine chaos --dir DIR",
-    "verify": "check a history or traces: engine verify HISTORY --model register",
-    "doctor": "check this installation and machine",
-    "completion": "print the script that completes commands in bash, zsh or fish",
+GROUPS = {
+    "jobs": {
+        "mr": "run MapReduce jobs: run, chaos, sequential, coordinator, worker, apps",
+        "data": "fetch the texts of the catalogue, or generate some",
+    },
+    "store": {
+        "kv": "a replicated store: up, down, get, put, delete, range, watch, status, backup, …",
+        "shards": "a store of several groups: up, down, status, join, leave, move, backup, …",
+        "raft": "a replicated class or log of commands: up, call, down, serve, status, member, …",
+        "keys": "credentials for connections between hosts: new, allow, revoke, list, user",
+    },
+    "instruments": {
+        "bench": "measure a job or a store, and compare results: mr, kv, compare",
+        "chaos": "inject faults into a replicated store and check it: engine chaos --dir DIR",
+        "verify": "check a history or traces: engine verify HISTORY --model register",
+        "sim": "run a service in the simulator: engine sim mapreduce --seed 7",
+        "playground": "kill replicas and workers from a web page, and see that nothing is lost",
+    },
+    "labs": {
+        "lock": "locks on a primary and a backup: serve, acquire, release",
+        "view": "view service, which assigns primary and backup: serve, get",
+        "pb": "a store on a primary and a backup: serve, get, put, append",
+        "disk": "replicas that may lose their disks: engine disk serve --dir DIR …",
+    },
+    "installation": {
+        "doctor": "check this installation and machine",
+        "completion": "print the script that completes commands in bash, zsh or fish",
+    },
 }
+"""The verbs as the help lists them. Each is a module here, or in the folder of its group."""
+FOLDERS = ("instruments", "labs")
+VERBS = {verb: summary for verbs in GROUPS.values() for verb, summary in verbs.items()}
 
 EXAMPLES = """\
 examples:
-  engine playground
   engine data fetch --to texts
   engine mr run wordcount texts --out out --top 10
   engine mr run my_job.py books/*.txt --out out --workers 4
-  engine doctor
+  engine kv up --dir store --detach
+  engine kv put greeting hello --cluster store
+  engine playground
 
 `engine help VERB` has details; `--json` prints results and errors as one JSON object.
 """
@@ -179,14 +193,17 @@ def verb_main(verb: str) -> Callable[[list[str]], int]:
         from engine_cmd.flags import UnknownVerb
 
         raise UnknownVerb((), verb)
-    main: Callable[[list[str]], int] = __import__(f"engine_cmd.{verb}", fromlist=["main"]).main
+    module = ".".join(["engine_cmd", *(name for name in FOLDERS if verb in GROUPS[name]), verb])
+    main: Callable[[list[str]], int] = __import__(module, fromlist=["main"]).main
     return main
 
 
 def help_text() -> str:
     """Return the output of `engine --help`."""
-    verbs = "".join(f"  {verb:<12}{summary}\n" for verb, summary in VERBS.items())
-    return f"usage: engine VERB …\n       engine --version\n\nverbs:\n{verbs}\n{EXAMPLES}"
+    lines = ["usage: engine VERB …", "       engine --version"]
+    for group, verbs in GROUPS.items():
+        lines += ["", f"{group}:", *(f"  {verb:<12}{summary}" for verb, summary in verbs.items())]
+    return "\n".join([*lines, "", EXAMPLES])
 
 
 def report_failure(error: BaseException, as_json: bool) -> int:

@@ -19,7 +19,7 @@ from engine_cmd.flags import (
     print_result,
     require_cluster,
 )
-from engine_cmd.kv_values import read_bytes
+from engine_cmd.kv.values import read_bytes
 from engine_cmd.raft_class import call, down, up
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 

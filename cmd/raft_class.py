@@ -49,7 +49,7 @@ def export_class(definition: ReplicatedClass) -> str:
 
 def up(argv: list[str]) -> int:
     """start replicas of a Python class on this machine"""
-    from engine_cmd import kv_admin
+    from engine_cmd.kv import admin as kv_admin
 
     description = "Start and supervise the replicas of a class with marked commands and queries."
     parser = Parser(prog="engine raft up", description=description)
@@ -109,7 +109,7 @@ def _check_folder(definition: ReplicatedClass, folder: str) -> None:
 
 def down(argv: list[str]) -> int:
     """stop the replicas of a class"""
-    from engine_cmd import kv_admin
+    from engine_cmd.kv import admin as kv_admin
 
     parser = Parser(prog="engine raft down", description="Stop the replicas; the object stays.")
     folder_flag(parser, "folder of `engine raft up`")

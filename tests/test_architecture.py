@@ -48,15 +48,8 @@ UPWARD = {
     ("engine.mapreduce", "engine_cmd.main"),
 }
 INSTRUMENTS = (
-    "engine.bench",
-    "engine.playground",
-    "engine.testing",
-    "engine_cmd.bench",
-    "engine_cmd.chaos",
-    "engine_cmd.mr_chaos",
-    "engine_cmd.playground",
-    "engine_cmd.pytest_plugin",
-    "engine_cmd.sim",
+    *("engine.bench", "engine.playground", "engine.testing"),
+    *("engine_cmd.instruments", "engine_cmd.pytest_plugin"),
 )
 """Prefixes of the modules that may import `engine.testing`."""
 

@@ -19,7 +19,7 @@ from support import engine, eventually, run, scaled_timeout, status_after
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.mutants import MUTANTS
 from engine.testing.chaos.power_loss.controller import find_library
-from engine_cmd.chaos import _config, _parser, _print_verdict
+from engine_cmd.instruments.chaos import _config, _parser, _print_verdict
 
 pytestmark = pytest.mark.processes
 

@@ -25,7 +25,7 @@ from engine.kv.admin.cluster_control import is_listening
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import address_overrides, load_cluster
 from engine_cmd import main as program
-from engine_cmd.kv_admin import _status_json, _status_line
+from engine_cmd.kv.admin import _status_json, _status_line
 
 pytestmark = pytest.mark.processes
 

@@ -27,7 +27,7 @@ from engine.kv.cluster_config import load_cluster
 from engine.kv.messages import RESTART_PENDING, STARTED_MS
 from engine.replica.client_messages import MemberStatus, Status
 from engine.storage.member_dir import create_member_dir
-from engine_cmd.kv_restart import chosen_ports, restart_arguments
+from engine_cmd.kv.restart import chosen_ports, restart_arguments
 
 PATIENT = scaled_timeout(60)
 

@@ -6,7 +6,7 @@ import pytest
 from support import ci_or_full
 
 from engine_cmd.flags import Parser
-from engine_cmd.mr_flags import run_arguments
+from engine_cmd.mr.flags import run_arguments
 from engine_cmd.plain_flags import PlainParser
 
 PHRASES = [

@@ -36,7 +36,7 @@ POLL_SECONDS = 0.01
 LOG_LINES = 200
 REPLICA_MODULES = (
     "engine_cmd.kv",
-    "engine_cmd.kv_serve",
+    "engine_cmd.kv.serve",
     "engine.kv.cluster_config",
     "engine.kv.server.process",
     "engine.kv.server.restart",

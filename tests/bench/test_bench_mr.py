@@ -21,7 +21,7 @@ from engine.bench.job_limits import PARTS, TaskTime, divide_time
 from engine.bench.job_runs import JobRunner
 from engine.bench.stopwatch import Measurement, TreeSample, TreeSampler, measure
 from engine.runtime.limits import usable_cores
-from engine_cmd.bench_mr import _worker_counts
+from engine_cmd.instruments.bench_mr import _worker_counts
 
 JOBS = Path(__file__).with_name("limited_jobs.py")
 LINES = 20

@@ -10,7 +10,7 @@ from mapreduce.output_jobs import emitting, run
 from engine.errors import JobFailed
 from engine.mapreduce.request import Request
 from engine.mapreduce.top_k import top_k
-from engine_cmd.mr_results import print_summary
+from engine_cmd.mr.results import print_summary
 
 
 @pytest.fixture(autouse=True)

@@ -10,8 +10,8 @@ import pytest
 from in_process_gateway import CertificateAuthority, UserFile
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
-from engine_cmd import kv_redis
 from engine_cmd.flags import Parser, connection_flags
+from engine_cmd.kv import redis_flags
 
 
 class ServeFlags:
@@ -26,13 +26,13 @@ class ServeFlags:
 
     def parse(self, *arguments: str) -> Namespace:
         parser = Parser()
-        kv_redis.serve_flags(parser)
+        redis_flags.serve_flags(parser)
         connection_flags(parser, "")
         parser.set_defaults(dir="store", parent=0)
         return parser.parse_args(arguments)
 
     def assert_refused(self, error: type[EngineError], reason: str, *arguments: str) -> None:
-        for function in (kv_redis.parse_redis_listener, kv_redis.gateway_factory):
+        for function in (redis_flags.parse_redis_listener, redis_flags.gateway_factory):
             with pytest.raises(error, match=reason) as found:
                 function(self.parse(*arguments))
             assert type(found.value) is error
@@ -47,13 +47,13 @@ def test_remote_address_requires_tls_and_users(flags: ServeFlags) -> None:
     for address in ("0.0.0.0:0", "[::]:0", "10.1.2.3:1", "[::ffff:10.0.0.1]:1", "192.168.0.1:6379"):
         for options in ([], flags.tls, flags.keys, ["--token", flags.token]):
             flags.assert_refused(RefusedError, "need TLS and users", "--redis", address, *options)
-        found = kv_redis.parse_redis_listener(
+        found = redis_flags.parse_redis_listener(
             flags.parse("--redis", address, *flags.tls, *flags.keys)
         )
         assert found is not None
         assert found.certificate
         assert found.users
-        assert kv_redis.gateway_factory(flags.parse("--redis", address, *flags.tls, *flags.keys))
+        assert redis_flags.gateway_factory(flags.parse("--redis", address, *flags.tls, *flags.keys))
     flags.user_file.path.unlink()
     arguments = ("--redis", "0.0.0.0:0", *flags.tls, *flags.keys)
     flags.assert_refused(RefusedError, "need TLS and users", *arguments)
@@ -68,29 +68,29 @@ def test_local_address_uses_only_the_given_security(flags: ServeFlags) -> None:
         ([*flags.tls, *flags.keys], True, True),
     ):
         for address in ("0", "127.0.0.1:0", "[::1]:0", "localhost:0", "127.8.8.8:0"):
-            found = kv_redis.parse_redis_listener(flags.parse("--redis", address, *arguments))
+            found = redis_flags.parse_redis_listener(flags.parse("--redis", address, *arguments))
             assert found is not None
             assert (found.certificate is not None, found.users is not None) == (tls, users)
     flags.user_file.path.unlink()
-    found = kv_redis.parse_redis_listener(flags.parse("--redis", "0", *flags.keys))
+    found = redis_flags.parse_redis_listener(flags.parse("--redis", "0", *flags.keys))
     assert found is not None
     assert found.users is None
-    assert kv_redis.parse_redis_listener(flags.parse(*flags.keys)) is None
+    assert redis_flags.parse_redis_listener(flags.parse(*flags.keys)) is None
 
 
 def test_groups_of_a_sharded_store_have_ports_of_their_own(flags: ServeFlags) -> None:
     port, host = 7000, "127.0.0.1"
     found = flags.parse("--redis", str(port), "--redis-cluster", *flags.keys)
     shared = ["--keys", os.path.abspath(flags.user_file.folder), "--redis-cluster"]
-    assert kv_redis.flags_of_group(found, 1) == ["--redis", f"{host}:{port}", *shared]
-    assert kv_redis.flags_of_group(found, 3) == [
+    assert redis_flags.flags_of_group(found, 1) == ["--redis", f"{host}:{port}", *shared]
+    assert redis_flags.flags_of_group(found, 3) == [
         *("--redis", f"{host}:{port + 200}", *shared, "--redis-await-shards")
     ]
     any_port = flags.parse("--redis", "0")
-    assert kv_redis.flags_of_group(any_port, 2)[:2] == ["--redis", f"{host}:0"]
-    assert kv_redis.flags_of_group(flags.parse(), 2) == []
+    assert redis_flags.flags_of_group(any_port, 2)[:2] == ["--redis", f"{host}:0"]
+    assert redis_flags.flags_of_group(flags.parse(), 2) == []
     with pytest.raises(UsageError, match="no port 65600 for group 2"):
-        kv_redis.flags_of_group(flags.parse("--redis", "65500"), 2)
+        redis_flags.flags_of_group(flags.parse("--redis", "65500"), 2)
 
 
 def test_announced_address_is_a_name_or_an_address_with_an_optional_port(flags: ServeFlags) -> None:
@@ -100,9 +100,9 @@ def test_announced_address_is_a_name_or_an_address_with_an_optional_port(flags: 
         ("db-1.example.org:7000", "db-1.example.org:7100"),
         ("10.0.0.1:10", "10.0.0.1:110"),
         ("[fd00::1]", "[fd00::1]"),
-        ("[fd00::1]:7", f"[fd00::1]:{7 + kv_redis.GROUP_PORTS}"),
+        ("[fd00::1]:7", f"[fd00::1]:{7 + redis_flags.GROUP_PORTS}"),
     ):
-        found = kv_redis.flags_of_group(flags.parse(*remote, "--redis-announce", given), 2)
+        found = redis_flags.flags_of_group(flags.parse(*remote, "--redis-announce", given), 2)
         assert found[2:4] == ["--redis-announce", of_second_group]
     for given in (
         "",
@@ -120,7 +120,7 @@ def test_announced_address_is_a_name_or_an_address_with_an_optional_port(flags: 
         flags.assert_refused(UsageError, "cannot connect to", *remote, "--redis-announce", given)
     flags.assert_refused(UsageError, "only valid with --redis", "--redis-announce", "db1")
     with pytest.raises(UsageError, match="no port 65600 for group 2"):
-        kv_redis.flags_of_group(flags.parse(*remote, "--redis-announce", "db1:65500"), 2)
+        redis_flags.flags_of_group(flags.parse(*remote, "--redis-announce", "db1:65500"), 2)
 
 
 def test_invalid_flags_and_files_are_refused(flags: ServeFlags) -> None:

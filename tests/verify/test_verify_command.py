@@ -14,7 +14,7 @@ from support import engine, run
 from engine.errors import DamagedData
 from engine.verify.history import Operation, history_lines
 from engine_cmd import main as program
-from engine_cmd import verify
+from engine_cmd.instruments import verify
 
 GOOD = [Operation(1, "write", "x", "a", 0, 1), Operation(2, "read", "x", (), 2, 3, "a")]
 BAD = [*GOOD, Operation(2, "read", "y", (), 4, 5, "a")]

@@ -24,7 +24,7 @@ from engine.verify.history import Operation, _parse_line, history_lines, read_hi
 from engine.verify.linearizable import group_by_key
 from engine.verify.models import MODELS
 from engine.verify.store_model import StoreModel
-from engine_cmd import verify
+from engine_cmd.instruments import verify
 from targets import rows, scratch_folder
 
 KERNELS = ("history_parser", "histories", "linearizability")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from engine_cmd import kv_detach
+from engine_cmd.kv import detach as kv_detach
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,1 @@
+"""Verbs that measure, inject faults and check histories."""

@@ -1,0 +1,116 @@
+"""`engine bench`: measures a job or a store, and compares two results."""
+
+from __future__ import annotations
+
+from argparse import ArgumentTypeError
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from engine.errors import OutcomeUnknown, UsageError
+from engine_cmd.flags import CommandGroup, print_json
+from engine_cmd.instruments.bench_report import (
+    check_page_path,
+    print_warnings,
+    report_flags,
+    table_text,
+)
+from engine_cmd.instruments.verdicts import run_check
+
+if TYPE_CHECKING:
+    from engine.bench.results import Report
+
+EXAMPLES = """\
+examples:
+  engine bench mr                             the word count, with 1 to N workers
+  engine bench mr my_job.py books --profile
+  engine bench kv                             a temporary store
+  engine bench kv --json > before.json
+  engine bench compare before.json after.json
+"""
+COMPARE = """\
+Say which figures of B differ from those of A by more than the noise of their rounds.
+
+Exit codes: 0 nothing is worse, 1 something is worse, 5 too few rounds to tell, 70 the comparison
+itself failed."""
+EXIT_CODES = {"ok": 0, "worse": 1, "undecided": OutcomeUnknown.exit_code}
+
+
+def mr(argv: list[str]) -> int:
+    """measure a job with 1 to N workers, and name what limits it"""
+    return _measure("mr", argv)
+
+
+def kv(argv: list[str]) -> int:
+    """measure throughput, latency and failover of a store or of a Redis server"""
+    return _measure("kv", argv)
+
+
+def _measure(kind: str, argv: list[str]) -> int:
+    from engine.runtime.termination import Hangup, Termination
+
+    command = import_module(f"engine_cmd.instruments.bench_{kind}")
+    parser = BENCH.parser(kind, "")
+    command.add_arguments(parser)
+    report_flags(parser, kind)
+    flags = parser.parse_args(argv)
+    check_page_path(flags)
+    with Termination(), Hangup():
+        code: int = command.run(flags)
+    return code
+
+
+def compare(argv: list[str]) -> int:
+    """say what changed between two results by more than the noise"""
+    code: int = run_check(_compare, argv)
+    return code
+
+
+def _compare(argv: list[str]) -> int:
+    parser = BENCH.parser("compare", COMPARE)
+    parser.positional("before", "FILE", "A, the earlier output of --json; - is stdin")
+    parser.positional("after", "FILE", "B, the later one; - is stdin")
+    help_text = "smallest change that counts (default: 5)"
+    parser.option("--threshold", "PERCENT", help_text, type=_percent, default=5.0)
+    parser.flag("--json", "print one JSON object, also for errors")
+    flags = parser.parse_args(argv)
+    if flags.before == flags.after == "-":
+        parser.error("only one of the two results can come from stdin")
+    from engine.bench.compare import compare_reports
+
+    comparison = compare_reports(_read(flags.before), _read(flags.after), flags.threshold / 100)
+    print_warnings(comparison.warnings)
+    if flags.json:
+        changes = [change._asdict() for change in comparison.changes]
+        summary = {"verdict": comparison.verdict, "warnings": comparison.warnings}
+        print_json({**summary, "changes": changes, "error": None})
+    else:
+        print(f"{table_text(comparison.table())}\n\n{comparison.summary()}")
+    return EXIT_CODES[comparison.verdict]
+
+
+def _percent(text: str) -> float:
+    try:
+        if 0 <= (value := float(text.removesuffix("%"))) <= 1000:
+            return value
+    except ValueError:
+        pass  # refused below
+    raise ArgumentTypeError(f"{text!r} is not a percentage from 0 to 1000")
+
+
+def _read(path: str) -> Report:
+    from engine.bench.results import from_json
+    from engine.bounded_input import parse_json
+    from engine_cmd.text_file import TextFile
+
+    with TextFile(path) as file:
+        try:
+            return from_json(parse_json(file.read()), file.name)
+        except ValueError as error:
+            raise UsageError(
+                f"{file.name} is not JSON ({error}): save only the standard output of "
+                "`engine bench … --json`."
+            ) from None
+
+
+BENCH = CommandGroup("bench", EXAMPLES, (mr, kv, compare))
+main = BENCH.main

@@ -1,0 +1,229 @@
+"""`engine bench kv`: throughput, latency and failover of a store or of a Redis server."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from functools import partial
+from itertools import product
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES
+from engine.errors import RefusedError, UsageError
+from engine_cmd.flags import Parser, connection_flags, connection_options, int_between, to_float
+from engine_cmd.instruments.bench_report import print_report, show_progress
+
+if TYPE_CHECKING:
+    from engine.bench.results import Report
+    from engine.bench.store_benchmark import StoreCase
+    from engine.bench.store_report import Turns
+    from engine.bench.store_target import Target
+    from engine.testing.temporary_store import TemporaryStore
+
+T = TypeVar("T")
+
+DESCRIPTION = """\
+Load a temporary store, your own store or a Redis server, and print throughput and latencies.
+A client has one request outstanding. Each combination of the lists is one row of the result.
+
+On your own server, only keys below a new prefix are written, and they are removed at the end.
+
+mixes (A, B, C and F are those of YCSB):
+""" + "".join(f"  {name}  {mix.summary}\n" for name, mix in MIXES.items())
+OUTSTANDING_BYTES_MAX = 256 << 20
+FAILOVER_RATE_MIN = 100
+TEMPORARY_FLAGS = ("kill_leader", "replicas", "groups", "dir")
+
+
+def add_arguments(parser: Parser) -> None:
+    parser.description = DESCRIPTION
+    option, lists = parser.option, _list_of
+    option("--cluster", "STORE", "load this store (default: a temporary one, not $ENGINE_CLUSTER)")
+    option("--redis", "URL", "load this Redis server: redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB]")
+    option("--mix", "LIST", "mixes (default: A,B,C,F)", type=lists(_one_of(MIXES)))
+    help_text = "how keys are chosen: zipfian, uniform (default: zipfian)"
+    option("--distribution", "LIST", help_text, type=lists(_one_of(DISTRIBUTIONS)))
+    help_text = "sizes of values, such as 100,4K (default: 256)"
+    option("--value-bytes", "LIST", help_text, type=lists(_value_bytes), default=[256])
+    help_text = "numbers of clients (default: 1,16,64,256; with --rate or --kill-leader 64)"
+    option("--clients", "LIST", help_text, type=lists(int_between(1, 10_000)))
+    help_text = "operations a second; latencies count from the planned start (default: no limit)"
+    option("--rate", "LIST", help_text, type=lists(int_between(1, 10_000_000)), default=[0])
+    help_text = "number of keys (default: 10000)"
+    option("--records", "N", help_text, type=int_between(1, 10_000_000), default=10_000)
+    help_text = f"the clients share at most so many connections (default: {CONNECTIONS})"
+    option("--connections", "N", help_text, type=int_between(1, 10_000))
+    help_text = "time of each row in each round (default: 0.5; with --rate or --kill-leader 2)"
+    option("--seconds", "S", help_text, type=_seconds)
+    option("--rounds", "N", "rounds (default: 5)", type=int_between(1, 1000), default=5)
+    parser.flag("--kill-leader", "kill the temporary store's leader in each round (default mix: A)")
+    help_text = "replicas of each group of the temporary store (default: 3)"
+    option("--replicas", "N", help_text, type=int_between(1, 9))
+    option("--groups", "N", "shard the temporary store over N groups", type=int_between(1, 16))
+    option("--dir", "DIR", "put the temporary store in this folder, to measure its disk")
+    help_text = "timeout of a request in seconds (default: 10)"
+    option("--timeout", "S", help_text, type=_seconds, default=10.0)
+    connection_flags(parser, "")
+
+
+def _list_of(parse: Callable[[str], T]) -> Callable[[str], list[T]]:
+    return lambda text: list(dict.fromkeys(parse(word.strip()) for word in text.split(",")))
+
+
+def _one_of(names: Iterable[str]) -> Callable[[str], str]:
+    def parse(text: str) -> str:
+        for name in names:
+            if name.lower() == text.lower():
+                return name
+        raise ArgumentTypeError(f"{text!r} is not one of {', '.join(names)}")
+
+    return parse
+
+
+def _value_bytes(text: str) -> int:
+    from engine.corpora.generate import parse_size
+
+    return parse_size(text)
+
+
+def _seconds(text: str) -> float:
+    value: float = to_float(text)
+    if not 0.01 <= value <= 86_400:
+        raise ArgumentTypeError(f"{text!r} is not a number of seconds from 0.01 to 86400")
+    return value
+
+
+def _complete(flags: Namespace) -> None:
+    """Check how the flags combine, and set the defaults that depend on others."""
+    if flags.cluster is not None and flags.redis is not None:
+        raise UsageError("Give --cluster or --redis, not both: each run loads one server.")
+    if (flags.cluster or "").lower().startswith(("redis://", "rediss://")):
+        raise UsageError("--cluster takes a store of engine: give the URL of Redis with --redis.")
+    is_temporary = flags.cluster is None and flags.redis is None
+    for name in () if is_temporary else TEMPORARY_FLAGS:
+        if getattr(flags, name):
+            raise UsageError(
+                f"--{name.replace('_', '-')} is only for a temporary store, since your own server "
+                "is never stopped or changed: leave out --cluster and --redis."
+            )
+    if flags.dir is not None and not os.path.isdir(flags.dir):
+        raise UsageError(f"--dir {flags.dir}: there is no such directory; make it first.")
+    flags.replicas = flags.replicas or 3
+    if flags.kill_leader:
+        _check_failover(flags)
+    is_sweep = not flags.kill_leader and flags.rate == [0]
+    flags.mix = flags.mix or [*("A" if flags.kill_leader else "ABCF")]
+    flags.distribution = flags.distribution or [DISTRIBUTIONS[0]]
+    flags.clients = flags.clients or ([1, 16, 64, 256] if is_sweep else [64])
+    flags.seconds = flags.seconds or (0.5 if is_sweep else 2.0)
+    flags.connections = 0 if flags.kill_leader else flags.connections or CONNECTIONS
+    if max(flags.clients) * max(flags.value_bytes) > OUTSTANDING_BYTES_MAX:
+        raise UsageError(
+            f"The outstanding values would take more than {OUTSTANDING_BYTES_MAX >> 20} MiB: give "
+            "fewer --clients, or smaller --value-bytes."
+        )
+
+
+def _check_failover(flags: Namespace) -> None:
+    if flags.replicas < 3:
+        raise UsageError("--kill-leader needs --replicas 3 or more, so that a majority survives.")
+    if flags.connections:
+        raise UsageError("--kill-leader uses one client library: leave out --connections.")
+    if 0 < min(flags.rate) < FAILOVER_RATE_MIN:
+        raise UsageError(
+            f"--kill-leader needs a --rate of {FAILOVER_RATE_MIN} or more, or the failover could "
+            "pass between two requests."
+        )
+
+
+def run(flags: Namespace) -> int:
+    _complete(flags)
+    from engine.bench.machine import busy_warnings
+    from engine.bench.store_benchmark import measure_failover, run_rounds
+    from engine.bench.store_load import LoadGenerator
+
+    warnings = busy_warnings()
+    with ExitStack() as stack:
+        stack.callback(show_progress, "")
+        target, temporary = _open_target(flags, stack)
+        generator = LoadGenerator(target, flags.records)
+        stack.enter_context(target if temporary else generator)
+        if temporary is None:
+            print(f"engine: writing only below {generator.prefix}", file=sys.stderr, flush=True)
+        measure = partial(generator.measure, seconds=flags.seconds)
+        if temporary and flags.kill_leader:
+            measure = partial(measure_failover, generator, temporary, seconds=flags.seconds)
+        try:
+            results = run_rounds(generator, measure, _cases(flags), flags.rounds, show_progress)
+        except RefusedError as error:
+            if "the store is full" not in str(error):
+                raise
+            raise RefusedError(
+                f"The benchmark's keys do not fit into the quota of {target.name}, and were "
+                "removed: give fewer --records or smaller --value-bytes."
+            ) from None
+        report = _report(flags, target, temporary, results, warnings)
+    print_report(flags, report)
+    return 0
+
+
+def _cases(flags: Namespace) -> list[StoreCase]:
+    from engine.bench.store_benchmark import StoreCase
+
+    lists = flags.mix, flags.distribution, flags.value_bytes, flags.clients, flags.rate
+    return [
+        StoreCase(mix, distribution, size, clients, rate, min(clients, flags.connections))
+        for mix, distribution, size, clients, rate in product(*lists)
+    ]
+
+
+def _open_target(flags: Namespace, stack: ExitStack) -> tuple[Target, TemporaryStore | None]:
+    from engine.bench.store_engine import StoreTarget
+    from engine.bench.store_redis import RedisTarget
+    from engine.testing.temporary_store import TemporaryStore
+
+    if flags.redis is not None:
+        return RedisTarget(flags.redis, timeout=flags.timeout), None
+    if flags.cluster is not None:
+        return StoreTarget(flags.cluster, **connection_options(flags)), None
+    show_progress("starting a temporary store")
+    store = TemporaryStore(flags.replicas, groups=flags.groups or 0, proxy=False, dir=flags.dir)
+    stack.enter_context(store)
+    return StoreTarget(store.cluster, timeout=flags.timeout), store
+
+
+def _report(
+    flags: Namespace,
+    target: Target,
+    temporary: TemporaryStore | None,
+    results: Turns,
+    warnings: list[str],
+) -> Report:
+    from engine.bench import store_report
+    from engine.bench.machine import IN_MEMORY, describe_machine
+    from engine.bench.results import Report
+
+    machine, server = describe_machine(temporary.cluster if temporary else "."), target.name
+    if temporary:
+        groups = f"{flags.groups} groups of " if flags.groups else ""
+        server = f"a temporary store of {groups}{flags.replicas} replicas"
+        if machine["filesystem"] in IN_MEMORY:
+            warnings.append(
+                "The temporary store is in memory, where a sync costs nothing: name a folder on a "
+                "disk with --dir."
+            )
+    names = "records", "connections", "seconds", "kill_leader"
+    settings: dict[str, Any] = {"server": server, **{name: getattr(flags, name) for name in names}}
+    return Report(
+        "kv",
+        f"Load on {server}: {flags.records:,} keys, {flags.rounds} × {flags.seconds:g} s a row",
+        settings,
+        machine,
+        store_report.rows(results),
+        [*store_report.findings(results)],
+        [*warnings, *store_report.warnings(results)],
+        store_report.plots(results),
+    )

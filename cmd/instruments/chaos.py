@@ -1,0 +1,281 @@
+"""`engine chaos`: runs a store on real processes, injects faults, and checks its guarantees."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import RefusedError, UsageError
+from engine_cmd.flags import Parser, int_between, non_negative_int, print_json, to_float
+from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
+
+if TYPE_CHECKING:
+    from engine.testing.chaos.fault_plan import Fault
+    from engine.testing.chaos.runner import RunConfig
+
+EXAMPLES = """\
+examples:
+  engine chaos --dir run --seconds 60
+  engine chaos --dir run --seed 7 --only power-loss,pause:leader
+  engine chaos --dir run --sharded
+  engine chaos --dir run --only move,lost-disk
+  engine chaos --dir again --plan run/plan.json
+  engine chaos --dir broken --unsafe no-fsync --i-am-testing
+  engine chaos --list
+  engine chaos app.py:Counter
+  engine chaos -- python app.py
+  engine chaos --sharded --only kill,move --seed 7 -- pytest tests/test_orders.py
+
+DIR must be new, and on a disk. It keeps everything needed to examine a failure: plan.json,
+history.jsonl (engine verify DIR/history.jsonl --model store), and the replicas' stderr in
+replicas/*.log. The exit code is 0 if the store kept its guarantees, 1 if it broke one, 5 if some
+of them could not be checked, 70 if the run itself failed;
+docs/instruments/chaos.md lists the guarantees.
+
+A CLASS runs on 3 replicas for 20 seconds by default, and without DIR only a failure leaves a
+folder; see docs/store/library.md.
+
+A COMMAND finds the store in $ENGINE_CLUSTER and $REDIS_URL. The store has 3 replicas by default,
+faults continue until the program ends, and DIR is optional: it gets the replicas' logs. The exit
+code is 0 if the program succeeded under faults, 1 if it failed, 5 if no fault hit it.
+"""
+SHOWN_MAX = 10
+"""Maximum number of violations, or reasons for an undecided run, that are printed."""
+REPLICAS = (3, 5, 7)
+SECONDS_MAX = 86_400
+WINDOW_SECONDS_MAX = (0.8, 3.0)
+"""Maximum duration of a fault in a short run and in a long one: many faults, or long ones."""
+WINDOWS_PER_RUN = 40
+
+
+def main(argv: list[str]) -> int:
+    """Do one run; the verdict is the exit code."""
+    code: int = run_check(_run, argv)
+    return code
+
+
+def _run(argv: list[str]) -> int:
+    parser = _parser()
+    end = argv.index("--") if "--" in argv else len(argv)  # the rest is a command of the user
+    if argv[1:] and end == len(argv) and shutil.which(argv[0]):
+        parser.error(f"put -- in front of a command: engine chaos -- {argv[0]} …")
+    flags = parser.parse_args(argv[:end])
+    if (flags.name and end < len(argv)) or (flags.calls and not flags.name):
+        parser.error("give either CLASS, which --calls needs, or -- COMMAND")
+    if end < len(argv):
+        from engine_cmd.instruments import chaos_command
+
+        code: int = chaos_command.run(flags, argv[end + 1 :])
+        return code
+    if flags.fault_seconds:
+        parser.error("--fault-seconds is only valid with -- COMMAND")
+    if flags.list:
+        return _list(flags.json)
+    if flags.name:
+        from engine_cmd.instruments import chaos_class
+
+        return int(chaos_class.run(flags, _config))
+    if not flags.dir:
+        parser.error("give --dir DIR, a new folder")
+    settings = _config(flags)
+    from engine.testing.chaos.runner import ChaosRun
+
+    chaos = ChaosRun(settings, _progress)
+    ended_by = stop_on_signals(chaos.stop)
+    _progress(f"seed {settings.seed}, {settings.replicas} replicas, in {settings.folder}")
+    chaos.run()
+    if ended_by and chaos.verdict != "failed":
+        raise StoppedBySignal(ended_by[0])
+    report = chaos.report()
+    if flags.json:
+        error = next(iter([*report["violations"], *report["undecided"]]), None)
+        print_json({**report, "error": error})
+    else:
+        _print(report)
+    return int(EXIT_CODES[chaos.verdict])
+
+
+def _parser() -> Parser:
+    parser = Parser(
+        prog="engine chaos",
+        description="Run a store under faults, and check its guarantees; or, with -- COMMAND at "
+        "the end,\nrun any program against such a store.",
+        epilog=EXAMPLES,
+    )
+    help_text = "test this replicated class instead of the store: FILE.py:Class"
+    parser.add_argument("name", metavar="CLASS", nargs="?", help=help_text)
+    help_text = "with a CLASS: function of its file that makes a call from a `Random`"
+    parser.option("--calls", "FUNCTION", help_text, default="")
+    parser.option("--dir", "DIR", "a new folder, on a disk", default="")
+    help_text = "duration of the faults (default: 60)"
+    parser.option("--seconds", "S", help_text, type=int_between(1, SECONDS_MAX), default=0)
+    parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
+    help_text = "number of replicas: 3, 5 or 7 (default: 5)"
+    parser.option("--replicas", "N", help_text, type=non_negative_int, default=0)
+    parser.flag("--sharded", "test a sharded store, also with the faults of shards")
+    help_text = "inject only these faults; those of shards imply --sharded"
+    parser.option("--only", "KIND,…", help_text, default="")
+    help_text = "with a COMMAND: longest duration of a fault (default: 1)"
+    parser.option("--fault-seconds", "S", help_text, type=_fault_seconds)
+    parser.option("--plan", "FILE", "replay the faults of another run", default="")
+    parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
+    parser.flag("--i-am-testing", "required with --unsafe")
+    patience_flag(parser)
+    parser.flag("--list", "print all faults and unsafe switches")
+    parser.flag("--json", "print one JSON object, also for errors")
+    return parser
+
+
+def patience_flag(parser: Parser) -> None:
+    help_text = "multiply all timeouts by X, from 1 to 100"
+    parser.option("--patience", "X", help_text, type=_factor, default=1.0)
+
+
+def _fault_seconds(text: str) -> float:
+    value: float = to_float(text)
+    if not 0.1 <= value <= 600:
+        raise ArgumentTypeError(f"{text!r} is not a number from 0.1 to 600")
+    return value
+
+
+def _factor(text: str) -> float:
+    value: float = to_float(text)
+    if not 1 <= value <= 100:
+        raise ArgumentTypeError(f"{text!r} is not a number from 1 to 100")
+    return value
+
+
+def _config(flags: Namespace) -> RunConfig:
+    """Return the configuration for these flags. Raises UsageError, NotFoundError, RefusedError."""
+    from engine.testing.chaos.fault_plan import needs_shards
+    from engine.testing.chaos.runner import RunConfig
+
+    if flags.unsafe:
+        from engine.testing.chaos.mutants import check_mutant
+
+        check_mutant(flags.unsafe)
+        if not flags.i_am_testing:
+            raise RefusedError(
+                f"--unsafe {flags.unsafe} breaks the store that it starts: add --i-am-testing."
+            )
+    replicas, seed, faults, names, seconds, sharded = _fault_plan(flags)
+    if replicas not in REPLICAS:
+        raise UsageError(f"A run has 3, 5 or 7 replicas, not {replicas}.")
+    return RunConfig(
+        flags.dir,
+        seconds,
+        seed,
+        replicas,
+        faults,
+        len(names),
+        flags.unsafe,
+        flags.patience,
+        sharded or needs_shards(names),
+    )
+
+
+def _fault_plan(flags: Namespace) -> tuple[int, int, Iterable[Fault], set[str], float, bool]:
+    """Return the number of replicas, the seed, the faults, the names of their kinds, the
+    duration, and whether a sharded store was requested."""
+    import secrets
+
+    from engine.testing.chaos.fault_plan import check_kind, fault_kinds_for, read_plan, schedule
+
+    if flags.plan:
+        if flags.seconds or flags.only or flags.replicas or flags.seed is not None:
+            raise UsageError(
+                "--plan has all faults of a run, and cannot be combined with --seconds, --seed, "
+                "--replicas or --only."
+            )
+        plan = read_plan(flags.plan)
+        names = {fault.name for fault in plan.faults}
+        return plan.replicas, plan.seed, plan.faults, names, 0, plan.sharded or flags.sharded
+    seconds = flags.seconds or 60
+    only = flags.only.split(",") if flags.only else ()
+    kinds = [check_kind(kind, target_required=False) for kind in only]
+    kinds = kinds or fault_kinds_for("kv", sharded=flags.sharded)
+    seed = flags.seed if flags.seed is not None else secrets.randbelow(1_000_000)
+    shortest, longest = WINDOW_SECONDS_MAX
+    window = min(longest, max(shortest, seconds / WINDOWS_PER_RUN))
+    names = {kind.partition(":")[0] for kind in kinds}
+    return flags.replicas or 5, seed, schedule(seed, kinds, window), names, seconds, flags.sharded
+
+
+def _progress(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
+# --- output --------------------------------------------------------------------------------------
+
+
+def _list(as_json: bool) -> int:
+    from engine.testing.chaos.fault_plan import FAULT_KINDS
+    from engine.testing.chaos.mutants import MUTANTS
+
+    if as_json:
+        faults = [
+            {"kind": name, "what": kind.description, "aims": list(kind.targets)}
+            for name, kind in FAULT_KINDS.items()
+        ]
+        unsafe = [
+            {"switch": name, "what": one.description, "accident": one.fault}
+            for name, one in MUTANTS.items()
+        ]
+        print_json({"accidents": faults, "unsafe": unsafe, "error": None})
+        return 0
+    print("faults, and their targets (KIND:TARGET):")
+    for name, kind in FAULT_KINDS.items():
+        targets = f" ({', '.join(kind.targets)})" if kind.targets else ""
+        print(f"  {name:17}{kind.description}{targets}")
+    print("unsafe switches, and the fault that reveals each:")
+    for name, one in MUTANTS.items():
+        print(f"  {name:17}{one.description} ({one.fault})")
+    return 0
+
+
+def _print(report: dict[str, Any]) -> None:
+    """Print the report as a table."""
+    times = report["recovery_seconds"]
+    operations, checked = report["operations"], report["judged"]
+    fault_count = sum(report["accidents"].values())
+    faults = "  ".join(f"{name} {count}" for name, count in report["accidents"].items())
+    kinds = "  ".join(f"{name} {count}" for name, count in operations["acknowledged"].items())
+    rows = {
+        "run": f"seed {report['seed']}, {report['replicas']} replicas, {report['seconds']} s",
+        "faults": f"{fault_count}: {faults}",
+        "acknowledged": f"{sum(operations['acknowledged'].values())}: {kinds}",
+        "others": f"{operations['unknown']} of unknown outcome, {operations['refused']} refused",
+        "reads": f"{report['reads']}, {report['reads_while_cut']} of them in partitions",
+        "checked": f"{checked['operations']} operations on {checked['sets']} key sets, "
+        f"{report['watched']} watch events",
+        "recovery": f"{times['median']} s (median), {times['p99']} s (p99), {times['max']} s",
+        "lost": f"{report['unsynced_bytes_lost']} bytes that were not synced",
+        "versions": ", ".join(f"{name} {text}" for name, text in report["versions"].items()),
+    }
+    for name, text in rows.items():
+        print(f"{name:13}{text}")
+    _print_verdict(report)
+
+
+def _print_verdict(report: dict[str, Any]) -> None:
+    """Print the verdict, and the commands that help to examine a failure."""
+    folder, verdict = report["dir"], report["verdict"]
+    if verdict == "ok":
+        print("the store kept its guarantees")
+    elif verdict == "failed":
+        print("the store broke its guarantees:")
+        for text in report["violations"][:SHOWN_MAX]:
+            print(f"  {text}")
+        print(f"examine {folder}: engine verify {folder}/history.jsonl --model store")
+        print(f"replay it: engine chaos --plan {folder}/plan.json --dir NEW")
+    else:
+        print("undecided: no guarantee was broken, but some could not be checked:")
+        for text in report["undecided"][:SHOWN_MAX]:
+            print(f"  {text}")
+        path = f"{folder}/undecided.jsonl"
+        if os.path.exists(path):
+            print(f"search longer: engine verify {path} --model store --timeout never")

@@ -1,0 +1,47 @@
+"""`engine sim`: run a service's own code in the simulator, with faults drawn from one seed."""
+
+from __future__ import annotations
+
+from engine_cmd.flags import DESCRIBE, Described, UnknownVerb, help_arguments
+from engine_cmd.instruments.verdicts import run_check
+
+SIMULATIONS = {
+    "mapreduce": "engine.testing.simulations.mapreduce.simulation",
+    "locks": "engine.testing.simulations.locks",
+    "views": "engine.testing.simulations.views",
+    "backup": "engine.testing.simulations.primary_backup.simulation",
+    "raft": "engine.testing.simulations.raft.simulation",
+    "kv": "engine.testing.simulations.kv.simulation",
+    "shards": "engine.testing.simulations.shards.simulation",
+}
+"""Module of each simulation."""
+
+HELP = """\
+usage: engine sim NAME --seed N [--steps M] [--with-bug B] [--beyond FAULT] [--json]
+
+Run a service's own code in the simulator: network, disks, clocks and crashes are drawn from the
+seed, so a failed run can be repeated. The output is the table of events; its last line is their
+digest. NAME is mapreduce, locks, views, backup, raft, kv or shards; `engine sim NAME --help` lists
+the known bugs that can be patched in, and the faults that the service is not designed to survive.
+"""
+
+
+def main(argv: list[str]) -> int:
+    """Pass the remaining arguments to the simulation of the named service."""
+    name, rest = (argv[0], argv[1:]) if argv else ("--help", [])
+    if name in ("--help", "-h"):
+        print(HELP, end="")
+        return 0 if argv else 2
+    if name == "help":
+        return main(help_arguments(rest))
+    if name == DESCRIBE:
+        raise Described(dict.fromkeys(SIMULATIONS, ""))
+    if name not in SIMULATIONS:
+        raise UnknownVerb(["sim"], name)
+    from importlib import import_module
+
+    simulation = import_module(SIMULATIONS[name]).SIMULATION
+    if rest == [DESCRIBE]:
+        raise Described(simulation.parser())
+    code: int = run_check(simulation.main, rest)
+    return code

@@ -1,0 +1,225 @@
+"""`engine verify`: check whether a history is linearizable.
+
+With `--trace`: check event traces of a Raft group against the safety rules.
+"""
+
+from __future__ import annotations
+
+import gc
+from argparse import Namespace
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
+from functools import partial
+from typing import TYPE_CHECKING
+
+from engine.errors import NotFoundError, OutcomeUnknown, RefusedError, UsageError
+from engine_cmd.flags import Parser, print_json, seconds, standard_input
+from engine_cmd.instruments.verdicts import run_check
+
+if TYPE_CHECKING:
+    from engine.verify.history import Operation
+    from engine.verify.linearizable import KeyResult, Model
+
+    HistoryReader = Callable[[Iterable[bytes], str], list[Operation]]
+
+EXAMPLES = """\
+examples:
+  engine verify history.jsonl --model register
+  engine verify history.jsonl --model append --html wrong.html --timeout 600
+  engine verify run/history.jsonl --model app.py:Counter
+  some-program | engine verify - --model lock --json
+  engine verify --trace traces/*.jsonl
+
+A history is JSON lines: {client, op, key, args, call, return, result, outcome};
+docs/instruments/verify.md describes it, and the models. The exit code is 0 if it is linearizable, 1
+if it is not, and 5 if the time or memory limit was reached without a verdict. If the check itself
+fails, the code is 70.
+
+The traces are those of all members of one Raft group, one file each; their grammar is in
+`engine/replica/event_trace.py`. The exit code is 0 if all safety rules hold, 1 if one is broken.
+"""
+MODELS = ("register", "append", "versioned", "lock")
+STORE = "store"
+"""Model for groups of keys of the key/value store; it runs in Python."""
+VIOLATION_CODE = 1
+UNDECIDED_CODE = OutcomeUnknown.exit_code
+VIOLATIONS_SHOWN_MAX = 10
+"""Number of violations to print; later ones are often consequences of the first."""
+CONFIGURATIONS_MAX = 50_000_000
+"""Limit for one key: 5 to 10 GB of memory, and minutes of searching."""
+
+
+class ModelNames(tuple[str, ...]):
+    """Choices of `--model`: these names, and that of any class."""
+
+    __slots__ = ()
+
+    def __contains__(self, name: object) -> bool:
+        return ":" in str(name) or super().__contains__(name)
+
+
+def main(argv: list[str]) -> int:
+    """Check one history, or the traces of one group; the verdict is the exit code."""
+    code: int = run_check(_verify, argv)
+    return code
+
+
+def _verify(argv: list[str]) -> int:
+    parser = Parser(
+        prog="engine verify",
+        description="Check whether a history is linearizable, or event traces of a Raft group.",
+        epilog=EXAMPLES,
+    )
+    help_text = "a file of JSON lines, or - for stdin"
+    parser.add_argument("history", metavar="HISTORY", nargs="?", help=help_text)
+    help_text = "sequential model of the service, or a replicated class as FILE.py:Class"
+    parser.add_argument("--model", choices=ModelNames((*MODELS, STORE)), help=help_text)
+    parser.option("--trace", "FILE", "check event traces of all members instead", nargs="+")
+    parser.option("--html", "OUT", "write an HTML page that shows a violation")
+    parser.option("--timeout", "S", "seconds, or never (default: 60)", type=seconds, default=60.0)
+    parser.flag("--json", "one JSON object, errors too")
+    flags = parser.parse_args(argv)
+    if flags.trace:
+        if flags.history or flags.model or flags.html:
+            parser.error("--trace cannot be combined with HISTORY, --model or --html")
+        return _check_traces(flags.trace, flags.json)
+    if flags.history is None or flags.model is None:
+        parser.error("give HISTORY and --model, or --trace")
+    was_enabled = gc.isenabled()
+    gc.disable()  # operations have no cycles, and collections would traverse them again and again
+    try:
+        return _check_history(flags)
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def _check_history(flags: Namespace) -> int:
+    from engine.runtime.process_memory import within_available_memory
+    from engine.verify.linearizable import NOT_LINEARIZABLE, Limits, check, overall_verdict
+
+    model, read = _load_model(flags.model)
+    limits = Limits(None, CONFIGURATIONS_MAX, flags.timeout)
+    with within_available_memory():
+        operations = _read_operations(flags.history, read)
+        results = check(operations, model, limits, explain=True)
+    if flags.html and overall_verdict(results) == NOT_LINEARIZABLE:
+        _draw(flags.html, flags.history, results, model)
+    return _print_result(flags, len(operations), results)
+
+
+def _load_model(name: str) -> tuple[Model, HistoryReader]:
+    """Return a model and the function that reads and validates its operations."""
+    from engine.verify.history import read_history
+
+    if ":" in name:
+        from engine.replicated.definition import load_class
+        from engine.replicated.model import ClassModel
+
+        model = ClassModel(load_class(name))
+        return model, model.read_history
+    if name == STORE:
+        from engine.verify.store_model import StoreModel
+
+        store = StoreModel()
+        return store, partial(read_history, validate=store.problem)
+    from engine.verify.models import MODELS as MODEL_OF
+
+    return MODEL_OF[name], partial(read_history, validate=MODEL_OF[name].validator())
+
+
+def _check_traces(files: Sequence[str], as_json: bool) -> int:
+    from engine.runtime.process_memory import within_available_memory
+    from engine.verify.trace_checker import check_traces
+
+    with within_available_memory():
+        report = check_traces(files)
+    names = ("events", "members", "lives", "elections", "entries")
+    counts = {name: getattr(report, name) for name in names}
+    violations = report.violations
+    code = VIOLATION_CODE if violations else 0
+    if as_json:
+        rows = [violation._asdict() for violation in violations]
+        verdict = "violation" if violations else "ok"
+        print_json({"verdict": verdict, **counts, "violations": rows, "error": None})
+        return code
+    summary = ", ".join(f"{number} {name}" for name, number in counts.items())
+    print(f"{'a rule is broken' if violations else 'all rules hold'}: {summary}")
+    for violation in violations[:VIOLATIONS_SHOWN_MAX]:
+        print(f"  {violation.rule}: {violation.what} ({violation.file}, line {violation.line})")
+    if len(violations) > VIOLATIONS_SHOWN_MAX:
+        print(f"  and {len(violations) - VIOLATIONS_SHOWN_MAX} more")
+    return code
+
+
+def _read_operations(path: str, read: HistoryReader) -> list[Operation]:
+    from engine.bounded_input import limited_lines
+    from engine.verify.history import LINE_BYTES_MAX
+
+    name = "stdin" if path == "-" else path
+    try:
+        with nullcontext(standard_input()) if path == "-" else open(path, "rb") as file:
+            return read(limited_lines(file, LINE_BYTES_MAX, name), name)
+    except FileNotFoundError:
+        raise NotFoundError(f"There is no history {path}.") from None
+    except OSError as error:
+        raise UsageError(f"{name} cannot be read: {error.strerror}.") from None
+
+
+def _print_result(flags: Namespace, operations: int, results: Sequence[KeyResult]) -> int:
+    from engine.verify.linearizable import NOT_LINEARIZABLE, UNDECIDED, overall_verdict
+    from engine.verify.visualization import summarize
+
+    verdict = overall_verdict(results)
+    html_path = (flags.html or None) if verdict == NOT_LINEARIZABLE else None
+    illegal = [result for result in results if result.verdict == NOT_LINEARIZABLE]
+    undecided = [result for result in results if result.verdict == UNDECIDED]
+    count = f"{operations} operations on {len(results)} keys"
+    names = {NOT_LINEARIZABLE: "violation", UNDECIDED: "undecided"}
+    if flags.json:
+        print_json(
+            {
+                "verdict": names.get(verdict, "ok"),
+                "operations": operations,
+                "keys": len(results),
+                "wrong": [{"key": result.key, "what": summarize(result)} for result in illegal],
+                "undecided": [{"key": result.key, "bound": result.bound} for result in undecided],
+                "tried": sum(result.tries for result in results),
+                "html": html_path,
+                "error": None,
+            }
+        )
+    elif verdict == NOT_LINEARIZABLE:
+        print(f"not linearizable: {count}, {len(illegal)} of the keys wrong")
+        for result in illegal:
+            print(f"  {summarize(result)}")
+        if html_path is not None:
+            print(f"visualization written to {html_path}")
+    elif verdict == UNDECIDED:
+        print(f"undecided: {count}, {len(undecided)} of the keys not checked completely")
+        for result in undecided[:10]:
+            print(f"  {result.key}: {_limit_reached(result, flags.timeout)}")
+    else:
+        print(f"linearizable: {count}")
+    return {NOT_LINEARIZABLE: VIOLATION_CODE, UNDECIDED: UNDECIDED_CODE}.get(verdict, 0)
+
+
+def _limit_reached(result: KeyResult, timeout: float | None) -> str:
+    if result.bound == "memory":
+        from engine.runtime.limits import out_of_memory
+
+        return f"out of memory. {out_of_memory()}"
+    limit = f"--timeout {timeout:g}" if result.bound == "seconds" else f"{CONFIGURATIONS_MAX:,}"
+    return f"out of {result.bound} after {result.tries:,} tries; the limit is {limit}"
+
+
+def _draw(path: str, name: str, results: Sequence[KeyResult], model: Model) -> None:
+    from engine.verify.visualization import render_page
+
+    page = render_page(results, model, "stdin" if name == "-" else name)
+    try:
+        with open(path, "w", encoding="utf-8", errors="backslashreplace") as file:
+            file.write(page)
+    except OSError as error:
+        reason = f"{path} cannot be written: {error.strerror}; give --html a path."
+        raise RefusedError(reason) from None

@@ -1,0 +1,39 @@
+"""`engine kv`: a replicated key/value store."""
+
+from __future__ import annotations
+
+from engine_cmd.flags import CommandGroup
+from engine_cmd.kv import (
+    admin,
+    backup,
+    lease,
+    lock,
+    members,
+    monitoring,
+    reads,
+    serve,
+    transfer,
+    watch,
+    writes,
+)
+
+EXAMPLES = """\
+examples:
+  engine kv up --replicas 3 --dir store     three replicas, until Ctrl-C; in another terminal:
+  export ENGINE_CLUSTER=store
+  engine kv put greeting hello
+  engine kv get greeting
+  engine kv watch --prefix g
+  engine kv status
+
+A cluster is named by the folder of `engine kv up` or `engine kv init`, or by the endpoints of its
+replicas: admin endpoints for the verbs from status to snapshot, client endpoints from get on.
+Exit codes: 3 not found or not as expected, 4 no leader or no replica reachable, 5 the outcome
+is unknown, 6 refused.
+"""
+
+ADMIN_MODULES = (admin, serve, monitoring, members, backup)
+CLIENT_MODULES = (reads, writes, watch, lease, lock, transfer)
+VERBS = tuple(verb for module in ADMIN_MODULES + CLIENT_MODULES for verb in module.VERBS)
+KV = CommandGroup("kv", EXAMPLES, VERBS)
+main = KV.main

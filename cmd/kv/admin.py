@@ -1,0 +1,285 @@
+"""Verbs of `engine kv` that start, stop and inspect a cluster."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from contextlib import ExitStack, nullcontext, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import ConnectionFailed, EngineError
+from engine_cmd import health_flags
+from engine_cmd.flags import (
+    Parser,
+    folder_flag,
+    kv_parser,
+    non_negative_int,
+    print_json,
+    print_result,
+)
+from engine_cmd.kv import redis_flags
+from engine_cmd.kv.admin_flags import (
+    group_flag,
+    parse_flags,
+    replica_json,
+    resolve_endpoints,
+    whole_sharded_store,
+)
+from engine_cmd.kv.quota import quota, quota_arguments, quota_json, quota_suffix
+from engine_cmd.kv.reports import Report, merge_reports, print_report, report_parts
+from engine_cmd.kv.serve import exit_with_parent, parent_flag, store_flags
+from engine_cmd.kv.upgrade import upgrade
+from engine_cmd.replica_flags import default_segment_bytes, timing_flag
+from engine_cmd.shards.up import up_instead_of_kv
+
+if TYPE_CHECKING:
+    from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints
+    from engine.kv.admin.supervisor import ReplicaSupervisor
+    from engine.kv.cluster_config import ReplicaInfo
+    from engine.replica.client_messages import SlowRequest, Status
+    from engine.shards.deployments.deployment import Deployment
+
+
+def up(argv: list[str]) -> int:
+    """start a cluster on this machine and supervise it"""
+    description = "Start the cluster in a folder, which is created if missing, and supervise it."
+    parser = kv_parser("up", description)
+    _up_flags(parser)
+    flags = parser.parse_args(argv)
+    default_segment_bytes()  # refuses an invalid value before any replica starts
+    if flags.parent:
+        exit_with_parent(flags.parent)
+    from engine.kv.class_folder import refuse_class_folder
+
+    if not flags.replicate:
+        refuse_class_folder(flags.dir)
+    if flags.force_new_cluster:
+        from engine.kv.admin.force_new_cluster import force_new_local_store
+
+        force_new_local_store(flags.dir)  # before detaching, so that its warning is seen
+        argv = [word for word in argv if word != "--force-new-cluster"]
+    options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
+    options += quota_arguments(flags) + (["--class", flags.replicate] if flags.replicate else [])
+    restart = ["--no-restart"] if flags.no_restart else []
+    code: int | None = up_instead_of_kv(flags, [*options, *restart])
+    if code is not None:
+        return code
+    if flags.detach:
+        from engine_cmd.kv.detach import start_detached
+
+        exit_code: int = start_detached(argv, flags.dir, flags.json)
+        return exit_code
+    from engine.kv.admin.lifecycle import run_until_signal
+    from engine.kv.admin.supervisor import ReplicaSupervisor
+
+    folder = os.path.abspath(flags.dir)  # before the supervisor changes the working directory
+    with ExitStack() as resources:
+        redis = redis_flags.RedisPorts(flags, resources)
+        options += redis.flags
+        supervisor = ReplicaSupervisor(
+            flags.dir,
+            flags.replicas,
+            options,
+            restart=not flags.no_restart,
+            redis_address_of=redis.address_of,
+            redis_flags_of=redis.flags_of,
+            health_address_of=health_flags.port_reserver(flags, resources),
+        )
+        print_started = partial(_print_started, flags, folder)
+        run_until_signal(resources.enter_context(supervisor), print_started)
+    return 0
+
+
+def _up_flags(parser: Parser) -> None:
+    parser.option("--dir", "DIR", required=True)
+    parser.option("--replicas", "N", "1 to 9 (default: 3)", type=non_negative_int, default=0)
+    parser.flag("--detach", "return once a leader is elected")
+    parser.flag("--only", "in the folder of a sharded store, start only group 1 instead of all")
+    parser.flag("--no-restart", "do not restart replicas that exit")
+    help_text = "after the loss of a majority, keep only the best replica; writes may be lost"
+    parser.flag("--force-new-cluster", help_text)
+    parent_flag(parser)
+    parser.hidden_option("--replicate")  # the class of `engine raft up`
+    parser.flag("--json", "print one JSON object once the cluster serves")
+    store_flags(parser)
+    timing_flag(parser)
+    health_flags.up_flag(parser)
+    redis_flags.up_flags(parser)
+
+
+def _print_started(flags: Namespace, folder: str, supervisor: ReplicaSupervisor) -> None:
+    """Print the addresses of the replicas."""
+    replicas = [
+        {"id": replica.id, "pid": supervisor.pid(replica), "client": replica.client}
+        for replica in supervisor.replicas
+    ]
+    for replica in replicas:
+        if replica["id"] in supervisor.redis_addresses:
+            replica["redis"] = supervisor.redis_addresses[replica["id"]]
+        if replica["id"] in supervisor.health_addresses:
+            replica["health"] = supervisor.health_addresses[replica["id"]]
+    if flags.json:
+        # A part of a sharded store outlives an `engine shards up` that was killed meanwhile.
+        with suppress(BrokenPipeError) if flags.only else nullcontext():
+            print_json({"dir": folder, "replicas": replicas})
+        return
+    for replica in replicas:
+        redis = f", Redis clients at {replica['redis']}" if "redis" in replica else ""
+        probes = f", probes at http://{replica['health']}" if "health" in replica else ""
+        addresses = f"{replica['client']}{redis}{probes}"
+        print(f"replica {replica['id']} (pid {replica['pid']}) at {addresses}")
+    print(f"engine kv status --cluster {flags.dir}", flush=True)
+
+
+def down(argv: list[str]) -> int:
+    """stop a cluster that is up"""
+    parser = kv_parser("down", "Stop the cluster that runs in a folder; its data stays.")
+    folder_flag(parser, "folder of the cluster")
+    parser.flag("--json", "one JSON object, errors too")
+    flags = parser.parse_args(argv)
+    if "://" in flags.dir:
+        parser.error(f"{flags.dir} is not a folder: give --dir with the folder of `engine kv up`")
+    from engine.kv.admin.cluster_control import stop_cluster
+
+    pid = stop_cluster(flags.dir)
+    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pid}, "")
+    return 0
+
+
+def status(argv: list[str]) -> int:
+    """print the status of all replicas"""
+    parser = kv_parser("status", "Print the status of each replica of a cluster.")
+    group_flag(parser)
+    flags = parse_flags(parser, argv)
+    ask = partial(_group_status, seconds=min(flags.timeout or 2.0, 2.0))
+    if (store := whole_sharded_store(flags)) is None:
+        report = ask(resolve_endpoints(flags))
+    else:
+        report = merge_reports(report_parts(store, ask))._replace(error=_store_problem(store))
+    code: int = print_report(flags, report, ConnectionFailed)
+    return code
+
+
+def _group_status(endpoints: ClusterEndpoints, seconds: float) -> Report:
+    """Return the status of the replicas of one group."""
+    members, statuses = endpoints.replicas, endpoints.statuses(seconds)
+    leaders = [
+        (status.term, replica.id)
+        for replica in members
+        if (status := statuses.get(replica.id)) and status.role == "leader"
+    ]
+    leader = max(leaders)[1] if leaders else None
+    replicas = [_status_json(replica, statuses.get(replica.id)) for replica in members]
+    term = max((status.term for status in statuses.values()), default=None)
+    versions = _differing_versions(statuses)
+    lines = [_status_line(one, statuses.get(one.id)) + versions.get(one.id, "") for one in members]
+    error = None if leaders else f"No leader: {len(statuses)} of {len(members)} replicas reachable."
+    return Report({"leader": leader, "term": term, "replicas": replicas}, lines, error)
+
+
+def _store_problem(store: Deployment) -> str | None:
+    """Return the sentences about the parts that a sharded store needs and that fail."""
+    from engine.shards.admin.overview import survey
+
+    try:
+        return " ".join(survey(store).problems()) or None
+    except ConnectionFailed as error:
+        return str(error)
+
+
+def _differing_versions(statuses: dict[int, Status]) -> dict[int, str]:
+    """Return the end of each replica's line while their versions differ."""
+    from engine.kv.admin.cluster_control import version_of
+
+    ends = {id_: f", version {version_of(one) or 'unknown'}" for id_, one in statuses.items()}
+    return ends if len(set(ends.values())) > 1 else {}
+
+
+def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str, Any]:
+    from engine.kv.admin.cluster_control import version_of
+
+    known = {**replica_json(replica, status), "reachable": status is not None}
+    if status is None:
+        return known
+    return {
+        **known,
+        "pid": status.pid,
+        "version": version_of(status),
+        "role": status.role,
+        "term": status.term,
+        "commit": status.commit,
+        "applied": status.applied,
+        "revision": status.commands,
+        "digest": status.digest,
+        "snapshot": status.snapshot,
+        "disk_bytes": status.disk_bytes,
+        "disk_full": status.full,
+        "quota": quota_json(status),
+        "redis": status.redis or None,
+        "log_bytes": status.log_bytes,
+        "figures": dict(status.figures),
+        "counters": dict(status.counters),
+        "slow": [_slow_request_json(request) for request in status.slow],
+    }
+
+
+def _slow_request_json(request: SlowRequest) -> dict[str, Any]:
+    """Return a slow request for JSON."""
+    from engine.kv.server.slowlog import format_key
+
+    return {**request._asdict(), "key": format_key(request.key, request.cut)}
+
+
+def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Any) -> str:
+    if status is None:
+        return f"replica {replica.id}: no answer at {replica.admin}"
+    return (
+        f"replica {replica.id} (pid {status.pid}): {status.role} of term {status.term}, revision "
+        f"{status.commands}, committed {status.commit}, applied {status.applied}"
+        f"{quota_suffix(status)}{', disk full' if status.full else ''}"
+    )
+
+
+def hash_(argv: list[str]) -> int:
+    """compare the data of all replicas"""
+    description = "Print a checksum over all keys for each replica; exit code 1 if they differ."
+    parser = kv_parser("hash", description)
+    group_flag(parser)
+    flags = parse_flags(parser, argv)
+    ask = partial(_group_hashes, timeout=flags.timeout)
+    store = whole_sharded_store(flags)
+    report = merge_reports(report_parts(store, ask)) if store else ask(resolve_endpoints(flags))
+    code: int = print_report(flags, report, EngineError)
+    return code
+
+
+def _group_hashes(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
+    """Return the checksums of the replicas of one group."""
+    from engine.kv.admin.backup import get_hashes
+
+    hashes = get_hashes(endpoints, timeout=timeout)
+    rows = {
+        number: checksum and {"revision": checksum.revision, "hash": f"{checksum.crc:08x}"}
+        for number, checksum in hashes.items()
+    }
+    by_revision: dict[int, set[int]] = {}
+    for checksum in hashes.values():
+        if checksum is not None:
+            by_revision.setdefault(checksum.revision, set()).add(checksum.crc)
+    error = None
+    if any(len(checksums) > 1 for checksums in by_revision.values()):
+        error = (
+            "Replicas differ at the same revision: replace the one that differs from the others."
+        )
+    replicas = [
+        {"id": id_, "reachable": row is not None, **(row or {})} for id_, row in rows.items()
+    ]
+    lines = []
+    for number, row in rows.items():
+        description = f"{row['hash']} at revision {row['revision']}" if row else "no answer"
+        lines.append(f"replica {number}: {description}")
+    return Report({"replicas": replicas}, lines, error)
+
+
+VERBS = (up, down, status, quota, hash_, upgrade)

@@ -1,0 +1,61 @@
+"""Verbs of `engine kv` that write and restore backups."""
+
+from __future__ import annotations
+
+import os
+
+from engine_cmd.flags import (
+    kv_parser,
+    non_negative_int,
+    print_result,
+)
+from engine_cmd.kv.admin_flags import parse_flags, resolve_endpoints
+from engine_cmd.kv.hosts import hosts_flag, print_new_cluster
+
+
+def snapshot(argv: list[str]) -> int:
+    """write a backup of a running cluster to a file"""
+    description = "Write a backup, which contains all writes that are acknowledged by now."
+    parser = kv_parser("snapshot", description)
+    parser.add_argument("file", metavar="FILE")
+    parser.flag("--force", "replace FILE if it exists, once the new backup is complete")
+    flags = parse_flags(parser, argv)
+    from engine.kv.admin.backup import save
+
+    snapshot = save(
+        resolve_endpoints(flags), flags.file, timeout=flags.timeout, replace=flags.force
+    )
+    result = {"file": flags.file, "revision": snapshot.revision, "bytes": snapshot.size}
+    print_result(flags, result, f"revision {snapshot.revision}, {snapshot.size} bytes")
+    return 0
+
+
+def restore(argv: list[str]) -> int:
+    """create a new cluster from a backup"""
+    description = "Create a new cluster in a folder from a backup, for `kv up` or for --hosts."
+    parser = kv_parser("restore", description)
+    parser.add_argument("file", metavar="FILE")
+    parser.option("--dir", "DIR", "a new folder", required=True)
+    parser.option("--replicas", "N", "default: 3", type=non_negative_int)
+    hosts_flag(parser)
+    parser.flag("--json", "one JSON object, errors too")
+    flags = parser.parse_args(argv)
+    from engine.kv.admin import backup
+    from engine.kv.class_folder import class_folders
+    from engine.kv.cluster_file import parse_hosts
+
+    if flags.hosts is not None:
+        if flags.replicas is not None:
+            parser.error("--replicas is not valid with --hosts, which lists the replicas")
+        addresses = parse_hosts(flags.hosts)
+        print_new_cluster(flags, backup.restore_for_hosts(flags.file, flags.dir, addresses))
+        return 0
+    replicas = backup.restore(flags.file, flags.dir, flags.replicas or 0)
+    ids = [{"id": replica.id} for replica in replicas]
+    result = {"dir": os.path.abspath(flags.dir), "replicas": ids}
+    verb = "raft up CLASS" if class_folders(flags.dir) else "kv up"
+    print_result(flags, result, f"engine {verb} --dir {flags.dir}")
+    return 0
+
+
+VERBS = (snapshot, restore)

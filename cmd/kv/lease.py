@@ -1,0 +1,118 @@
+"""`engine kv lease`: leases, with which keys expire."""
+
+from __future__ import annotations
+
+import sys
+from argparse import Namespace
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import EngineError, UsageError
+from engine_cmd.flags import kv_parser, print_json, print_result
+from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
+
+if TYPE_CHECKING:
+    from engine.kv.client.operations import LeaseInfo
+    from engine.kv.client.store import Store
+
+HELP = """\
+Manage leases; keys that were written with a lease are deleted when it ends.
+  grant SECONDS   grant a lease and print its id
+  list            print all leases
+  show ID         print the remaining time and the number of keys
+  alive ID        renew it once
+  keep-alive ID   renew it until interrupted; exit code 3 when it has ended
+  revoke ID       end it and delete its keys
+"""
+
+
+def lease(argv: list[str]) -> int:
+    """grant, list, renew and revoke leases"""
+    parser = kv_parser("lease", HELP)
+    parser.add_argument("what", choices=("grant", "list", "show", "alive", "keep-alive", "revoke"))
+    # It cannot be optional: argparse would not find it in `lease show --json ID`.
+    if "list" not in argv or {"grant", "show", "alive", "keep-alive", "revoke"} & {*argv}:
+        parser.add_argument("argument", metavar="SECONDS|ID", help="not with list")
+    flags = parse_flags(parser, argv)
+    with connect(flags) as store:
+        if flags.what == "grant":
+            _grant(flags, store)
+        elif flags.what == "list":
+            _list(flags, store)
+        elif flags.what == "keep-alive":
+            _keep_alive(flags, store, _lease_id(flags.argument))
+        else:
+            _run_once(flags, store, _lease_id(flags.argument))
+    return 0
+
+
+def _lease_id(text: str) -> int:
+    from engine.kv.commands import INTEGER_MAX
+
+    if not text.isdecimal() or len(text) > len(str(INTEGER_MAX)) or int(text) > INTEGER_MAX:
+        raise UsageError(f"{text!a} is not a lease id.")
+    return int(text)
+
+
+def _grant(flags: Namespace, store: Store) -> None:
+    try:
+        ttl = float(flags.argument)
+    except ValueError:
+        raise UsageError(f"{flags.argument!a} is not a number of seconds.") from None
+    granted = store.lease(ttl)
+    print_result(flags, {"lease": granted.id, "ttl": granted.ttl}, str(granted.id))
+
+
+def _list(flags: Namespace, store: Store) -> None:
+    if flags.json:
+        print_json({"leases": [_lease_json(found) for found in store.leases()], "error": None})
+    else:
+        for found in store.leases():
+            times = f"{found.remaining:.12g} of {found.ttl:.12g} s"
+            print(f"{found.id}\t{times}, {count_keys(found.keys)}")
+
+
+def _run_once(flags: Namespace, store: Store, number: int) -> None:
+    """Show, renew or revoke a lease."""
+    from engine.kv.client import operations
+
+    if flags.what == "show":
+        found = operations.LeaseInfo(number, *store.run(operations.lease_time_to_live(number)))
+        # Scripts parse this line, so it has "keys" for every number.
+        line = f"{found.remaining:g} of {found.ttl:g} s, {found.keys} keys"
+        print_result(flags, _lease_json(found), line)
+    elif flags.what == "alive":
+        _print_renewal(flags, number, store.run(operations.lease_keep_alive(number)))
+    else:
+        store.run(operations.lease_revoke(number))
+        print_result(flags, {"lease": number}, "")
+
+
+def _keep_alive(flags: Namespace, store: Store, number: int) -> None:
+    """Print the first renewal, and after that only where a series of failures begins and ends."""
+    from engine.kv.locks.lease_renewal import renewals
+    from engine.kv.locks.signals import SignalQueue
+
+    was_failing = False
+    with SignalQueue() as signals:
+        for attempt, outcome in enumerate(renewals(store, number, signals)):
+            fails = isinstance(outcome, EngineError)
+            if not attempt and not isinstance(outcome, EngineError):
+                _print_renewal(flags, number, outcome)
+            elif fails != was_failing:
+                state = f"was not renewed, retrying: {outcome}" if fails else "is renewed again"
+                with suppress(OSError):  # a full disk or a closed stderr must not end the lease
+                    print(f"engine: lease {number} {state}", file=sys.stderr)
+            was_failing = fails
+
+
+def _print_renewal(flags: Namespace, number: int, remaining: float) -> None:
+    print_result(flags, {"lease": number, "remaining": remaining}, f"{remaining:g}")
+    print(end="", flush=True)
+
+
+def _lease_json(found: LeaseInfo) -> dict[str, Any]:
+    return {"lease": found.id, "ttl": found.ttl, "remaining": found.remaining, "keys": found.keys}
+
+
+VERBS = (lease,)

@@ -1,0 +1,95 @@
+"""`engine kv lock`: run a command while a lock is held, or show its holder."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import Namespace
+
+from engine.errors import NotFoundError, UsageError
+from engine_cmd.flags import kv_parser, print_json
+from engine_cmd.kv.client_flags import connect, parse_flags
+from engine_cmd.kv.values import text_bytes
+
+VALUE_BYTES_MAX = 1024
+"""Limit of `--value`: the values of the holder and of all waiting clients share one response."""
+
+
+def lock(argv: list[str]) -> int:
+    """hold a lock while a command runs, or show its holder"""
+    parser = kv_parser(
+        "lock",
+        "Wait for a lock, run a command while it is held, and release it. The command has the "
+        "fencing token in ENGINE_LOCK_TOKEN and gets the signals that are sent to this process. If "
+        "the lease cannot be renewed, the command and all that it has started get SIGTERM, and "
+        "SIGKILL before the lease ends. Without a command, hold the lock until stdin ends.",
+    )
+    help_text = "ttl of the lease in seconds (default: 10)"
+    parser.option("--ttl", "S", help_text, type=float, default=10.0)
+    parser.option("--wait", "S", "timeout in seconds (default: none)", type=float)
+    parser.option("--value", "TEXT", "description of this holder (default: host, pid and user)")
+    parser.flag("--holder", "only print the holder's value; exit code 3 if the lock is free")
+    end = argv.index("--") if "--" in argv else len(argv)
+    own_flags, command = argv[:end], argv[end + 1 :]
+    parser.add_argument("name", metavar="NAME")
+    parser.epilog = "usage: engine kv lock NAME [flags] [-- COMMAND …]"
+    flags = parse_flags(parser, own_flags)
+    if text_bytes(flags.name).decode(errors="replace") != flags.name:
+        raise UsageError(f"The name of a lock must be UTF-8 text, which {flags.name!a} is not.")
+    if not flags.holder:
+        return _hold(flags, command)
+    if command or flags.value is not None or flags.wait is not None:
+        raise UsageError("--holder does not take the lock: leave out --value, --wait and commands.")
+    _print_holder(flags)
+    return 0
+
+
+def _hold(flags: Namespace, command: list[str]) -> int:
+    from engine.kv.locks.fenced import FencedLock
+    from engine.kv.locks.locked_command import LockHolder
+
+    if flags.ttl <= 0:
+        raise UsageError("The ttl of a lease is a positive number of seconds.")
+    value = text_bytes(_this_process() if flags.value is None else flags.value)
+    if len(value) > VALUE_BYTES_MAX:
+        raise UsageError(f"--value has {len(value)} bytes, and the limit is {VALUE_BYTES_MAX}.")
+    with LockHolder(command) as holder, connect(flags) as store:
+        lock = FencedLock(store, flags.name, ttl=flags.ttl, value=value)
+        try:
+            token = lock.acquire(flags.wait)
+            if flags.json:
+                print_json({"lock": flags.name, "token": token})
+            elif not command:
+                print(token, flush=True)
+            return holder.run_locked(lock)
+        except (KeyboardInterrupt, OSError):
+            lock.abandon()
+            raise
+
+
+def _this_process() -> str:
+    import pwd
+
+    try:
+        user = pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:  # common in containers
+        user = str(os.geteuid())
+    return f"host={os.uname().nodename} pid={os.getpid()} user={user}"
+
+
+def _print_holder(flags: Namespace) -> None:
+    from engine.kv.client.json_bytes import bytes_to_json
+    from engine.kv.locks.fenced import FencedLock
+
+    with connect(flags) as store:
+        found = FencedLock(store, flags.name).holder()
+    if found is None:
+        raise NotFoundError(f"The lock {flags.name} is free.")
+    if flags.json:
+        holder = {"token": found.created, "value": bytes_to_json(found.value), "lease": found.lease}
+        print_json({"lock": flags.name, **holder, "error": None})
+    else:
+        sys.stdout.buffer.write(found.value + b"\n")
+
+
+VERBS = (lock,)

@@ -1,0 +1,148 @@
+"""`engine kv serve`: one replica of the store, or those of a host of a sharded one."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from engine.errors import ConnectionFailed, UsageError
+from engine.kv.store_parts import CONTROLLER, part_label
+from engine_cmd.flags import (
+    Parser,
+    connection_flags,
+    kv_parser,
+    non_negative_int,
+)
+from engine_cmd.kv import redis_flags, restart
+from engine_cmd.kv.hosts import init
+from engine_cmd.kv.quota import quota_flag
+from engine_cmd.replica_flags import add_replica_flags, replica_config
+
+if TYPE_CHECKING:
+    from engine.replica.config import ReplicaConfig
+
+
+SNAPSHOT_BYTES = 64 << 20
+SNAPSHOT_PAUSE = 3
+"""Pause between the parts of a snapshot, relative to the time that a part takes."""
+CACHE_BYTES = 16 << 20
+"""Log cache, for followers that lag a little; for others the log is read from disk."""
+DESCRIPTION = """\
+Run the replica in this folder until it is stopped. In the folder of a host of a sharded store, run
+and supervise all replicas of that host; --redis and --health then name the port of group 1, as
+with `engine shards up`."""
+
+
+def serve(argv: list[str]) -> int:
+    """run one replica until it is stopped"""
+    parser = kv_parser("serve", DESCRIPTION)
+    add_replica_flags(parser)
+    help_text = "on a host of a sharded store: run only this replica, without a supervisor"
+    parser.option("--replica", "ID", help_text, type=non_negative_int, default=0)
+    store_flags(parser)
+    help_text = "replicate this class instead of keys, as `engine raft up` does: FILE.py:Class"
+    parser.option("--class", "CLASS", help_text, dest="class_name", default="")
+    help_text = "with --class: accept a replay of the log that gives other results than before"
+    parser.flag("--accept-replay", help_text)
+    parent_flag(parser)
+    restart.check_flag(parser)
+    parser.flag("--json", "one JSON object when it serves")
+    connection_flags(parser, "; created if missing")
+    redis_flags.serve_flags(parser)
+    flags = parser.parse_args(argv)
+    if flags.parent and not flags.check:
+        exit_with_parent(flags.parent)
+    if flags.class_name and (flags.redis or flags.force_new_cluster):
+        parser.error("--redis and --force-new-cluster are not valid with --class")
+    from engine.kv.class_data import not_a_store
+    from engine.kv.class_folder import has_class_file
+
+    if not flags.class_name and has_class_file(flags.dir):
+        raise not_a_store(flags.dir)
+    from engine.kv.cluster_config import has_cluster_file
+    from engine.replica.server import ServerLimits
+
+    limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
+    config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)
+    if has_cluster_file(flags.dir):
+        _serve_host(flags, argv, config)
+    else:
+        if flags.replica:
+            raise UsageError(f"--replica is not valid with {flags.dir}, which has no cluster file.")
+        if flags.force_new_cluster and not flags.check:
+            from engine.kv.admin.force_new_cluster import force_new_store
+
+            force_new_store(config)
+        if flags.check:  # a host's folder that has lost its cluster file would not start either
+            from engine.storage.member_dir import read_member_id
+
+            read_member_id(flags.dir)
+        restart.serve_restartable(flags, argv, config, redis_flags.gateway_factory(flags))
+    return 0
+
+
+def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None:
+    """Run the replica or the replicas in the folder of a host."""
+    from engine.kv.class_data import not_a_class
+    from engine.kv.hosts import replica as host
+
+    if given.initial_members or any(given.advertised):
+        raise UsageError(
+            f"--initial and --advertise are not valid with {flags.dir}: its cluster file has the "
+            "addresses of all replicas."
+        )
+    if flags.force_new_cluster and not flags.check:
+        from engine.kv.hosts.force_new_cluster import force_new_host
+
+        force_new_host(given)
+    cluster = host.read_host_folder(flags.dir)
+    if cluster.is_sharded and flags.class_name:
+        raise not_a_class(flags.dir)
+    if cluster.is_sharded and not flags.replica:
+        from engine_cmd.shards.serve import supervise
+
+        supervise(flags, argv, cluster)
+        return
+    replica = host.host_replica(cluster, flags.replica)
+    config = host.host_config(cluster, replica, given)
+    flags.token = config.token  # the Redis gateway uses the same keys, and the users beside them
+    gateway_factory = None if replica.group == CONTROLLER else redis_flags.gateway_factory(flags)
+    current_file = (lambda: cluster) if flags.check else host.follow_cluster_file(cluster)
+    witness = None
+    controllers: Callable[[], Sequence[str]] = tuple
+    if replica.group is not None:
+        from engine.runtime.stderr_log import set_log_name
+        from engine.shards.deployments.host_replica import find_witness, listed_controllers
+
+        set_log_name(part_label(replica.group))
+        witness = find_witness(current_file, replica)
+        controllers = partial(listed_controllers, current_file)
+    if flags.check or host.prepare_start(current_file, replica, config, witness):
+        restart.serve_restartable(flags, argv, config, gateway_factory, controllers)
+
+
+def store_flags(parser: Parser) -> None:
+    help_text = "log size at which a snapshot is taken (default: 64 MiB); 0 for never"
+    parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=SNAPSHOT_BYTES)
+    quota_flag(parser)
+
+
+def parent_flag(parser: Parser) -> None:
+    help_text = "stop when this parent process exits"
+    parser.option("--parent", "PID", help_text, type=non_negative_int, default=0)
+
+
+def exit_with_parent(parent: int) -> None:
+    import signal
+
+    from engine.kernels.process import parent_death_signal
+
+    parent_death_signal(signal.SIGTERM)
+    if os.getppid() != parent:
+        raise ConnectionFailed(f"Process {parent} is not the parent of this process.")
+
+
+VERBS = (init, serve)

@@ -1,0 +1,129 @@
+"""`engine kv upgrade`: restart the replicas one by one with the installed code."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
+from engine.kv.store_parts import CONTROLLER, part_label, part_name
+from engine_cmd.flags import kv_parser, print_json
+from engine_cmd.kv.admin_flags import (
+    group_flag,
+    parse_flags,
+    resolve_endpoints,
+    whole_sharded_store,
+)
+
+if TYPE_CHECKING:
+    from engine.kv.admin.endpoints import ClusterEndpoints
+
+TIMEOUT_SECONDS = 120.0
+DOWN_SECONDS = 10.0
+"""Time after which a group on other hosts counts as down if none of its replicas has answered."""
+DESCRIPTION = """\
+Restart the replicas one by one, so that they run the code that is installed now: followers first,
+then the leader. Each step waits until all replicas have caught up, at most for --timeout. With
+three or more replicas, clients continue. An interrupted upgrade can be run again. In a sharded
+store, the shard controller is first, and then each group."""
+EPILOG = """\
+usage: engine kv upgrade [flags] [-- COMMAND …]
+
+A replica checks that the installed code starts, and then restarts itself with the same pid. With
+COMMAND, that is run instead for each replica, with ENGINE_REPLICA_ID, ENGINE_REPLICA_HOST,
+ENGINE_REPLICA_PID and ENGINE_REPLICA_MEMBER in its environment:
+  engine kv upgrade -- sh -c 'ssh "$ENGINE_REPLICA_HOST" sudo systemctl restart engine-kv'
+"""
+
+
+def upgrade(argv: list[str]) -> int:
+    """restart the replicas one by one with the installed code"""
+    parser = kv_parser("upgrade", DESCRIPTION)
+    parser.epilog = EPILOG
+    group_flag(parser)
+    end = argv.index("--") if "--" in argv else len(argv)
+    flags, command = parse_flags(parser, argv[:end], timeout=TIMEOUT_SECONDS), argv[end + 1 :]
+    if end < len(argv) and not command:
+        raise UsageError("A command that restarts a replica must follow `--`.")
+    from engine.kv.admin.upgrade import GroupUpgrade
+
+    groups = _groups(flags)
+    # A command that restarts a host restarts the replicas of later groups too.
+    earlier = {name: one.statuses() for name, one in groups.items() if command and name}
+    restarted: list[dict[str, Any]] = []
+    for name, endpoints in groups.items():
+        prefix = f"{name}: " if name else ""
+        neighbours = _neighbours(endpoints) if command else {}
+        steps = GroupUpgrade(
+            endpoints, command, flags.timeout, partial(_report, prefix), neighbours
+        )
+        try:
+            for replica in steps.run(earlier.get(name or "", {})):
+                restarted.append({"group": name, **replica._asdict()})
+                if not flags.json:
+                    version = f"version {replica.version or 'unknown'}"
+                    took = f"in {replica.seconds:.1f} s" if replica.seconds else "with its host"
+                    result = f"restarted {took}, {version}"
+                    print(f"{prefix}replica {replica.id} (pid {replica.pid}): {result}", flush=True)
+        except EngineError as error:
+            total = sum(len(group.replicas) for group in groups.values())
+            summary = f"The upgrade stopped after {len(restarted)} of {total} replicas"
+            text = f"{prefix.capitalize()}{str(error).rstrip('.')}. {summary}."
+            return _fail(flags, type(error)(text), restarted)
+    if flags.json:
+        print_json({"replicas": restarted, "error": None})
+    return 0
+
+
+def _groups(flags: Namespace) -> dict[str | None, ClusterEndpoints]:
+    """Return the groups to upgrade by name; the name is None unless the store is sharded. Raises
+    NotFoundError if a folder is not up, and ConnectionFailed if no host answers."""
+    from engine.kv.admin.cluster_control import supervisor_pid
+    from engine.shards.deployments.host_deployment import HostDeployment
+
+    not_up = NotFoundError(f"No cluster is up in {flags.cluster}; `up` starts the installed code.")
+    if (store := whole_sharded_store(flags)) is None:
+        endpoints = resolve_endpoints(flags)
+        if endpoints.folder and not supervisor_pid(endpoints.folder):
+            raise not_up
+        return {None if flags.group is None else part_label(flags.group): endpoints}
+    parts = [CONTROLLER, *store.group_numbers()]
+    running = {part: store.admin(part) for part in parts if not store.known_problem(part)}
+    if not running:
+        raise not_up
+    if isinstance(store, HostDeployment):
+        seconds = min(flags.timeout or DOWN_SECONDS, DOWN_SECONDS)
+        running = {part: one for part, one in running.items() if one.statuses(seconds)}
+        if not running:
+            raise ConnectionFailed(f"No replica in {store.file.path} answers: nothing was done.")
+    for part in parts:
+        if part not in running:
+            _report(f"{part_label(part)}: ", "skipped, because it is down")
+    return {part_label(part): endpoints for part, endpoints in running.items()}
+
+
+def _neighbours(endpoints: ClusterEndpoints) -> dict[str, ClusterEndpoints]:
+    """Return the other parts of a cluster file that run, since they may share their hosts."""
+    from engine.kv.admin.endpoints import file_endpoints
+
+    if (file := endpoints.file) is None or endpoints.part is None:
+        return {}
+    others = [part for part in (CONTROLLER, *file.groups) if part != endpoints.part]
+    parts = {part: file_endpoints(file, part, endpoints.connection_options) for part in others}
+    return {part_name(part): one for part, one in parts.items() if one.statuses(DOWN_SECONDS)}
+
+
+def _report(prefix: str, text: str) -> None:
+    from engine.runtime.stderr_log import log_line
+
+    log_line(prefix + text)
+
+
+def _fail(flags: Namespace, error: EngineError, restarted: list[dict[str, Any]]) -> int:
+    """Raise an error, or print it with the replicas that were restarted."""
+    if not flags.json:
+        raise error from None
+    code = error.exit_code
+    print_json({"replicas": restarted, "error": str(error), "exit_code": code, "detail": ""})
+    return code

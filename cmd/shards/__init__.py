@@ -1,0 +1,26 @@
+"""`engine shards`: a store that is divided among several groups of replicas."""
+
+from __future__ import annotations
+
+from engine_cmd.flags import CommandGroup
+from engine_cmd.shards import backup, changes, hosts, up
+from engine_cmd.shards.status import status as show_status
+
+EXAMPLES = """\
+examples:
+  engine shards up --groups 2 --replicas 3 --dir store     until Ctrl-C; in another terminal:
+  engine kv put greeting hello --cluster store             every `engine kv` command works
+  engine shards status --dir store
+  engine shards join --wait --dir store                    start another group
+  engine shards leave 2 --wait --dir store                 then `engine shards remove 2`
+  engine shards rebalance --dry-run --dir store
+  engine shards backup store.backup --dir store
+  engine shards init cluster --hosts db1,db2,db3           for several hosts
+
+DIR can also be the folder of a store that is up under `engine kv up`: it becomes the first group
+and keeps serving.
+"""
+
+VERBS = (*up.VERBS, *hosts.VERBS, show_status, *changes.VERBS, *backup.VERBS)
+SHARDS_COMMANDS = CommandGroup("shards", EXAMPLES, VERBS)
+main = SHARDS_COMMANDS.main

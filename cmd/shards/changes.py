@@ -1,0 +1,234 @@
+"""Verbs of `engine shards` that change or print the assignment of shards to groups."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
+from engine_cmd import health_flags
+from engine_cmd.flags import non_negative_int, print_json, print_result
+from engine_cmd.kv import redis_flags
+from engine_cmd.kv.quota import quota_flag
+from engine_cmd.shards import hosts
+from engine_cmd.shards.flags import (
+    configuration_json,
+    error_json,
+    open_store,
+    replicas_option,
+    store_parser,
+    wait_flags,
+)
+from engine_cmd.shards.up import port_flags
+
+if TYPE_CHECKING:
+    from engine.kv.sharding import ShardConfiguration
+    from engine.shards.admin.operations import Moves
+    from engine.shards.controller import Change, ShardController
+    from engine.shards.deployments.deployment import Deployment
+
+
+def join(argv: list[str]) -> int:
+    """start another group, or let one join again"""
+    parser = store_parser("join", "Start another group, or let an existing one join again.")
+    parser.add_argument("group", metavar="GROUP", nargs="*", type=int)
+    replicas_option(parser)
+    wait_flags(parser)
+    hosts.hosts_flag(parser)
+    quota_flag(parser)
+    health_flags.group_flag(parser)
+    redis_flags.group_flags(parser)
+    flags = parser.parse_args(argv)
+    from engine.shards.configurations import join_groups
+    from engine.shards.deployments.local_store import add_group
+
+    store = open_store(flags)
+    if hosts.create_group(flags, store):
+        return 0
+    groups = flags.group or [add_group(flags.dir, flags.replicas, partial(port_flags, flags))]
+    for group in groups:
+        if group not in store.group_numbers():
+            raise UsageError(f"There is no group {group}: `engine shards join` creates one.")
+        try:
+            store.prepare_group(group, flags.timeout)
+        except ConnectionFailed as error:
+            raise ConnectionFailed(f"Group {group} has not joined. {error}") from None
+    endpoints = {group: store.endpoints(group) for group in groups}
+
+    def write(controller: ShardController) -> ShardConfiguration:
+        configuration = controller.join(endpoints)
+        for group in groups:
+            store.on_joined(group)
+        return configuration
+
+    return _change(flags, store, lambda now: join_groups(now, endpoints), write, groups)
+
+
+def leave(argv: list[str]) -> int:
+    """let groups leave"""
+    description = "Move the shards of groups to the others. Then `engine shards remove` stops them."
+    parser = store_parser("leave", description)
+    parser.add_argument("group", metavar="GROUP", nargs="+", type=int)
+    wait_flags(parser)
+    flags = parser.parse_args(argv)
+    from engine.shards.configurations import leave_groups
+
+    def plan(now: ShardConfiguration) -> ShardConfiguration:
+        if not now.groups.keys() - set(flags.group):
+            raise UsageError("At least one group must stay: it holds all keys.")
+        return leave_groups(now, flags.group)
+
+    return _change(flags, open_store(flags), plan, lambda controller: controller.leave(flags.group))
+
+
+def move(argv: list[str]) -> int:
+    """move a shard to a group"""
+    parser = store_parser("move", "Move a shard to a group.")
+    parser.add_argument("shard", metavar="SHARD", type=int)
+    parser.add_argument("group", metavar="GROUP", type=int)
+    wait_flags(parser)
+    flags = parser.parse_args(argv)
+    from engine.shards.configurations import assign_shard
+
+    plan = partial(assign_shard, shard=flags.shard, group=flags.group)
+    return _change(flags, open_store(flags), plan, lambda one: one.move(flags.shard, flags.group))
+
+
+def rebalance(argv: list[str]) -> int:
+    """distribute the shards evenly"""
+    parser = store_parser("rebalance", "Distribute the shards evenly over the groups.")
+    parser.flag("--dry-run", "only print what would move")
+    wait_flags(parser)
+    flags = parser.parse_args(argv)
+    if flags.dry_run and flags.wait:
+        parser.error("--dry-run moves nothing that --wait could follow")
+    from engine.shards.admin.operations import changed_owners
+    from engine.shards.configurations import rebalance_shards
+
+    store = open_store(flags)
+    if not flags.dry_run:
+        return _change(flags, store, rebalance_shards, lambda controller: controller.rebalance())
+    with store.connect_controller(flags.timeout) as controller:
+        before = controller.query()
+    after = rebalance_shards(before)
+    return _print_moves(flags, store, after, changed_owners(before, after))
+
+
+def cancel(argv: list[str]) -> int:
+    """call off moves that have not handed over"""
+    description = (
+        "Call off moves that have not handed over: each shard stays with the group that serves it, "
+        "which joins again if it has left."
+    )
+    parser = store_parser("cancel", description)
+    parser.add_argument("shard", metavar="SHARD", nargs="?", type=int, help="default: all")
+    flags = parser.parse_args(argv)
+    from engine.shards.admin.operations import unreachable_sources
+    from engine.shards.admin.shard_map import format_shards
+
+    store = open_store(flags)
+    with store.connect_controller() as controller:
+        if flags.shard is not None and (blocked := unreachable_sources(store, [flags.shard])):
+            raise ConnectionFailed(blocked)
+        configuration, stay, handed_over = controller.call_off(flags.shard)
+    lines = [f"shard {shard}: stays with group {group}" for shard, group in stay.items()]
+    if handed_over:
+        lines.append(f"{format_shards(handed_over)}: handed over already, so the move goes on")
+    cancelled = [{"shard": shard, "group": group} for shard, group in stay.items()]
+    result: dict[str, Any] = {"configuration": configuration.number, "cancelled": cancelled}
+    result["handed_over"] = handed_over
+    others = set(range(len(configuration.owners))) - {*stay, *handed_over}
+    if flags.shard is not None or not (blocked := unreachable_sources(store, others)):
+        print_result(flags, result, "\n".join(lines) or "no move can be called off")
+        return 0
+    error = ConnectionFailed(blocked)
+    print_result(flags, result | error_json([error], error.exit_code), "\n".join(lines))
+    if not flags.json:
+        raise error
+    return error.exit_code
+
+
+def remove(argv: list[str]) -> int:
+    """stop a group that has left for good"""
+    description = "Remove a group that has left and holds nothing. Its number is not used again."
+    parser = store_parser("remove", description)
+    parser.add_argument("group", metavar="GROUP", type=int)
+    flags = parser.parse_args(argv)
+    from engine.shards.admin.operations import remove_group
+
+    text = remove_group(open_store(flags), flags.group)
+    print_result(flags, {"group": flags.group, "note": text}, text)
+    return 0
+
+
+def query(argv: list[str]) -> int:
+    """print a configuration"""
+    description = "Print a configuration: the newest, or the one with this number."
+    parser = store_parser("query", description)
+    parser.add_argument("number", metavar="NUMBER", nargs="?", type=non_negative_int, default=-1)
+    flags = parser.parse_args(argv)
+    from engine.shards.admin.shard_map import format_shards
+
+    with open_store(flags).connect_controller() as controller:
+        configuration = controller.query(flags.number)
+    if flags.number not in (-1, configuration.number):
+        raise NotFoundError(
+            f"The store has no configuration {flags.number}; the newest is {configuration.number}."
+        )
+    lines = [f"configuration {configuration.number}"]
+    for group in configuration.groups:
+        owned = [shard for shard, owner in enumerate(configuration.owners) if owner == group]
+        lines.append(f"group {group}: {format_shards(owned)}")
+    print_result(flags, configuration_json(configuration), "\n".join(lines))
+    return 0
+
+
+def _change(
+    flags: Namespace,
+    store: Deployment,
+    plan: Change,
+    write: Callable[[ShardController], ShardConfiguration],
+    joining: Collection[int] = (),
+) -> int:
+    """Write a change if the groups answer to which its `plan` gives shards, and print its moves."""
+    from engine.runtime.stderr_log import log_line
+    from engine.shards.admin.operations import changed_owners, check_groups
+
+    with store.connect_controller(flags.timeout) as controller:
+        before = controller.query()
+        planned = changed_owners(before, plan(before))
+        warnings = check_groups(store, controller.registry(), planned, joining)
+        after = write(controller)
+    for warning in warnings:
+        log_line(warning)
+    return _print_moves(flags, store, after, changed_owners(before, after))
+
+
+def _print_moves(
+    flags: Namespace, store: Deployment, configuration: ShardConfiguration, moves: Moves
+) -> int:
+    """Print moves, and follow them with `--wait`: without any, those of earlier commands."""
+    from engine.runtime.stderr_log import log_line
+    from engine.shards.admin.operations import follow_moves
+
+    rows = [{"shard": shard, "from": old, "to": new} for shard, (old, new) in moves.items()]
+    result: dict[str, Any] = {"configuration": configuration.number, "moves": rows}
+    if not flags.json:
+        lines = [f"shard {shard}: group {old} to {new}" for shard, (old, new) in moves.items()]
+        print("\n".join(lines) or "no shard moves", flush=True)
+    try:
+        if flags.wait:
+            targets = {shard: new for shard, (_, new) in moves.items()}
+            follow_moves(store, targets or None, flags.timeout, log_line)
+    except EngineError as error:
+        if not flags.json:
+            raise
+        print_json(result | error_json([error], error.exit_code))
+        return error.exit_code
+    print_result(flags, result, "")
+    return 0
+
+
+VERBS = (join, leave, move, rebalance, cancel, remove, query)

@@ -1,0 +1,107 @@
+"""`engine shards status`: the groups of a sharded store, and the place of each shard."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import ConnectionFailed
+from engine_cmd.flags import print_json
+from engine_cmd.kv.quota import quota_json, quota_suffix
+from engine_cmd.shards.flags import error_json, open_store, store_parser, wait_flags
+
+if TYPE_CHECKING:
+    from engine.replica.client_messages import Status
+    from engine.shards.admin.overview import GroupFault, Overview
+
+DESCRIPTION = """\
+Show the owner, the size and the state of each shard. The exit code is 4 if a group that the store
+needs is down, or the shard controller."""
+
+
+def status(argv: list[str]) -> int:
+    """show the owner, the size and the state of each shard"""
+    parser = store_parser("status", DESCRIPTION)
+    wait_flags(parser)
+    flags = parser.parse_args(argv)
+    from engine.runtime.stderr_log import log_line
+    from engine.shards.admin.operations import follow_moves
+    from engine.shards.admin.overview import survey
+
+    store = open_store(flags)
+    if flags.wait:
+        follow_moves(store, None, flags.timeout, log_line)
+    overview = survey(store)
+    problems = overview.problems()
+    code = ConnectionFailed.exit_code if problems else 0
+    leaders = {n: store.leader_status(n) for n, answer in overview.groups.items() if answer}
+    leading = {group: leader for group, leader in leaders.items() if leader is not None}
+    stuck = {n: moves for n in leading if (moves := overview.stuck_moves(n, leading[n]))}
+    if flags.json:
+        print_json(_status_json(overview, leading, stuck) | error_json(problems, code))
+        return code
+    _print_status(overview, leading, {shard for one in stuck.values() for shard in one.shards})
+    sys.stdout.flush()
+    for problem in [*[one.reason for one in stuck.values()], *problems]:
+        log_line(problem)
+    return code
+
+
+def _status_json(
+    overview: Overview, leaders: dict[int, Status], stuck: dict[int, GroupFault]
+) -> dict[str, Any]:
+    groups = [
+        {
+            "group": group,
+            "answers": answer is not None,
+            "member": group in overview.configuration.groups,
+            "quota": quota_json(leaders[group]) if group in leaders else None,
+            "problem": stuck[group].reason if group in stuck else overview.reasons.get(group),
+            "shards_stuck": stuck[group].shards if group in stuck else (),
+            "shards_down": overview.faults[group].shards if group in overview.faults else (),
+        }
+        for group, answer in overview.groups.items()
+    ]
+    return {
+        "configuration": overview.configuration.number,
+        "groups": groups,
+        "shards": [place._asdict() for place in overview.places],
+        "controller_answers": not overview.controller_problem,
+    }
+
+
+def _print_status(overview: Overview, leaders: dict[int, Status], stuck: set[int]) -> None:
+    from engine.shards.admin.shard_map import format_shards
+
+    configuration, places = overview.configuration, overview.places
+    if overview.controller_problem:
+        print("the shard controller does not answer: groups serve, but cannot be changed")
+    print(f"configuration {configuration.number}, {len(places)} shards")
+    owned = Counter(configuration.owners)
+    for group, answer in overview.groups.items():
+        suffix = "; has not joined" if group in overview.unjoined else "; has left"
+        suffix = "" if group in configuration.groups else suffix
+        if answer is None:
+            shards = overview.faults[group].shards if group in overview.faults else ()
+            print(f"group {group}: down, with {format_shards(shards)}{suffix}")
+            continue
+        served = [one for one in answer.shards if one.state == "serving"]
+        moving = len(answer.shards) - len(served)
+        keys, size = sum(one.keys for one in served), sum(one.size for one in served)
+        text = f"group {group}: owns {owned[group]} shards, serves {len(served)}, {keys:,} keys, "
+        text += f"{size:,} bytes" + (f", {moving} moving" if moving else "")
+        text += quota_suffix(leaders[group]) if group in leaders else ""
+        print(text + suffix)
+    print(f"{'shard':>5}  {'slots':<11}  {'group':>5}  {'keys':>10}  {'bytes':>13}  state")
+    for place in places:
+        first, last = place.slots
+        key_count = "" if place.keys is None else f"{place.keys:,}"
+        size_text = "" if place.bytes is None else f"{place.bytes:,}"
+        is_moving = place.state == "moving" and place.holder not in (0, place.owner)
+        state = f"moving from group {place.holder}" if is_moving else place.state
+        state += f", stuck: group {place.owner} has no room" if place.shard in stuck else ""
+        print(
+            f"{place.shard:>5}  {f'{first}-{last}':<11}  {place.owner:>5}  {key_count:>10}  "
+            f"{size_text:>13}  {state}"
+        )

@@ -1,0 +1,213 @@
+"""Verbs of `engine shards` that start and stop a sharded store on this machine."""
+
+from __future__ import annotations
+
+import os
+import signal
+from argparse import Namespace
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from engine.errors import RefusedError, UsageError
+from engine_cmd import health_flags
+from engine_cmd.flags import int_between, print_json, print_result
+from engine_cmd.kv import redis_flags
+from engine_cmd.kv.quota import quota_arguments, quota_flag
+from engine_cmd.shards.flags import (
+    REPLICAS,
+    SHARDS,
+    configuration_json,
+    error_json,
+    folder_parser,
+    replicas_option,
+)
+
+if TYPE_CHECKING:
+    from engine.kv.sharding import ShardConfiguration
+    from engine.shards.deployments.store_process import StoreProcess
+    from engine.shards.deployments.store_start import StoreStart
+
+GROUPS_MAX = 100
+"""Limit of the groups on one machine."""
+REFUSED_AFTERWARDS = """\
+The store in {folder} has keys. Once it is sharded, it refuses
+  - transactions whose keys are in different slots: give them a common {{hash tag}}
+  - ranges of keys in transactions
+  - Redis commands with several keys in different slots, and MULTI over such keys
+  - the revision of a single key as the start of a watch of many keys
+  - keys of other shards for a lease that has exactly one key now
+  - clients of releases that do not know shards
+This cannot be undone. Repeat the command with --yes to go on."""
+
+
+def up(argv: list[str]) -> int:
+    """start a sharded store on this machine"""
+    from engine.kv.sharding import SHARDS_MAX
+
+    parser = folder_parser(
+        "up",
+        "Start the groups and the shard controller in a folder, which is created if missing. A "
+        "store that exists there becomes the first group, without being stopped.",
+    )
+    help_text = "number of groups (default: those that exist, or 2)"
+    parser.option("--groups", "N", help_text, type=int_between(1, GROUPS_MAX))
+    replicas_option(parser)
+    help_text = f"number of shards of a new store, which cannot be changed (default: {SHARDS})"
+    parser.option("--shards", "N", help_text, type=int_between(1, SHARDS_MAX))
+    parser.flag("--detach", "return once all groups serve")
+    parser.flag("--yes", "shard a store that has keys")
+    quota_flag(parser)
+    health_flags.group_flag(parser)
+    redis_flags.group_flags(parser)
+    flags = parser.parse_args(argv)
+    from engine.kv.class_folder import refuse_class_folder
+    from engine.shards.deployments.store_folders import has_cluster, locate_part
+
+    _check_local(flags.dir, "run `engine shards serve --dir FOLDER` on each host")
+    refuse_class_folder(flags.dir)
+    folder = os.path.abspath(flags.dir)
+    store, part = locate_part(folder) or ("", 1)
+    if part != 1:
+        raise UsageError(f"{folder} is a part of the store in {store}: name that folder.")
+    if not store and has_cluster(folder) and not flags.yes:
+        raise RefusedError(REFUSED_AFTERWARDS.format(folder=folder))
+    return _run_store(flags, flags.groups, flags.shards)
+
+
+def _check_local(folder: str, advice: str) -> None:
+    """Raise RefusedError if a folder has a cluster file."""
+    from engine.kv.cluster_config import has_cluster_file
+
+    if os.path.isdir(folder) and has_cluster_file(folder):
+        raise RefusedError(f"{folder} belongs to a store on several hosts: {advice}.")
+
+
+def up_instead_of_kv(flags: Namespace, options: Sequence[str]) -> int | None:
+    """Start the whole store if `engine kv up` names the folder of a sharded one, with `options` for
+    each part, and return the exit code. Raises RefusedError for a lost folder of a single part."""
+    from engine.shards.deployments.store_folders import folder_problem, locate_part
+
+    found = locate_part(flags.dir)
+    if found and found[1] == 1 and not flags.only:
+        return _run_store(flags, None, None, options)
+    if found and (problem := folder_problem(*found)):
+        raise RefusedError(problem)
+    return None
+
+
+def _run_store(
+    flags: Namespace, groups: int | None, shards: int | None, options: Sequence[str] = ()
+) -> int:
+    """Start the store, and supervise it unless it is detached. Returns the exit code, which is not
+    0 if a part is missing."""
+    from engine.kv.store_parts import CONTROLLER
+    from engine.runtime.health import Health
+    from engine.runtime.stderr_log import log_info
+    from engine.runtime.systemd import SystemdNotifier
+    from engine.shards.deployments.local_store import stop_groups_after
+    from engine.shards.deployments.store_start import StoreStart
+
+    def flags_of(part: int) -> list[str]:
+        if part == CONTROLLER:
+            return [*options, *health_flags.flags_of_group(flags, None)]
+        return [*options, *port_flags(flags, part)]
+
+    folder, parent = os.path.abspath(flags.dir), 0 if flags.detach else os.getpid()
+    start = StoreStart(folder, flags.replicas or REPLICAS, flags_of, parent)
+    if flags.detach:
+        os.environ.pop("NOTIFY_SOCKET", None)  # this process is no service
+    health = Health("starting the groups")
+    with _TerminationSignals() as signals, SystemdNotifier(health) as systemd:
+        configuration = start.run(groups, shards, SHARDS)
+        try:
+            code = _print_started(flags, start, configuration)
+            if not flags.detach:
+                count = len(start.processes.keys() - {CONTROLLER})
+                health.suspend(f"{count} groups are up" + ("; parts are missing" if code else ""))
+                log_info(f"started: sharded store in {folder}, pid {os.getpid()}")
+                systemd.ready()
+                signals.wait(list(start.processes.values()))
+                systemd.stopping()
+                log_info(f"stopping: sharded store in {folder}")
+        finally:
+            if not flags.detach:
+                start.stop()
+                stop_groups_after(folder, max(start.processes | start.problems))
+    return code
+
+
+def port_flags(flags: Namespace, group: int) -> list[str]:
+    """Return the flags of `engine kv up` for the ports and the quota of a group. Raises
+    EngineError."""
+    ports = [*redis_flags.flags_of_group(flags, group), *health_flags.flags_of_group(flags, group)]
+    return [*ports, *quota_arguments(flags)]
+
+
+class _TerminationSignals:
+    """Waits for SIGINT or SIGTERM while the block runs."""
+
+    _numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD)
+
+    def __enter__(self) -> _TerminationSignals:
+        self._old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, self._old_mask)
+
+    def wait(self, processes: Sequence[StoreProcess]) -> None:
+        """Wait for a signal, or until `engine shards down` has stopped all of `processes`."""
+        signal.pthread_sigmask(signal.SIG_BLOCK, self._numbers)
+        while not all(process.has_ended for process in processes):
+            if signal.sigwait(self._numbers) != signal.SIGCHLD:
+                return
+
+
+def _print_started(
+    flags: Namespace, start: StoreStart, configuration: ShardConfiguration | None
+) -> int:
+    """Print the groups that serve and the parts that do not, and return the exit code."""
+    from engine.runtime.stderr_log import log_line
+
+    errors = start.errors(configuration)
+    code = max([error.exit_code for error in errors], default=0)
+    for text in (*start.warnings(configuration), *(() if flags.json else errors)):
+        log_line(str(text))
+    stores = {str(part or "controller"): one for part, one in sorted(start.processes.items())}
+    redis, health = [
+        {name: found for name, one in stores.items() if (found := one.addresses(kind))}
+        for kind in ("redis", "health")
+    ]
+    if flags.json:
+        result = {"dir": os.path.abspath(flags.dir)}
+        result |= configuration_json(configuration) if configuration else {}
+        ports = {key: found for key, found in (("redis", redis), ("health", health)) if found}
+        replicas = stores["1"].replicas if "1" in stores else []
+        print_json({**result, **ports, "replicas": replicas, **error_json(errors, code)})
+        return code
+    for group, endpoints in configuration.groups.items() if configuration else ():
+        assert configuration is not None
+        count, name = configuration.owners.count(group), str(group)
+        suffix = f", Redis clients at {','.join(redis[name])}" if name in redis else ""
+        suffix += f", probes at {','.join(health[name])}" if name in health else ""
+        if group not in start.problems:
+            print(f"group {group} with {count} shards at {','.join(endpoints.clients)}{suffix}")
+    if "controller" in health:
+        print(f"controller with probes at {','.join(health['controller'])}")
+    print(f"engine shards status --dir {flags.dir}", flush=True)
+    return code
+
+
+def down(argv: list[str]) -> int:
+    """stop a sharded store"""
+    description = "Stop all groups and the controller of a folder; the data stays."
+    flags = folder_parser("down", description).parse_args(argv)
+    from engine.shards.deployments.local_store import stop_stores
+
+    _check_local(flags.dir, "stop `serve` on each host")
+    pids = stop_stores(flags.dir)
+    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pids}, "")
+    return 0
+
+
+VERBS = (up, down)
