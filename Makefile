@@ -50,13 +50,13 @@ define all_tests
 endef
 
 test: $(VENV)/.ready $(VENV)/.extras  ## the tests of CI but `lowest`, `releases` and `readme`: about 40 minutes on two cores
-	$(call all_tests,$${ENGINE_DOSE:-ci},600,--ignore tests/releases --ignore tests/test_readme.py)
+	$(call all_tests,$${ENGINE_DOSE:-ci},600,--ignore tests/releases --ignore tests/project/test_readme.py)
 
 releases: $(VENV)/.ready  ## upgrades from the earlier releases, which are built from the history
 	$(PY) -m pytest -n $(WORKERS) --timeout 900 tests/releases $(PYTEST_ARGS)
 
 readme: $(VENV)/.ready  ## the commands of the README, in a new virtual environment
-	$(PY) -m pytest tests/test_readme.py $(PYTEST_ARGS)
+	$(PY) -m pytest tests/project/test_readme.py $(PYTEST_ARGS)
 
 docs: $(VENV)/.ready  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
 	$(PY) $(PIP_INSTALL) 'mkdocs>=1.6,<2'
@@ -82,8 +82,9 @@ newest:  ## test and lint the last commit with the newest release of every tool
 # Tests that need a package of another extra are skipped.
 LOWEST := build/lowest
 LOWEST_EXTRAS ?= test zstd lua parquet remote
-LOWEST_TESTS ?= $(addprefix tests/,test_minimal_python.py wire/test_endpoint.py kernels/test_shuffle_types.py \
-	redis/test_lua_replies.py $(addprefix mapreduce/test_,decoding.py output_formats.py record_types.py remote_files.py))
+LOWEST_TESTS ?= $(addprefix tests/,project/test_minimal_python.py wire/test_endpoint.py kernels/test_shuffle_types.py \
+	redis/test_lua_replies.py $(addprefix mapreduce/,outputs/test_output_formats.py \
+	inputs/test_decoding.py inputs/test_record_types.py inputs/test_remote_files.py))
 lowest: $(VENV)/.ready  ## test with the lowest versions that pyproject.toml allows
 	@test -x $(LOWEST)/bin/python || $(PY) -m venv --without-pip $(LOWEST)
 	$(PY) .ci/lowest.py $(LOWEST_EXTRAS) > $(LOWEST)/requirements.txt
@@ -94,7 +95,8 @@ lowest: $(VENV)/.ready  ## test with the lowest versions that pyproject.toml all
 # In a clone of its own as well, and without optimization, which shortens the build. Not all
 # versions of constraints.txt have wheels for every Python, so pip chooses the newest that do.
 COMPAT := build/compat
-COMPAT_TESTS ?= $(addprefix tests/,kernels wire storage runtime mapreduce test_record.py test_cli.py test_kv_cli.py test_kv_up.py)
+COMPAT_TESTS ?= $(addprefix tests/,kernels wire storage runtime test_record.py cli/test_cli.py cli/test_kv_cli.py \
+	kv/processes/test_up.py mapreduce) --ignore tests/mapreduce/processes --ignore tests/mapreduce/spark/test_spark.py
 compat:  ## make compat PYTHON=python3.14t: build and test the last commit with another interpreter
 	@$(PYTHON) .ci/prerequisites.py
 	rm -rf $(COMPAT)

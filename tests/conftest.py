@@ -32,8 +32,8 @@ PURE = (
     "fuzz/",
     "kernels/",
     "kv/",
-    "labs/test_labgob.py",
-    "labs/test_raft.py",
+    "labs/rpc/test_labgob.py",
+    "labs/raft/test_raft.py",
     "raft/",
     "replica/",
     "redis/",
@@ -41,14 +41,15 @@ PURE = (
     "testing/simulations/",
     "testing/test_model_checker.py",
     "storage/",
-    "test_packaging.py",
-    "test_architecture.py",
-    "test_code_rules.py",
+    "project/test_packaging.py",
+    "project/test_architecture.py",
+    "project/test_code_rules.py",
     "verify/",
     "web/",
     "wire/test_codec.py",
     "wire/test_keyring.py",
 )
+WITH_PROCESSES = {"browser", "client_suite", "locks", "processes"}
 ALLOWED_PROCESSES = ("multiprocessing.resource_tracker",)
 """Processes that the standard library starts once and that end with the interpreter."""
 LARGE_FILE_BYTES = SEGMENT_BYTES = 4 << 20
@@ -89,7 +90,8 @@ def pytest_testnodedown(node: Any) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark tests that start no processes and do not wait as `pure`."""
-    if str(item.path).removeprefix(f"{Path(__file__).parent}/").startswith(PURE):
+    path = str(item.path).removeprefix(f"{Path(__file__).parent}/")
+    if path.startswith(PURE) and not WITH_PROCESSES & set(path.split("/")):
         item.add_marker("pure")
 
 

@@ -1,7 +1,7 @@
 """Tools for testing: the simulator, the model checker, and faults for real processes.
 
 Production code never imports this package. Only tests, benchmarks, and the commands and the pytest
-plugin that run them do; `tests/test_architecture.py` checks that.
+plugin that run them do; `tests/project/test_architecture.py` checks that.
 
 * `simulator`: virtual time, a simulated network and simulated disks, all drawn from a seed.
 * `simulations`: one simulation per service, which runs the production code in the simulator, checks

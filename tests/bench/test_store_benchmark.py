@@ -13,9 +13,9 @@ from contextlib import contextmanager, nullcontext
 from itertools import product
 
 import pytest
-from client_suite.deployments import DEPLOYMENTS
 from in_process_gateway import CertificateAuthority
-from processes.test_cluster_file_replicas import free_address
+from kv.client_suite.deployments import DEPLOYMENTS
+from kv.processes.test_cluster_file_replicas import free_address
 from raw_redis_client import RawRedisClient, is_listening, require_program
 from support import engine, eventually, scaled_timeout, status_after
 

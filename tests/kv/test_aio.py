@@ -1,5 +1,5 @@
 """`AsyncStore` with real replicas: a thousand concurrent requests, cancelled tasks, and killed
-leaders. Its operations are tested in `tests/client_suite`."""
+leaders. Its operations are tested in `tests/kv/client_suite`."""
 
 from __future__ import annotations
 

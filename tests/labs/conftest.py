@@ -54,7 +54,7 @@ def lasting_lab(
 def factory_of(request: pytest.FixtureRequest) -> Factory:
     """Return the factory given by `--impl`, or the default one."""
     name = Path(request.path).stem.removeprefix("test_")
-    return load_factory(request.config, f"adapter_{name}:make")
+    return load_factory(request.config, f"labs.{request.path.parent.name}.adapter_{name}:make")
 
 
 def seed_of(name: str) -> int:

@@ -65,7 +65,8 @@ def environment(home: Path | str, s3_endpoint: str = "") -> dict[str, str]:
         if not name.startswith(("AWS_", "FSSPEC_")) and not name.lower().endswith("_proxy")
     }
     kept |= {"HOME": str(home), "AWS_EC2_METADATA_DISABLED": "true"}
-    kept["PYTHONPATH"] = os.pathsep.join([TESTS, *filter(None, [kept.get("PYTHONPATH")])])
+    paths = TESTS, f"{TESTS}/shared"
+    kept["PYTHONPATH"] = os.pathsep.join([*paths, *filter(None, [kept.get("PYTHONPATH")])])
     if s3_endpoint:
         kept |= dict.fromkeys(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), "testing")
         kept |= {"AWS_ENDPOINT_URL": s3_endpoint, "AWS_DEFAULT_REGION": "us-east-1"}

@@ -1,4 +1,5 @@
-"""Checks of the playground, and its command. `tests/browser/test_playground.py` clicks its page."""
+"""Checks of the playground, and its command. `tests/web/browser/test_playground.py` clicks its
+page."""
 
 from __future__ import annotations
 

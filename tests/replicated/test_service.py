@@ -16,7 +16,7 @@ import psutil
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, matches, printed
-from processes.test_cluster_file_replicas import free_address
+from kv.processes.test_cluster_file_replicas import free_address
 from support import engine, eventually, is_running, run, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError

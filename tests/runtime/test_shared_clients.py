@@ -10,8 +10,8 @@ from contextlib import ExitStack
 from typing import Any
 
 import pytest
-from client_suite.test_forks import in_children
 from harness import programs
+from kv.client_suite.test_forks import in_children
 from kv.running_cluster import cluster
 from support import engine, eventually, scaled_timeout
 

@@ -13,8 +13,8 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from client_suite.adapter import LoopThread
 from harness import programs
+from kv.client_suite.adapter import LoopThread
 from kv.running_cluster import cluster
 from shards.running_store import connect_controller, move_shard, sharded_store, start
 from support import engine, eventually, scaled_timeout

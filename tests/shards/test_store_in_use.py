@@ -11,7 +11,7 @@ from contextlib import aclosing
 from pathlib import Path
 
 import pytest
-from client_suite.test_forks import in_children
+from kv.client_suite.test_forks import in_children
 from shards.memory_groups import keys_of
 from shards.running_store import connect_controller, move_shard, start
 from support import engine, eventually, scaled_timeout

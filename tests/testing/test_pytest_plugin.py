@@ -46,7 +46,8 @@ def test_passes(own):
 
 
 def run_pytest(folder: Path, tests: str, *flags: str, **variables: str) -> CommandResult:
-    """Run a file of tests with only this plugin; tests/test_packaging.py checks its entry point."""
+    """Run a file of tests with only this plugin; tests/project/test_packaging.py checks its entry
+    point."""
     (folder / "test_user.py").write_text(tests)
     command = [sys.executable, "-m", "pytest", "-p", "engine_cmd.pytest_plugin", "-W", "error"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}

@@ -1,8 +1,8 @@
 """The primary/backup store on real processes that crash, pause and lose messages.
 
-The lab's own tests are in `tests/labs/test_pbservice.py`, whose helpers are used here too. This
-file has what needs our own servers: death at a failpoint of the server loop, a copy so large that a
-server can die during it, and random faults with a check of the whole history.
+The lab's own tests are in `tests/labs/primary_backup/test_pbservice.py`, whose helpers are used
+here too. This file has what needs our own servers: death at a failpoint of the server loop, a copy
+so large that a server can die during it, and random faults with a check of the whole history.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from pathlib import Path
 from time import monotonic_ns
 
 import pytest
-from adapter_pbservice import SERVERS, OurServers, make
+from labs.primary_backup.adapter_pbservice import SERVERS, OurServers, make
+from labs.primary_backup.test_pbservice import check_appends, pings, running, settled, view_is
 from support import TIME_FACTOR, ci_or_full, eventually
-from test_pbservice import check_appends, pings, running, settled, view_is
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.labs.primary_backup.client import Store

@@ -1,0 +1,86 @@
+"""Fixtures of the client suite. A test with `store` or `connect` runs for both clients and every
+deployment; one with only `deployment` or `blocking_store` runs for every deployment."""
+
+from __future__ import annotations
+
+import shutil
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache
+from typing import Any
+
+import pytest
+from kv.client_suite.adapter import LoopThread
+from kv.client_suite.deployments import DEPLOYMENTS, Deployment
+from support import scaled_timeout
+
+from engine.kv.aio import AsyncStore
+from engine.kv.client import Store
+
+TIMEOUT = scaled_timeout(60)
+
+
+@pytest.fixture(scope="package")
+def started(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Callable[[str], Deployment]]:
+    """Return a function that starts a deployment at its first use."""
+    roots = []
+
+    def start(name: str) -> Deployment:
+        roots.append(root := tmp_path_factory.mktemp("c"))
+        (root / "in-use").touch()  # or its log segments are deleted when the first module ends
+        return stack.enter_context(DEPLOYMENTS[name](root))
+
+    with ExitStack() as stack:
+        yield cache(start)
+    if not request.session.testsfailed:
+        for root in roots:
+            shutil.rmtree(root)
+            root.mkdir()  # no later test gets the same path
+
+
+@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.processes) for name in DEPLOYMENTS])
+def deployment(request: pytest.FixtureRequest, started: Callable[[str], Deployment]) -> Deployment:
+    return started(request.param)
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def connect(request: pytest.FixtureRequest, deployment: Deployment) -> Iterator[Callable[..., Any]]:
+    """Return a function that takes the options of `Store` and returns a client, which is closed
+    after the test."""
+    with ExitStack() as stack:
+        loop = stack.enter_context(LoopThread()) if request.param == "asyncio" else None
+
+        def new_client(cluster: str = deployment.cluster, **options: Any) -> Any:
+            options.setdefault("timeout", TIMEOUT)
+            if loop is None:
+                return stack.enter_context(Store(cluster, **options))
+            return stack.enter_context(loop.call(AsyncStore, cluster, **options))
+
+        yield new_client
+
+
+@pytest.fixture
+def store(connect: Callable[..., Any]) -> Any:
+    """Return a `Store`, or an `AsyncStore` that looks like one."""
+    return connect()
+
+
+@pytest.fixture
+def blocking_store(deployment: Deployment) -> Iterator[Store]:
+    with Store(deployment.cluster, timeout=TIMEOUT) as store:
+        yield store
+
+
+@pytest.fixture
+def prefix() -> str:
+    """Return a prefix that no other test uses. Its keys are spread over the shards."""
+    return f"{uuid.uuid4().hex[:12]}/"
+
+
+@pytest.fixture
+def tag(prefix: str) -> str:
+    """Return a prefix that no other test uses, whose keys share a shard."""
+    return f"{{{prefix}}}"

@@ -1,0 +1,21 @@
+"""The examples of docs/jobs/outputs.md."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from documented_examples import run_page
+from support import engine
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/jobs/outputs.md"
+
+
+def test_examples(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    try:
+        run_page(PAGE, capsys)
+    except BaseException:
+        if os.path.isdir("store"):
+            engine("kv", "down", "--dir", "store")
+        raise

@@ -1,0 +1,243 @@
+"""The parts of a job on Spark that need no cluster; `tests/mapreduce/spark/test_spark.py` has
+one."""
+
+from __future__ import annotations
+
+import socket
+import sys
+import tarfile
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+from support import import_or_skip, run
+
+from engine.errors import ConnectionFailed, NotFoundError, UsageError
+from engine.mapreduce import Job, client
+from engine.mapreduce.loading.job_loader import find_job_class
+from engine.mapreduce.messages import Map
+from engine.mapreduce.request import Request
+from engine.mapreduce.spark import cluster_job
+from engine.mapreduce.spark import messages as spark_messages
+from engine.mapreduce.spark.archive import JobArchive
+from engine.mapreduce.spark.driver import explain_failure
+from engine.mapreduce.spark.messages import ClusterStatus, TaskReport, TaskSettings, pack, unpack
+from engine.mapreduce.spark.session import session_settings
+from engine.mapreduce.spark.status import NOTICE_SECONDS, StatusLine
+
+JOB = """
+from engine.mapreduce import Job
+
+class Words(Job):
+    shipped_files = {shipped!r}
+
+    def map(self, document, line):
+        from spark_lazy.inner import LATE
+        yield LATE, 1
+
+    def reduce(self, key, values):
+        yield key, sum(values)
+"""
+
+
+@pytest.fixture
+def no_master(tmp_path, monkeypatch):
+    """Return a request whose master is a port of this test that accepts no connections."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    Path("in.txt").write_text("a b\n")
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        master = f"spark://127.0.0.1:{unused.getsockname()[1]}"
+        yield Request("wordcount", ("in.txt",), "out", on=master)
+    assert not Path("out").exists()
+
+
+@pytest.fixture
+def installed(monkeypatch):
+    """Let the check of the installation find Java and the extra."""
+    monkeypatch.setattr("engine.mapreduce.spark.session._check_installation", lambda: None)
+
+
+# --- refusals ------------------------------------------------------------------------------------
+
+
+def test_master_that_does_not_answer(no_master, installed):
+    with pytest.raises(ConnectionFailed, match=f"No Spark master answers at {no_master.on} "):
+        client.run(no_master)
+
+
+@pytest.mark.parametrize(
+    ("fields", "sentence"),
+    [
+        ({"on": "spark://no-port"}, "spark://HOST:PORT"),
+        ({"on": "local", "spark_settings": (("spark.a", "1"),)}, "add --on spark://"),
+        ({"spark_settings": (("executor.memory", "1g"),)}, "begin with spark"),
+        ({"spark_settings": (("spark.sql.adaptive.enabled", "true"),)}, "needs false there"),
+        ({"spark_settings": (("spark.cores.max", "3"),), "workers": 2}, "needs 2 there"),
+        ({"listen": ""}, "others cannot join"),
+    ],
+)
+def test_flags_that_cannot_apply_are_refused(no_master, installed, fields, sentence):
+    with pytest.raises(UsageError, match=sentence):
+        client.run(no_master._replace(**fields))
+
+
+def test_missing_extra_is_named(no_master, monkeypatch):
+    monkeypatch.setitem(sys.modules, "pyspark", None)
+    with pytest.raises(UsageError, match=r"needs pyspark; .* install .*pyspark>="):
+        client.run(no_master)
+
+
+def test_missing_java_is_named(no_master, monkeypatch, tmp_path):
+    import_or_skip("pyspark", "spark")
+    monkeypatch.setenv("JAVA_HOME", str(tmp_path))
+    with pytest.raises(UsageError, match="needs Java 17 or later, and JAVA_HOME"):
+        client.run(no_master)
+
+
+def test_class_without_a_file_is_refused(no_master):
+    code = (
+        "from engine.mapreduce import Job, run\n"
+        "class Cell(Job): pass\n"
+        f"run(Cell, 'in.txt', on={no_master.on!r})"
+    )
+    sentence = run([sys.executable, "-c", code]).err.splitlines()[-1]
+    assert "UsageError" in sentence
+    assert "Cell is defined in a notebook" in sentence
+
+
+def test_workers_limit_the_cores(no_master):
+    assert session_settings(no_master._replace(workers=3))["spark.cores.max"] == "3"
+    assert "spark.cores.max" not in session_settings(no_master)
+
+
+@pytest.mark.parametrize(
+    ("text", "sentence"),
+    [
+        ("RuntimeError: the kernels do not load on linux-riscv64\n", "executors (linux-riscv64)"),
+        ("Reason: All masters are unresponsive! Giving up.", "No Spark master answers"),
+        (
+            "Py4JJavaError: An error occurred while calling o1.x.\n: a.SparkException: aborted\n"
+            "\tat a.B.c(B.scala:1)\nCaused by: java.io.IOException: disk is gone\n\tat a.B.d()",
+            "Spark cannot run the job: disk is gone; ",
+        ),
+    ],
+)
+def test_exception_of_spark_becomes_one_sentence(text, sentence):
+    assert sentence in explain_failure(text)
+    assert "\n" not in explain_failure(text)
+
+
+# --- the archive ---------------------------------------------------------------------------------
+
+
+def write_job(shipped) -> type[Job]:
+    Path("job.py").write_text(JOB.format(shipped=shipped))
+    return find_job_class(str(Path("job.py").resolve()))
+
+
+def test_archive_has_the_job_and_nothing_else_of_its_folder(no_master, tmp_path):
+    wanted = {"spark_lazy/__init__.py", "spark_lazy/inner.py", "spark_deep.py", "tables/a/b.txt"}
+    for name in (*wanted, "unused.py", "secret.txt", "spark_lazy/data.bin"):
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text("from spark_deep import LATE" if "inner" in name else "")
+    cls = write_job(("tables",))
+    path = JobArchive(cls, b"").write(str(tmp_path))
+    with tarfile.open(path) as archive:
+        names = {member.name for member in archive if member.isfile()}
+    prefix = f"files{tmp_path}/"
+    shipped = {name.removeprefix(prefix) for name in names if name.startswith("files")}
+    assert shipped == {"job.py", *wanted}
+    assert any(name.startswith("lib/engine/kernels/words.") and ".so" in name for name in names)
+    assert ("lib/isal/__init__.py" in names) == bool(find_spec("isal"))
+    assert JobArchive(cls, b"").write(str(tmp_path)) == path
+    Path("tables/a/b.txt").write_text("changed")
+    assert JobArchive(cls, b"").write(str(tmp_path)) != path
+
+
+def test_shipped_file_must_exist_and_be_relative(no_master, tmp_path):
+    with pytest.raises(NotFoundError, match="this shipped file cannot be read"):
+        JobArchive(write_job(("missing.txt",)), b"")
+    with pytest.raises(UsageError, match="name it relative"):
+        JobArchive(write_job((str(tmp_path / "in.txt"),)), b"")
+
+
+# --- tasks ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("sizes", "cores", "lengths"),
+    [
+        ([], 2, [0]),
+        ([0, 0], 2, [1, 1]),
+        ([100] * 8, 2, [2, 2, 2, 2]),
+        ([(2 << 20) - 1] * 640, 2, [64] * 10),
+        ([1000, 1, 1, 1], 2, [1, 3]),
+    ],
+)
+def test_splits_are_grouped_in_order(sizes, cores, lengths):
+    splits = [Map(1, task, "a", 0, size, (0, 0, 0), ()) for task, size in enumerate(sizes)]
+    groups = cluster_job.group_splits(splits, cores)
+    assert [len(group) for group in groups] == lengths
+    assert [split for group in groups for split in group] == splits
+
+
+def test_executor_without_the_shared_folder_says_so(tmp_path):
+    arrow = import_or_skip("pyarrow", "spark")
+    from engine.mapreduce.spark.tasks import run_tasks
+
+    settings = pack(TaskSettings(str(tmp_path / "out"), str(tmp_path / "out/failure")))
+    batch = arrow.record_batch({"number": [0], "argument": [b""]})
+    (answer,) = run_tasks(str(tmp_path), spark_messages.PROBE, settings, [batch])
+    report = TaskReport(*unpack(answer["report"][0].as_py()))
+    assert report.kind == spark_messages.FAILED
+    assert f"cannot write to {tmp_path}/out; on Spark, the inputs, --out" in report.fields[0]
+
+
+# --- progress ------------------------------------------------------------------------------------
+
+
+def test_notice_appears_once_when_there_is_no_executor(no_master, capsys):
+    line = StatusLine(spark_messages.PROBE, no_master, 0)
+    for now in (100, 100 + NOTICE_SECONDS - 1):
+        line.update(ClusterStatus(), now)
+    assert capsys.readouterr().err == ""
+    for now in (100 + NOTICE_SECONDS, 1000):
+        line.update(ClusterStatus(), now)
+    assert capsys.readouterr().err.count("has no executor for this job") == 1
+
+
+@pytest.mark.parametrize("terminal", [True, False])
+def test_progress_shows_phase_and_tasks(no_master, capsys, monkeypatch, terminal):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
+    monkeypatch.setenv("TERM", "xterm")
+    line = StatusLine(spark_messages.MAP, no_master._replace(progress=True, step=(1, 2)), 0)
+    line.update(ClusterStatus(cores=2, tasks=4, tasks_done=1), 1)
+    line.update(ClusterStatus(cores=1, executors_lost=1, in_last_stage=True, tasks=3), 2)
+    line.erase()
+    lines = [
+        "step 1/2 map  1/4 tasks  3.0 s left  2 cores",
+        "step 1/2 reduce  0/3 tasks  1 core  1 executor lost",
+    ]
+    drawn = "".join(f"\r\x1b[K{one}" for one in [*lines, ""])
+    logged = "".join(f"engine: {one}\n" for one in lines)
+    assert capsys.readouterr().err == (drawn if terminal else logged)
+
+
+def test_time_left_counts_down_and_starts_over_in_each_phase(no_master, capsys, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    monkeypatch.setenv("TERM", "xterm")
+    line = StatusLine(spark_messages.MAP, no_master._replace(progress=True), 100)
+    for now, reduces, done, expected in [
+        (105, False, 0, ""),
+        (110, False, 2, "10 s left"),
+        (114, False, 2, "6.0 s left"),
+        (130, False, 2, ""),  # the estimate was too low
+        (133, False, 3, "11 s left"),
+        (140, True, 0, ""),
+        (143, True, 3, "1.0 s left"),
+        (144, True, 4, ""),
+    ]:
+        line.update(ClusterStatus(cores=2, in_last_stage=reduces, tasks=4, tasks_done=done), now)
+        assert capsys.readouterr().err.split("  ")[2:-1] == ([expected] if expected else [])

@@ -1,0 +1,93 @@
+"""Pages of `engine bench mr` and `engine bench kv` in a real browser."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from support import engine
+from web.browser.chrome import browser
+from web.browser.layout import check_layout
+
+pytestmark = pytest.mark.processes
+
+HOSTILE = '<img src=x onerror="window.planted=1">&amp;' + "z" * 150
+JOB = """
+from engine.mapreduce import Job
+
+class Lengths(Job):
+    options = {"label": ""}
+
+    def map(self, document, line):
+        yield len(line), 1
+
+    def reduce(self, length, ones):
+        yield length, sum(ones)
+"""
+COMMANDS = {
+    "mr": [
+        *("mr", "job.py", f"{HOSTILE}.txt", "--set", f"label={HOSTILE}"),
+        *("--workers", "2", "--profile"),
+    ],
+    "kv": ["kv", "--mix", "A", "--clients", "1,4", "--records", "100", "--seconds", "0.1"],
+}
+DOTS = """
+[...document.querySelectorAll('figure')].map(figure => {
+  const chart = figure.querySelector('.grid').getBoundingClientRect();
+  const lines = [...figure.querySelectorAll('.chart polyline')];
+  return {
+    title: figure.querySelector('h2').innerText,
+    legend: [...figure.querySelectorAll('li')].map(one => one.innerText),
+    strokes: lines.map(one => getComputedStyle(one).stroke),
+    heights: lines.map(line => [...line.points].map(point => {
+      const y = point.matrixTransform(line.getScreenCTM()).y;
+      return (chart.bottom - y) / chart.height;
+    })),
+  };
+})
+"""
+
+
+@pytest.fixture(scope="module")
+def tab(tmp_path_factory):
+    with browser(tmp_path_factory.mktemp("p") / "browser") as started:
+        yield started.tab()
+
+
+@pytest.mark.parametrize("kind", COMMANDS)
+def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
+    (tmp_path / "job.py").write_text(JOB)
+    (tmp_path / f"{HOSTILE}.txt").write_text("a line\nanother one\n" * 10_000)
+    ran = engine("bench", *COMMANDS[kind], "--rounds", "2", "--json", cwd=tmp_path, seconds=120)
+    assert ran.code == 0, ran.err
+    assert "round 2" in ran.err
+    result, address = json.loads(ran.out), (tmp_path / f"bench-{kind}.html").as_uri()
+    for width, dark in ((1360, False), (390, True)):
+        tab.size(width, 900, dark=dark)
+        tab.open(address)
+        check_layout(tab, width, dark=dark, name=f"bench-{kind}")
+
+    assert result["findings"][0].replace("`", "") in tab.text("#verdict")
+    assert all(case["name"] in tab.text("#results") for case in result["cases"])
+    assert (HOSTILE in tab.text("body")) == (kind == "mr")
+    assert tab.run("[window.planted ?? 0, document.images.length]") == [0, 0]
+    assert tab.errors == []
+    assert {url for url in tab.requests if not url.startswith(("data:", "file:"))} == set()
+
+    figures = tab.run(DOTS)
+    assert len(figures) >= 2
+    for figure, plot in zip(figures, result["plots"], strict=True):
+        assert figure["title"] == plot["title"]
+        assert figure["legend"] == [series["name"] for series in plot["series"]]
+        assert "none" not in figure["strokes"]
+        values = [y for series in plot["series"] for _, y in series["points"]]
+        heights = [height for line in figure["heights"] for height in line]
+        assert all(-0.01 < height < 1.01 for height in heights)
+        ordered = [height for _, height in sorted(zip(values, heights, strict=True))]
+        assert ordered == pytest.approx(sorted(heights), abs=0.001)
+        assert ordered[-1] > 0.01
+    assert kind == "kv" or "ideal" in figures[0]["legend"]
+
+    (tmp_path / "a.json").write_text(ran.out)
+    same = engine("bench", "compare", "a.json", "a.json", cwd=tmp_path)
+    assert (same.code, "0 worse, 0 better" in same.out) == (0, True)
