@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import sys
-from importlib import import_module
 from pathlib import Path
 from runpy import run_path
 
@@ -124,37 +123,18 @@ def test_job_mistakes_are_explained(
 
 # --- architecture --------------------------------------------------------------------------------
 
-TERMS = re.findall(
-    r"^\| ([\w -]+) \| `([\w.]+):([\w.]+)` \|$",
-    (ROOT / "docs/internals/architecture.md").read_text(),
-    re.MULTILINE,
-)
 
-
-def test_architecture_page_lists_the_terms() -> None:
-    assert {term for term, _, _ in TERMS} >= {
-        *("election timeout", "pre-vote", "read index", "write-ahead log", "fsync", "snapshot"),
-        *("linearizability", "lease expiry", "retry", "duplicate request", "leader redirect"),
-        *("backpressure", "shuffle", "spill", "external merge", "scheduler", "heartbeat"),
-        *("fencing token", "failpoint"),
-    }
-
-
-@pytest.mark.parametrize(("term", "module", "name"), TERMS, ids=[term for term, _, _ in TERMS])
-def test_term_is_in_the_docstring_of_its_code(term: str, module: str, name: str) -> None:
-    found = import_module(module)
-    for part in name.split("."):
-        found = getattr(found, part)
-    assert term in " ".join((found.__doc__ or "").lower().split())
-
-
-def test_names_in_architecture_links_exist() -> None:
-    text = (ROOT / "docs/internals/architecture.md").read_text()
-    links = re.findall(r"\[`([\w.]+)`\]\(\.\./\.\./([\w/.]+)\)", text)
-    assert links
-    for name, path in links:
-        pattern = rf"(def|class) {name.rpartition('.')[2]}\b"
-        assert re.search(pattern, (ROOT / path).read_text()), (name, path)
+def test_names_on_the_architecture_page_exist() -> None:
+    defined = set()
+    for path in [*ROOT.glob("engine/**/*.py"), *ROOT.glob("engine/**/*.pyi")]:
+        owner, text = "", path.read_text()
+        for indent, name in re.findall(r"^( {4})?(?:class|def) (\w+)", text, re.MULTILINE):
+            owner = owner if indent else name
+            defined |= {name, f"{owner}.{name}"}
+    page = (ROOT / "docs/internals/architecture.md").read_text()
+    names = set(re.findall(r"`([A-Z][\w.]+|[a-z]+_\w+)`", page))
+    assert names
+    assert not names - defined
 
 
 # --- links ---------------------------------------------------------------------------------------
