@@ -9,7 +9,7 @@ from __future__ import annotations
 from argparse import ArgumentParser
 from collections.abc import Callable, Iterator
 
-from engine_cmd.flags import DESCRIBE, Described
+from engine_cmd.flags import DESCRIBE, Described, Parser
 
 Command = tuple[str, ...]
 """The verbs after `engine`, such as ("kv", "put")."""
@@ -29,6 +29,8 @@ class CommandTree:
             self._dispatch([*command, DESCRIBE])
         except Described as described:
             subject: dict[str, str] | ArgumentParser = described.subject
+            if isinstance(subject, Parser):
+                subject.hide_old_spellings()
             return subject
         raise AssertionError(f"engine {' '.join(command)} has parsed no arguments")
 

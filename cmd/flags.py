@@ -22,11 +22,20 @@ DESCRIBE = "\0describe"
 """The argument with which `command_tree` calls a verb; no command line can contain it."""
 
 
+class Old(str):
+    """An earlier spelling of a verb, an option or a choice. It is accepted, and never shown."""
+
+
+def listed(words: Iterable[str]) -> list[str]:
+    """Return the spellings that help, completion and errors may show."""
+    return [word for word in words if not isinstance(word, Old)]
+
+
 class Described(BaseException):
     """The answer to `DESCRIBE`: a parser, or the verbs of a group with their summaries. Like the
     `SystemExit` of `--help`, it is no error."""
 
-    def __init__(self, subject: argparse.ArgumentParser | dict[str, str]) -> None:
+    def __init__(self, subject: Parser | dict[str, str]) -> None:
         self.subject = subject
 
 
@@ -61,6 +70,16 @@ class Parser(argparse.ArgumentParser):
     def __init__(self, **options: Any) -> None:
         kept = {"formatter_class": argparse.RawDescriptionHelpFormatter, "allow_abbrev": False}
         super().__init__(**{**kept, **options})
+        self._old_choices: set[tuple[str, str]] = set()
+
+    def hide_old_spellings(self) -> None:
+        """Remove `Old` words from the actions, from which all texts are made. argparse still finds
+        such an option in its index."""
+        for action in self._actions:
+            action.option_strings = listed(action.option_strings)
+            if old := {(action.dest, one) for one in action.choices or () if isinstance(one, Old)}:
+                self._old_choices |= old
+                action.choices = listed(action.choices or ())
 
     def error(self, message: str) -> NoReturn:
         message = re.sub(r"://.*@", "://…@", message)  # a URL may have a password
@@ -69,6 +88,7 @@ class Parser(argparse.ArgumentParser):
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
         if args == [DESCRIBE]:
             raise Described(self)
+        self.hide_old_spellings()
         flags, unknown = self.parse_known_args(args, namespace)
         if unknown:
             shown = (action for action in self._actions if action.help != argparse.SUPPRESS)
@@ -83,6 +103,8 @@ class Parser(argparse.ArgumentParser):
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         """Suggest a choice for a mistyped one. Positional choices are verbs, and so is `help`."""
+        if isinstance(value, str) and (action.dest, value) in self._old_choices:
+            return
         try:
             super()._check_value(action, value)
         except argparse.ArgumentError as error:
@@ -203,9 +225,9 @@ def serve_flags(parser: Parser) -> None:
     connection_flags(parser, "; created if missing")
 
 
-def client_flags(parser: Parser, cluster: str, timeout: float = 10.0) -> None:
+def client_flags(parser: Parser, cluster: str, timeout: float = 10.0, *old: Old) -> None:
     """Add the flags of every client command; `cluster` is the help text of `--cluster`."""
-    cluster_flag(parser, cluster)
+    cluster_flag(parser, cluster, *old)
     help_text = f"timeout in seconds, or never (default: {timeout:g})"
     parser.option("--timeout", "S", help_text, type=seconds, default=timeout)
     parser.flag("--json", "print one JSON object, also for errors")
@@ -221,17 +243,22 @@ def parse_client_flags(
     return flags
 
 
-def cluster_flag(parser: Parser, cluster: str) -> None:
+def cluster_flag(parser: Parser, cluster: str, *old: Old) -> None:
     help_text = f"{cluster} (default: $ENGINE_CLUSTER)"
-    parser.option("--cluster", "ENDPOINT", help_text, default=os.environ.get("ENGINE_CLUSTER"))
+    default = os.environ.get("ENGINE_CLUSTER")
+    parser.add_argument("--cluster", *old, metavar="ENDPOINT", help=help_text, default=default)
 
 
-def folder_flag(parser: Parser, help_text: str) -> None:
+EXISTING_STORE = ("--cluster", Old("--dir"))
+"""Spellings of the option that names a store; `--dir` is for a folder to create or to serve."""
+
+
+def folder_flag(parser: Parser, help_text: str, names: Iterable[str] = EXISTING_STORE) -> None:
     """Add the store of a verb as `dir`, which is required unless ENGINE_CLUSTER is set."""
     store = os.environ.get("ENGINE_CLUSTER") or None
     parser.add_argument(
-        "--dir",
-        "--cluster",
+        *names,
+        dest="dir",
         metavar="STORE",
         help=f"{help_text} (default: $ENGINE_CLUSTER)",
         default=store,
@@ -303,11 +330,16 @@ docstring as summary."""
 
 
 class CommandGroup:
-    """A command with subcommands, `engine NAME VERB`: their functions and their help."""
+    """A command with subcommands, `engine NAME VERB`: their functions and their help. The
+    keywords are `Old` verbs."""
 
-    def __init__(self, name: str, examples: str, verbs: Iterable[Verb]) -> None:
+    def __init__(self, name: str, examples: str, verbs: Iterable[Verb], **old: Verb) -> None:
         self.name, self.examples = name, examples
         self.verbs = {verb.__name__.removesuffix("_").replace("_", "-"): verb for verb in verbs}
+        self.verbs |= {Old(name): verb for name, verb in old.items()}
+
+    def summaries(self) -> dict[str, str]:
+        return {name: self.verbs[name].__doc__ or "" for name in listed(self.verbs)}
 
     def main(self, argv: list[str]) -> int:
         """Run a subcommand and return its exit code. Operational errors are raised."""
@@ -318,14 +350,15 @@ class CommandGroup:
         if verb == "help":
             return self.main(help_arguments(rest))
         if verb == DESCRIBE:
-            raise Described({name: call.__doc__ or "" for name, call in self.verbs.items()})
+            raise Described(self.summaries())
         if verb not in self.verbs:
             raise UnknownVerb(self.name.split(), verb)
         return self.verbs[verb](rest)
 
     def usage(self) -> str:
-        width = max(11, *map(len, self.verbs)) + 2
-        verbs = "".join(f"  {name:<{width}}{call.__doc__}\n" for name, call in self.verbs.items())
+        summaries = self.summaries()
+        width = max(11, *map(len, summaries)) + 2
+        verbs = "".join(f"  {name:<{width}}{text}\n" for name, text in summaries.items())
         return f"usage: engine {self.name} VERB …\n\nverbs:\n{verbs}\n{self.examples}"
 
     def parser(self, verb: str, description: str) -> Parser:

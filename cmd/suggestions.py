@@ -13,9 +13,9 @@ SYNONYMS = (
     ("list", "range", "ls", "scan"),
     ("up", "serve", "start"),
     ("down", "stop"),
-    ("snapshot", "backup"),
+    ("backup", "snapshot"),
     ("export", "dump"),
-    ("page", "dashboard"),
+    ("dashboard", "page"),
 )
 """Verbs of different groups, or of other programs, that have a similar meaning."""
 SUGGESTIONS_MAX = 3

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from engine.errors import UsageError
 from engine_cmd.flags import print_json
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, stop_on_signals
-from engine_cmd.raft_class import export_class
+from engine_cmd.raft.replicated import export_class
 
 if TYPE_CHECKING:
     from engine.testing.chaos.runner import RunConfig

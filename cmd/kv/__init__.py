@@ -27,7 +27,7 @@ examples:
   engine kv status
 
 A cluster is named by the folder of `engine kv up` or `engine kv init`, or by the endpoints of its
-replicas: admin endpoints for the verbs from status to snapshot, client endpoints from get on.
+replicas: admin endpoints for the verbs from status to backup, client endpoints from get on.
 Exit codes: 3 not found or not as expected, 4 no leader or no replica reachable, 5 the outcome
 is unknown, 6 refused.
 """
@@ -35,5 +35,5 @@ is unknown, 6 refused.
 ADMIN_MODULES = (admin, serve, monitoring, members, backup)
 CLIENT_MODULES = (reads, writes, watch, lease, lock, transfer)
 VERBS = tuple(verb for module in ADMIN_MODULES + CLIENT_MODULES for verb in module.VERBS)
-KV = CommandGroup("kv", EXAMPLES, VERBS)
+KV = CommandGroup("kv", EXAMPLES, VERBS, snapshot=backup.backup, page=monitoring.dashboard)
 main = KV.main

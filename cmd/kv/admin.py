@@ -139,7 +139,9 @@ def down(argv: list[str]) -> int:
     parser.flag("--json", "one JSON object, errors too")
     flags = parser.parse_args(argv)
     if "://" in flags.dir:
-        parser.error(f"{flags.dir} is not a folder: give --dir with the folder of `engine kv up`")
+        parser.error(
+            f"{flags.dir} is not a folder: give --cluster with the folder of `engine kv up`"
+        )
     from engine.kv.admin.cluster_control import stop_cluster
 
     pid = stop_cluster(flags.dir)

@@ -13,10 +13,10 @@ from engine_cmd.kv.admin_flags import parse_flags, resolve_endpoints
 from engine_cmd.kv.hosts import hosts_flag, print_new_cluster
 
 
-def snapshot(argv: list[str]) -> int:
+def backup(argv: list[str]) -> int:
     """write a backup of a running cluster to a file"""
     description = "Write a backup, which contains all writes that are acknowledged by now."
-    parser = kv_parser("snapshot", description)
+    parser = kv_parser("backup", description)
     parser.add_argument("file", metavar="FILE")
     parser.flag("--force", "replace FILE if it exists, once the new backup is complete")
     flags = parse_flags(parser, argv)
@@ -40,7 +40,8 @@ def restore(argv: list[str]) -> int:
     hosts_flag(parser)
     parser.flag("--json", "one JSON object, errors too")
     flags = parser.parse_args(argv)
-    from engine.kv.admin import backup
+    from engine.kv.admin.backup import restore as restore_locally
+    from engine.kv.admin.backup import restore_for_hosts
     from engine.kv.class_folder import class_folders
     from engine.kv.cluster_file import parse_hosts
 
@@ -48,9 +49,9 @@ def restore(argv: list[str]) -> int:
         if flags.replicas is not None:
             parser.error("--replicas is not valid with --hosts, which lists the replicas")
         addresses = parse_hosts(flags.hosts)
-        print_new_cluster(flags, backup.restore_for_hosts(flags.file, flags.dir, addresses))
+        print_new_cluster(flags, restore_for_hosts(flags.file, flags.dir, addresses))
         return 0
-    replicas = backup.restore(flags.file, flags.dir, flags.replicas or 0)
+    replicas = restore_locally(flags.file, flags.dir, flags.replicas or 0)
     ids = [{"id": replica.id} for replica in replicas]
     result = {"dir": os.path.abspath(flags.dir), "replicas": ids}
     verb = "raft up CLASS" if class_folders(flags.dir) else "kv up"
@@ -58,4 +59,4 @@ def restore(argv: list[str]) -> int:
     return 0
 
 
-VERBS = (snapshot, restore)
+VERBS = (backup, restore)

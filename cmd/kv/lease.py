@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import EngineError, UsageError
-from engine_cmd.flags import kv_parser, print_json, print_result
+from engine_cmd.flags import Old, kv_parser, print_json, print_result
 from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
 
 if TYPE_CHECKING:
@@ -20,8 +20,7 @@ Manage leases; keys that were written with a lease are deleted when it ends.
   grant SECONDS   grant a lease and print its id
   list            print all leases
   show ID         print the remaining time and the number of keys
-  alive ID        renew it once
-  keep-alive ID   renew it until interrupted; exit code 3 when it has ended
+  keep-alive ID   renew it until interrupted, or --once; exit code 3 when it has ended
   revoke ID       end it and delete its keys
 """
 
@@ -29,17 +28,23 @@ Manage leases; keys that were written with a lease are deleted when it ends.
 def lease(argv: list[str]) -> int:
     """grant, list, renew and revoke leases"""
     parser = kv_parser("lease", HELP)
-    parser.add_argument("what", choices=("grant", "list", "show", "alive", "keep-alive", "revoke"))
+    with_argument = ("grant", "show", "keep-alive", "revoke", Old("alive"))
+    parser.add_argument("what", choices=("list", *with_argument))
     # It cannot be optional: argparse would not find it in `lease show --json ID`.
-    if "list" not in argv or {"grant", "show", "alive", "keep-alive", "revoke"} & {*argv}:
+    if "list" not in argv or {*with_argument} & {*argv}:
         parser.add_argument("argument", metavar="SECONDS|ID", help="not with list")
+    parser.flag("--once", "with keep-alive: renew it once, and print the remaining seconds")
     flags = parse_flags(parser, argv)
+    if flags.what == "alive":
+        flags.what, flags.once = "keep-alive", True
+    if flags.once and flags.what != "keep-alive":
+        parser.error("--once is only valid with keep-alive")
     with connect(flags) as store:
         if flags.what == "grant":
             _grant(flags, store)
         elif flags.what == "list":
             _list(flags, store)
-        elif flags.what == "keep-alive":
+        elif flags.what == "keep-alive" and not flags.once:
             _keep_alive(flags, store, _lease_id(flags.argument))
         else:
             _run_once(flags, store, _lease_id(flags.argument))
@@ -81,7 +86,7 @@ def _run_once(flags: Namespace, store: Store, number: int) -> None:
         # Scripts parse this line, so it has "keys" for every number.
         line = f"{found.remaining:g} of {found.ttl:g} s, {found.keys} keys"
         print_result(flags, _lease_json(found), line)
-    elif flags.what == "alive":
+    elif flags.once:
         _print_renewal(flags, number, store.run(operations.lease_keep_alive(number)))
     else:
         store.run(operations.lease_revoke(number))

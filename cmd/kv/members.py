@@ -60,7 +60,7 @@ def member(argv: list[str]) -> int:
         if not folder:
             raise UsageError(
                 f"`engine kv member {flags.what}` needs the folder of `engine kv up` or of `engine "
-                "kv init`; for other clusters use `engine raft members`."
+                "kv init`; for other clusters use `engine raft member`."
             )
         if flags.host or flags.what == "move":
             raise UsageError(

@@ -36,10 +36,10 @@ def metrics(argv: list[str]) -> int:
     return 0
 
 
-def page(argv: list[str]) -> int:
+def dashboard(argv: list[str]) -> int:
     """serve a dashboard of the cluster"""
     parser = kv_parser(
-        "page",
+        "dashboard",
         "Serve a dashboard of the cluster to browsers on this machine, until it is "
         "ended. The same figures are at /status.json, and at /metrics for Prometheus.",
     )
@@ -82,4 +82,4 @@ def _group(text: str) -> tuple[int, str]:
     return int(number), cluster
 
 
-VERBS = (page, metrics)
+VERBS = (dashboard, metrics)

@@ -28,7 +28,7 @@ All lines are checked before a key is written. An import that was interrupted ca
 """
 NOT_CONSISTENT = (
     "engine: warning: the first revision of the export could not be read until its end, so its "
-    "keys are of different moments; `engine kv snapshot` always copies a single one."
+    "keys are of different moments; `engine kv backup` always copies a single one."
 )
 
 

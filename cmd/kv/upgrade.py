@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
-from engine_cmd.flags import kv_parser, print_json
+from engine_cmd.flags import Old, client_flags, kv_parser, print_json
 from engine_cmd.kv.admin_flags import (
+    CLUSTER,
     group_flag,
-    parse_flags,
     resolve_endpoints,
     whole_sharded_store,
 )
@@ -43,7 +43,8 @@ def upgrade(argv: list[str]) -> int:
     parser.epilog = EPILOG
     group_flag(parser)
     end = argv.index("--") if "--" in argv else len(argv)
-    flags, command = parse_flags(parser, argv[:end], timeout=TIMEOUT_SECONDS), argv[end + 1 :]
+    client_flags(parser, CLUSTER, TIMEOUT_SECONDS, Old("--dir"))  # of `engine shards upgrade`
+    flags, command = parser.parse_args(argv[:end]), argv[end + 1 :]
     if end < len(argv) and not command:
         raise UsageError("A command that restarts a replica must follow `--`.")
     from engine.kv.admin.upgrade import GroupUpgrade

@@ -8,16 +8,20 @@ from engine_cmd.shards.status import status as show_status
 
 EXAMPLES = """\
 examples:
-  engine shards up --groups 2 --replicas 3 --dir store     until Ctrl-C; in another terminal:
-  engine kv put greeting hello --cluster store             every `engine kv` command works
-  engine shards status --dir store
-  engine shards join --wait --dir store                    start another group
-  engine shards leave 2 --wait --dir store                 then `engine shards remove 2`
-  engine shards rebalance --dry-run --dir store
-  engine shards backup store.backup --dir store
-  engine shards init cluster --hosts db1,db2,db3           for several hosts
+  engine shards up --groups 2 --replicas 3 --dir store   until Ctrl-C; in another terminal:
+  export ENGINE_CLUSTER=store                            or --cluster store in each command
+  engine kv put greeting hello
+  engine shards status
+  engine shards join --wait                              start another group
+  engine shards leave 2 --wait                           then `engine shards remove 2`
+  engine shards rebalance --dry-run
+  engine shards backup store.backup
+  engine shards init cluster --hosts db1,db2,db3         for several hosts
 
-DIR can also be the folder of a store that is up under `engine kv up`: it becomes the first group
+The verbs of `engine kv` for keys, leases, locks, members and monitoring work on a sharded store.
+To stop it, back it up and restore it, use the verbs above.
+
+`up` also takes the folder of a store that is up under `engine kv up`: it becomes the first group
 and keeps serving.
 """
 

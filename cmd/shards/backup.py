@@ -46,9 +46,10 @@ def restore(argv: list[str]) -> int:
     """create a new sharded store from a backup, or restore a lost group"""
     parser = store_parser(
         "restore",
-        "Create a sharded store from a backup in the new folder STORE, for `engine shards up` or "
-        "for --hosts. With --group, restore only a lost group of the existing STORE: the other "
-        "groups keep their data.",
+        "Create a sharded store from a backup in the new folder --dir, for `engine shards up` or "
+        "for --hosts. With --group, restore only a lost group of the existing store --cluster: the "
+        "other groups keep their data.",
+        names=("--dir", "--cluster"),
     )
     parser.add_argument("file", metavar="FILE")
     help_text = "the lost group; repeat the flag if several are lost"

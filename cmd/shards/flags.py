@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from engine_cmd.flags import Parser, connection_flags, folder_flag, int_between, seconds
+from engine_cmd.flags import (
+    EXISTING_STORE,
+    Parser,
+    connection_flags,
+    folder_flag,
+    int_between,
+    seconds,
+)
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
@@ -19,21 +26,24 @@ SHARDS = 16
 
 
 def folder_parser(
-    verb: str, description: str, help_text: str = "folder of the store on this machine"
+    verb: str,
+    description: str,
+    help_text: str = "folder of the store on this machine",
+    names: Iterable[str] = EXISTING_STORE,
 ) -> Parser:
     """Return the parser of a verb with `--json`, and with the store as `dir`."""
     # The flags for Redis clients repeat --keys.
     parser = Parser(
         prog=f"engine shards {verb}", description=description, conflict_handler="resolve"
     )
-    folder_flag(parser, help_text)
+    folder_flag(parser, help_text, names)
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
 
 
-def store_parser(verb: str, description: str) -> Parser:
+def store_parser(verb: str, description: str, names: Iterable[str] = EXISTING_STORE) -> Parser:
     """Return the parser of a verb that connects to a store with `open_store`."""
-    parser = folder_parser(verb, description, "folder, cluster file or --clients endpoints")
+    parser = folder_parser(verb, description, "folder, cluster file or --clients endpoints", names)
     connection_flags(parser, "")
     return parser
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from argparse import Namespace
 from typing import TYPE_CHECKING
@@ -55,9 +54,7 @@ def serve(argv: list[str]) -> int:
 
 def upgrade(argv: list[str]) -> int:
     """restart the replicas of all groups one by one; the same as `engine kv upgrade`"""
-    end = argv.index("--") if "--" in argv else len(argv)
-    own = [re.sub("^--dir(?==|$)", "--cluster", word) for word in argv[:end]]
-    code: int = kv_upgrade.upgrade([*own, *argv[end:]])
+    code: int = kv_upgrade.upgrade(argv)
     return code
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import RefusedError, UsageError
 from engine_cmd import health_flags
-from engine_cmd.flags import int_between, print_json, print_result
+from engine_cmd.flags import Old, int_between, print_json, print_result
 from engine_cmd.kv import redis_flags
 from engine_cmd.kv.quota import quota_arguments, quota_flag
 from engine_cmd.shards.flags import (
@@ -48,6 +48,7 @@ def up(argv: list[str]) -> int:
         "up",
         "Start the groups and the shard controller in a folder, which is created if missing. A "
         "store that exists there becomes the first group, without being stopped.",
+        names=("--dir", Old("--cluster")),
     )
     help_text = "number of groups (default: those that exist, or 2)"
     parser.option("--groups", "N", help_text, type=int_between(1, GROUPS_MAX))
@@ -194,7 +195,7 @@ def _print_started(
             print(f"group {group} with {count} shards at {','.join(endpoints.clients)}{suffix}")
     if "controller" in health:
         print(f"controller with probes at {','.join(health['controller'])}")
-    print(f"engine shards status --dir {flags.dir}", flush=True)
+    print(f"engine shards status --cluster {flags.dir}", flush=True)
     return code
 
 

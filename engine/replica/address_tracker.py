@@ -261,7 +261,7 @@ class AddressTracker:
             return self._reject(
                 member,
                 f"it was moved to {recorded}, but runs at its former address; unless that is an "
-                f"outdated copy, run `engine raft members --add {member}={reply.recorded}`",
+                f"outdated copy, run `engine raft member move {member}={reply.recorded}`",
             )
         return reply.recorded
 

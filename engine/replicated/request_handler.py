@@ -77,7 +77,7 @@ def check_folder(fingerprint: Fingerprint, folder: str, subject: str) -> None:
 def _changed_class(fingerprint: Fingerprint, subject: str, changes: str) -> str:
     return (
         f"{fingerprint.name} cannot continue {subject}, since {changes}: name a new folder, or "
-        "undo the change and move the object with `engine kv snapshot` and `engine kv restore`."
+        "undo the change and move the object with `engine kv backup` and `engine kv restore`."
     )
 
 

@@ -322,10 +322,13 @@ def test_apps_lists_every_built_in(capsys: pytest.CaptureFixture[str]) -> None:
     assert json.loads(capsys.readouterr().out)["apps"] == SUMMARIES
 
 
-def test_help_names_every_verb(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_names_every_verb_in_its_group(capsys: pytest.CaptureFixture[str]) -> None:
     assert program.main(["--help"]) == 0
-    captured = capsys.readouterr().out
-    assert all(f"\n  {verb} " in captured for verb in program.VERBS)
+    parts = [part.splitlines() for part in capsys.readouterr().out.split("\n\n")[1:-2]]
+    groups = {title: [line.split()[0] for line in lines] for title, *lines in parts}
+    assert list(groups) == ["jobs:", "store:", "instruments:", "labs:", "installation:"]
+    assert tuple(verbs[0] for verbs in groups.values()) == ("mr", "kv", "bench", "lock", "doctor")
+    assert [verb for verbs in groups.values() for verb in verbs] == list(program.VERBS)
     for verb in program.VERBS:
         assert program.main([verb, "--help"]) == 0
         assert f"engine {verb}" in capsys.readouterr().out

@@ -38,7 +38,7 @@ from engine_cmd import main as program
 pytestmark = pytest.mark.processes
 
 VERBS = (
-    "up", "down", "serve", "status", "page", "metrics", "member", "snapshot", "restore", "hash",
+    "up", "down", "serve", "status", "dashboard", "metrics", "member", "backup", "restore", "hash",
     "get", "put", "append", "delete", "cas", "txn", "range", "watch", "lease", "lock",
     "export", "import",
 )  # fmt: skip
@@ -363,7 +363,8 @@ def test_leases(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[
     assert 90 < shown.pop("remaining") <= 100
     assert shown == {"lease": int(number), "ttl": 100, "keys": 1}
     assert kv("lease", "alive", number) == (0, "100\n", "")
-    assert json_result(kv("lease", "alive", number, "--json")) == {
+    assert_fails(capsys, 2, "--once is only valid with", "lease", "revoke", number, "--once")
+    assert json_result(kv("lease", "keep-alive", number, "--once", "--json")) == {
         "lease": int(number), "remaining": 100,
     }  # fmt: skip
     assert kv("lease", "revoke", number) == (0, "", "")

@@ -25,7 +25,7 @@ from engine_cmd import main as program
 pytestmark = pytest.mark.processes
 
 SHORTLY = ("--timeout", "0.3")
-VERBS = ("init", "serve", "submit", "look", "status", "metrics", "members", "lead")
+VERBS = ("init", "serve", "submit", "look", "status", "metrics", "member")
 
 
 @pytest.fixture(autouse=True)
@@ -301,19 +301,19 @@ def test_metrics(three: ThreeMembers, tmp_path: Path) -> None:
 def test_lead(three: ThreeMembers, capsys: pytest.CaptureFixture[str]) -> None:
     at = ("--cluster", three.cluster)
     wanted = next(one["member"] for one in three.status() if one["role"] != "leader")
-    ran = run_in_process(capsys, "raft", "lead", str(wanted), *at, "--json")
+    ran = run_in_process(capsys, "raft", "member", "lead", str(wanted), *at, "--json")
     assert (ran.code, json.loads(ran.out)["error"]) == (0, None)
 
     def is_leader() -> bool:
         return any(one["role"] == "leader" and one["member"] == wanted for one in three.status())
 
     eventually(is_leader, description="it to lead")
-    fails(capsys, 6, "cannot become leader", "raft", "lead", "17", *at)
+    fails(capsys, 6, "cannot become leader", "raft", "member", "lead", "17", *at)
     assert run_in_process(capsys, "raft", "lead", *at) == (0, "", "")
 
 
 def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Add a learner, promote it to a voter, and remove it."""
+    """Add a learner, move it, promote it to a voter, replace it, and remove members."""
     with programs(tmp_path) as start:
         three = ThreeMembers(tmp_path, start)
         path = str(tmp_path / "d")
@@ -328,7 +328,7 @@ def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
         def becomes(wanted: str, *flags: str) -> None:
             def succeeds() -> bool:
-                ran = run_in_process(capsys, "raft", "members", *flags, *at)
+                ran = run_in_process(capsys, "raft", *flags, *at)
                 later = ("in progress", "its term", "caught up")
                 assert ran.code == 0 or any(why in ran.err for why in later), ran
                 return ran.code == 0
@@ -337,13 +337,20 @@ def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
             eventually(lambda: role() == wanted, description=wanted)
 
         address = f"{number}=ipc://{path}/peers"
-        becomes("learner", "--learner", address)
-        becomes("voter", "--add", address)
-        becomes("none", "--remove", str(number))
-        fails(capsys, 2, "There is no member 17", "raft", "members", "--remove", "17", *at)
+        becomes("learner", "member", "add", "--learner", f"{number}=ipc://{path}/elsewhere")
+        becomes("learner", "member", "move", address)
+        listing = run_in_process(capsys, "raft", "member", "list", *at).out.splitlines()
+        assert (len(listing), f"{number}\tipc://{path}/peers\tlearner" in listing) == (4, True)
+        becomes("voter", "member", "add", address)
+        becomes("none", "member", "replace", str(number), f"18=ipc://{path}/absent")
+        becomes("none", "member", "remove", "18")
+        becomes("learner", "members", "--learner", address)
+        becomes("none", "members", "--remove", str(number))
+        for words in (("remove", "17"), ("move", f"17=ipc://{path}/peers")):
+            fails(capsys, 2, "There is no member 17", "raft", "member", *words, *at)
         fails(capsys, 2, "is not MEMBER=ENDPOINT", "raft", "members", "--add", "17", *at)
-        removals = [word for one in three.members.values() for word in ("--remove", str(one))]
-        fails(capsys, 6, "a group needs a voter", "raft", "members", *removals, *at)
+        everyone = map(str, three.members.values())
+        fails(capsys, 6, "a group needs a voter", "raft", "member", "remove", *everyone, *at)
 
 
 # --- command group -------------------------------------------------------------------------------

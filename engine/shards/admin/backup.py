@@ -121,7 +121,7 @@ def open_for_backup(
     store = find_deployment(location, token, via)
     if store is None and (has_cluster_file(location) or has_cluster(location)):
         raise RefusedError(
-            f"The store in {location} is not sharded: back it up with `engine kv snapshot`."
+            f"The store in {location} is not sharded: back it up with `engine kv backup`."
         )
     return store or open_deployment(location, token, via)
 
@@ -153,7 +153,7 @@ def _revisions(store: Deployment, records: GroupRecords, timeout: float | None) 
 def _unserved_error(store: Deployment, shards: Iterable[int]) -> ConnectionFailed:
     return ConnectionFailed(
         f"No group serves {format_shards(shards)}, so there is no backup: see `engine shards "
-        f"status --dir {store.location}`."
+        f"status --cluster {store.location}`."
     )
 
 

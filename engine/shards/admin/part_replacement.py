@@ -156,7 +156,7 @@ class Replacement:
         if not self.is_local:
             return "stop all its replicas"
         file = os.path.join(self._path(part), "cluster.json")
-        return f"run `engine shards down --dir {self._store.location}`, rename {file}"
+        return f"run `engine shards down --cluster {self._store.location}`, rename {file}"
 
     def _check_sockets(self, part: int) -> None:
         """Raise RefusedError if a part runs although its folder was moved or deleted."""

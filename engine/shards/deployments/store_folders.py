@@ -182,10 +182,13 @@ def move_back(folder: str, misplaced: Mapping[int, int]) -> str:
 def remedy(folder: str, part: int) -> str:
     """Return what an operator can do about the lost folder of a part."""
     if part == CONTROLLER:
-        return f"put the right one back, or run `engine shards rebuild-controller --dir {folder}`"
+        return (
+            f"put the right one back, or run `engine shards rebuild-controller --cluster {folder}`"
+        )
     return (
-        f"put the right one back, or run `engine shards restore FILE --group {part} --dir "
-        f"{folder}`; if the group holds no shards, run `engine shards remove {part} --dir {folder}`"
+        f"put the right one back, or run `engine shards restore FILE --group {part} --cluster "
+        f"{folder}`; if the group holds no shards, run `engine shards remove {part} --cluster "
+        f"{folder}`"
     )
 
 

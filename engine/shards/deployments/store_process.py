@@ -36,7 +36,7 @@ def _is_up(folder: str) -> bool:
         if monotonic() > deadline:
             raise ConnectionFailed(
                 f"The supervisor of {folder} runs, but none of its replicas: see the logs there, "
-                f"and stop it with `engine kv down --dir {folder}`."
+                f"and stop it with `engine kv down --cluster {folder}`."
             )
         select.poll().poll(POLL_MS)
     return False

@@ -92,7 +92,7 @@ class StoreStart:
         paths = {part: part_folder(self._folder, part) for part in self.processes}
         return [
             f"Group {group} has left and does not run: remove it with `engine shards remove "
-            f"{group} --dir {self._folder}`."
+            f"{group} --cluster {self._folder}`."
             for group in self._unneeded(configuration)
         ] + [
             f"Replica {replica.id} of {part_name(part)} is not started, since {loss}: put it back, "

@@ -169,7 +169,7 @@ def test_backups_of_groups_and_stores_are_not_confused(
     check_error(2, "cannot be created", "shards", "backup", tmp_path / "no/f", "--dir", store)
     file = tmp_path / "f"
     check_error(3, "has no store", "shards", "backup", file, "--dir", tmp_path)
-    check_error(6, "with `engine kv snapshot`", "shards", "backup", file, "--dir", controller)
+    check_error(6, "with `engine kv backup`", "shards", "backup", file, "--dir", controller)
     assert sorted(os.listdir(tmp_path)) == ["plain"]
 
 

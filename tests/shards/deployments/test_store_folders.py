@@ -171,7 +171,7 @@ def test_wrong_folder_is_named_with_its_remedy(
     problem = folder_problem(store, part)
     assert problem.startswith(f"The folder of {NAMES[part]}, {disks.path(part)}, {fault}: ")
     verb = "rebuild-controller" if part == CONTROLLER else f"restore FILE --group {part}"
-    assert (f"`engine shards {verb} --dir {store}`" in problem) == (damage is not Disks.swap)
+    assert (f"`engine shards {verb} --cluster {store}`" in problem) == (damage is not Disks.swap)
     if damage is Disks.swap:
         move = f"of {NAMES[part]} from {disks.path((part + 1) % 3)} to {disks.path(part)}"
         assert move in problem.partition(": move back the files")[2]

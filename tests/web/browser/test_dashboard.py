@@ -67,7 +67,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         for key in HOSTILE_KEYS:
             make_slow_put(store, key)
         with programs(folder) as start:
-            page = start("kv", "page", "--cluster", store.dir, "--show-keys", "--json")
+            page = start("kv", "dashboard", "--cluster", store.dir, "--show-keys", "--json")
             eventually(lambda: page.stdout().endswith("\n"), description="the page")
             tab = chrome.tab()
             tab.size(1280, 900)

@@ -57,7 +57,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
             for shard in range(SHARDS):
                 client.put(*keys_of(shard, SHARDS, 1), b"v" * (1000 * shard + 1050))
         with programs(folder) as start:
-            page = start("kv", "page", "--cluster", store, "--json")
+            page = start("kv", "dashboard", "--cluster", store, "--json")
             eventually(lambda: page.stdout().endswith("\n"), description="the page")
             tab = chrome.tab()
             tab.size(1280, 900)
@@ -137,7 +137,7 @@ def test_shard_map_is_accessible(stage: Stage) -> None:
 
 def test_page_of_a_cluster_file_follows_the_file(stage: Stage, tmp_path: Path) -> None:
     with sharded_hosts(tmp_path, 2, "--replicas", "1") as hosts, programs(tmp_path) as start:
-        page = start("kv", "page", "--cluster", hosts.folder, "--json")
+        page = start("kv", "dashboard", "--cluster", hosts.folder, "--json")
         eventually(lambda: page.stdout().endswith("\n"), description="the page")
         local = stage.tab.run("location.href")
         try:

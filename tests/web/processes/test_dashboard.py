@@ -1,4 +1,4 @@
-"""`engine kv page` and `engine kv metrics` as processes, next to a real cluster."""
+"""`engine kv dashboard` and `engine kv metrics` as processes, next to a real cluster."""
 
 from __future__ import annotations
 

@@ -1,14 +1,12 @@
-"""`engine raft`: a replicated log of commands on a group of members; `raft_class` has the verbs
+"""`engine raft`: a replicated log of commands on a group of members; `replicated` has the verbs
 for a replicated class."""
 
 from __future__ import annotations
 
-import os
 from argparse import Namespace
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import ConnectionFailed, UsageError
-from engine.kv.class_folder import class_folders
+from engine.errors import ConnectionFailed
 from engine_cmd.flags import (
     CommandGroup,
     client_flags,
@@ -17,23 +15,22 @@ from engine_cmd.flags import (
     non_negative_int,
     parse_client_flags,
     print_result,
-    require_cluster,
 )
 from engine_cmd.kv.values import read_bytes
-from engine_cmd.raft_class import call, down, up
+from engine_cmd.raft.flags import ADMIN_ENDPOINTS, CLIENT_ENDPOINTS, endpoints, fetch_statuses
+from engine_cmd.raft.members import change_several, lead, member
+from engine_cmd.raft.replicated import call, down, up
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 
 if TYPE_CHECKING:
-    from engine.replica.client import AdminClient, CommandClient
+    from engine.replica.client import CommandClient
     from engine.replica.client_messages import Status
 
-CLIENT_ENDPOINTS = "the folders or client endpoints of its replicas: A,B,C"
-ADMIN_ENDPOINTS = "the folders or admin endpoints of its replicas: A,B,C"
 EXAMPLES = """\
 examples, for a class of your own (docs/store/library.md):
   engine raft up app.py:Counter --detach    three replicas, in the folder Counter.raft
   engine raft call app.py:Counter add 5
-  engine raft down --dir Counter.raft
+  engine raft down --cluster Counter.raft
 
 examples, for a log of commands in a group of three on this computer (a, b and c are folders):
   engine raft init a b c                    prints the member IDs, such as 11, 12 and 13
@@ -116,7 +113,7 @@ def status(argv: list[str]) -> int:
     """print the status of the replicas"""
     parser = RAFT.parser("status", "Print the status of each replica.")
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
-    addresses = _endpoints(flags, "admin")
+    addresses = endpoints(flags, "admin")
     by_address = fetch_statuses(flags, addresses)
     replicas = [_status_json(by_address.get(address), address) for address in addresses]
     lines = [_status_line(by_address.get(address), address) for address in addresses]
@@ -126,27 +123,12 @@ def status(argv: list[str]) -> int:
     return 0
 
 
-def fetch_statuses(flags: Namespace, addresses: list[str]) -> dict[str, Status]:
-    """Return the status of each replica that answers."""
-    from engine.replica.client import AdminClient
-
-    statuses = {}
-    options = {**connection_options(flags), "timeout": min(flags.timeout or 2.0, 2.0)}
-    for address in addresses:
-        try:
-            with AdminClient(address, **options) as client:
-                statuses[address] = client.status()
-        except ConnectionFailed:
-            pass
-    return statuses
-
-
 def _status_json(status: Status | None, address: str) -> dict[str, Any]:
     if status is None:
         return {"admin": address, "reachable": False}
     fields = status._asdict()
     del fields["number"], fields["slow"], fields["redis"]  # only used by the store
-    fields["seats"] = [member._asdict() for member in status.seats]
+    fields["seats"] = [seat._asdict() for seat in status.seats]
     fields["counters"] = dict(status.counters)
     return {"admin": address, "reachable": True, **fields}
 
@@ -172,7 +154,7 @@ def metrics(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     from engine.replica.metrics import render_metrics
 
-    addresses = _endpoints(flags, "admin")
+    addresses = endpoints(flags, "admin")
 
     def text() -> str:
         return render_metrics(addresses, fetch_statuses(flags, addresses))
@@ -186,73 +168,12 @@ def metrics(argv: list[str]) -> int:
     return 0
 
 
-def members(argv: list[str]) -> int:
-    """add, remove or replace members"""
-    description = "Add and remove members; returns when the change is in the log."
-    parser = RAFT.parser("members", description)
-    parser.repeatable("--add", "MEMBER=ENDPOINT")
-    parser.repeatable("--learner", "MEMBER=ENDPOINT")
-    parser.repeatable("--remove", "MEMBER", type=non_negative_int)
-    flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
-    from engine.raft.membership import LEARNER
-    from engine.replica.config import parse_members
-
-    def change_members(leader: AdminClient, status: Status) -> None:
-        votes_by_member = {seat.id: (seat.address, seat.role != LEARNER) for seat in status.seats}
-        for member in flags.remove:
-            if votes_by_member.pop(member, None) is None:
-                raise UsageError(f"There is no member {member}.")
-        for texts, votes in ((flags.add, True), (flags.learner, False)):
-            for member, address in parse_members(texts).items():
-                votes_by_member[member] = (address, votes)
-        leader.change_members([(member, *rest) for member, rest in votes_by_member.items()])
-
-    return _with_leader(flags, change_members)
-
-
-def lead(argv: list[str]) -> int:
-    """transfer leadership to another member"""
-    parser = RAFT.parser("lead", "Transfer leadership to a member, or to the most up-to-date one.")
-    parser.add_argument("member", metavar="MEMBER", type=non_negative_int, nargs="?", default=0)
-    flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
-    return _with_leader(flags, lambda leader, status: leader.transfer_leadership(flags.member))
-
-
-def _with_leader(flags: Namespace, command: Any) -> int:
-    from engine.replica.client import AdminClient, leader_of
-
-    statuses = fetch_statuses(flags, _endpoints(flags, "admin"))
-    address = leader_of(statuses)
-    with AdminClient(address, **connection_options(flags)) as leader:
-        command(leader, statuses[address])
-    print_result(flags, {"leader": address}, "")
-    return 0
-
-
 def _connect(flags: Namespace) -> CommandClient:
     from engine.replica.client import CommandClient
 
-    return CommandClient(_endpoints(flags, "clients"), **connection_options(flags))
+    return CommandClient(endpoints(flags, "clients"), **connection_options(flags))
 
 
-def _endpoints(flags: Namespace, socket: str) -> list[str]:
-    """Return the endpoints of the cluster; a folder stands for the socket in it, or for those of
-    its replicas after `up`."""
-    if socket == "admin" and os.path.isfile(f"{flags.cluster}/cluster.json"):
-        from engine.kv.cluster_config import load_cluster
-
-        return [replica.admin for replica in load_cluster(flags.cluster)]
-    if socket == "clients" and flags.cluster and class_folders(flags.cluster):
-        raise UsageError(
-            f"{flags.cluster} holds a replicated class: use `engine raft call CLASS METHOD`."
-        )
-    return [
-        replica if "://" in replica else f"ipc://{os.path.abspath(replica)}/{socket}"
-        for replica in require_cluster(flags.cluster, "A,B,C").split(",")
-    ]
-
-
-RAFT = CommandGroup(
-    "raft", EXAMPLES, (up, call, down, init, serve, submit, look, status, metrics, members, lead)
-)
+VERBS = (up, call, down, init, serve, submit, look, status, metrics, member)
+RAFT = CommandGroup("raft", EXAMPLES, VERBS, members=change_several, lead=lead)
 main = RAFT.main
