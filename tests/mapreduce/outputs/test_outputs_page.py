@@ -17,5 +17,5 @@ def test_examples(tmp_path, monkeypatch, capsys):
         run_page(PAGE, capsys)
     except BaseException:
         if os.path.isdir("store"):
-            engine("kv", "down", "--dir", "store")
+            engine("kv", "down", "--cluster", "store")
         raise
