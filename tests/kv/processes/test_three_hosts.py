@@ -84,11 +84,17 @@ class Site:
         return all(one.get("revision", 0) >= written["revision"] - 1 for one in replicas)
 
 
+def five_commands(first: str) -> str:
+    blocks = blocks_of(ROOT / "docs/store/deploying.md")
+    (commands,) = [text for _, text in blocks if text.startswith(first)]
+    assert len(commands.splitlines()) == 5
+    return commands
+
+
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Site, CommandResult]]:
     need_namespaces()
-    _, commands = blocks_of(ROOT / "docs/store/deploying.md")[0]
-    assert len(commands.splitlines()) == 5
+    commands = five_commands("engine kv init")
     with Hosts(tmp_path_factory.mktemp("hosts"), SPARE) as hosts:
         site = Site(hosts)
         try:
@@ -160,9 +166,7 @@ def test_replica_moves_to_another_host(started: tuple[Site, CommandResult]) -> N
 
 def test_five_documented_commands_start_a_sharded_store(tmp_path: Path) -> None:
     need_namespaces()
-    blocks = [text for _, text in blocks_of(ROOT / "docs/store/deploying.md")]
-    (commands,) = [text for text in blocks if text.startswith("engine shards init")]
-    assert len(commands.splitlines()) == 5
+    commands = five_commands("engine shards init")
     with Hosts(tmp_path, SPARE) as hosts:
         site = Site(hosts)
         try:
