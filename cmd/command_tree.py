@@ -28,10 +28,9 @@ class CommandTree:
         try:
             self._dispatch([*command, DESCRIBE])
         except Described as described:
-            subject: dict[str, str] | ArgumentParser = described.subject
-            if isinstance(subject, Parser):
-                subject.hide_old_spellings()
-            return subject
+            if isinstance(described.subject, Parser):
+                described.subject.hide_old_spellings()
+            return described.subject
         raise AssertionError(f"engine {' '.join(command)} has parsed no arguments")
 
     def commands(self, group: Command = ()) -> Iterator[Command]:

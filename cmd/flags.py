@@ -6,9 +6,10 @@ import argparse
 import os
 import re
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from io import BufferedReader
 from itertools import takewhile
-from typing import Any, BinaryIO, NoReturn
+from typing import Any, NoReturn, TypedDict, cast
 
 from engine.errors import UsageError
 from engine_cmd.plain_flags import STDOUT_NAMES
@@ -85,11 +86,11 @@ class Parser(argparse.ArgumentParser):
         message = re.sub(r"://.*@", "://…@", message)  # a URL may have a password
         raise UsageError(f"{message} (see `{self.prog} --help`).")
 
-    def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
+    def parse_args(self, args: list[str]) -> argparse.Namespace:  # type: ignore[override]
         if args == [DESCRIBE]:
             raise Described(self)
         self.hide_old_spellings()
-        flags, unknown = self.parse_known_args(args, namespace)
+        flags, unknown = self.parse_known_args(args)
         if unknown:
             shown = (action for action in self._actions if action.help != argparse.SUPPRESS)
             names = [name for action in shown for name in action.option_strings]
@@ -101,7 +102,7 @@ class Parser(argparse.ArgumentParser):
                 self._check_streams(action, flags)
         return flags
 
-    def _check_value(self, action: argparse.Action, value: Any) -> None:
+    def _check_value(self, action: argparse.Action, value: object) -> None:
         """Suggest a choice for a mistyped one. Positional choices are verbs, and so is `help`."""
         if isinstance(value, str) and (action.dest, value) in self._old_choices:
             return
@@ -239,8 +240,7 @@ def parse_client_flags(
 ) -> argparse.Namespace:
     """Parse a command line whose last flags are those of every client command."""
     client_flags(parser, cluster, timeout)
-    flags: argparse.Namespace = parser.parse_args(argv)
-    return flags
+    return parser.parse_args(argv)
 
 
 def cluster_flag(parser: Parser, cluster: str, *old: Old) -> None:
@@ -279,7 +279,13 @@ def keys_flag(parser: Parser, dest: str) -> None:
     parser.option("--keys", "DIR", help_text, type=keyring_path, dest=dest, default=folder)
 
 
-def connection_options(flags: argparse.Namespace) -> dict[str, Any]:
+class ConnectionOptions(TypedDict):
+    timeout: float | None
+    token: str | None
+    via: dict[str, str]
+
+
+def connection_options(flags: argparse.Namespace) -> ConnectionOptions:
     """Return the arguments that all clients take from their flags."""
     return {"timeout": flags.timeout, "token": flags.token, "via": dict(flags.via)}
 
@@ -300,23 +306,23 @@ def ensure_token_file(listen: str, token: str | None) -> str | None:
     return token
 
 
-def standard_input() -> BinaryIO:
+def standard_input() -> BufferedReader:
     """Return stdin, for an argument `-`. Raises UsageError if it is closed."""
     from engine.closed_streams import is_stdin_closed
 
     if is_stdin_closed():
         raise UsageError("- is standard input, which is closed: redirect a file or a pipe to it.")
-    return sys.stdin.buffer
+    return cast(BufferedReader, sys.stdin.buffer)
 
 
-def print_json(value: dict[str, Any]) -> None:
+def print_json(value: Mapping[str, object]) -> None:
     """Print one JSON object on one line of stdout."""
     import json
 
     print(json.dumps(value, ensure_ascii=False), flush=True)
 
 
-def print_result(flags: argparse.Namespace, result: dict[str, Any], line: str) -> None:
+def print_result(flags: argparse.Namespace, result: Mapping[str, object], line: str) -> None:
     """Print a result as one JSON object or as a line."""
     if flags.json:
         print_json({**result, "error": None})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import NotFoundError, RefusedError, UsageError
 from engine_cmd import keys_user
@@ -146,14 +146,12 @@ def list_(argv: list[str]) -> int:
 
 def user(argv: list[str]) -> int:
     """manage users of the Redis gateway: add, remove, list"""
-    code: int = keys_user.main(argv)
-    return code
+    return keys_user.main(argv)
 
 
 def _parse(parser: Parser, argv: list[str]) -> Namespace:
     parser.flag("--json", "print one JSON object, also for errors")
-    flags: Namespace = parser.parse_args(argv)
-    return flags
+    return parser.parse_args(argv)
 
 
 def _roles() -> tuple[str, ...]:
@@ -200,7 +198,7 @@ def _update_allowed(folder: str, change: Callable[[dict[str, Allowed]], None]) -
         write_file(path, "".join(f"{line}\n" for line in lines).encode(), 0o600)
 
 
-def _to_json(entry: Allowed) -> dict[str, Any]:
+def _to_json(entry: Allowed) -> dict[str, object]:
     return {**entry._asdict(), "at": list(entry.at)}
 
 

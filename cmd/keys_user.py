@@ -112,7 +112,7 @@ def _read_secret(password: str) -> bytes:
         raise UsageError(
             "Other users can see command-line arguments: give --password - and the secret on stdin."
         )
-    secret: bytes = read_bytes(None, SECRET_MAX + 2, hint=" for a secret and its line end")
+    secret = read_bytes(None, SECRET_MAX + 2, hint=" for a secret and its line end")
     secret = secret.removesuffix(b"\n").removesuffix(b"\r")
     try:
         text = secret.decode()

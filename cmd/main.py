@@ -113,8 +113,7 @@ def run_job(job: type[Job], argv: list[str], *, is_program: bool = False) -> int
 def run_mr(job: type[Job], argv: list[str]) -> int:
     from engine_cmd import mr
 
-    code: int = mr.run_job(job, argv)
-    return code
+    return mr.run_job(job, argv)
 
 
 def run_guarded(call: Callable[[list[str]], int], argv: list[str]) -> int:

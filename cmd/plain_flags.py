@@ -8,7 +8,7 @@ line to it: help, errors and unusual forms have one implementation.
 from __future__ import annotations
 
 from engine.record import Record
-from engine.static_typing import Any, Callable, Container, Iterator
+from engine.static_typing import TYPE_CHECKING, Any, Callable, Container, Iterator
 
 STDOUT_NAMES = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 """Paths that mean standard output; the full parser accepts or refuses them."""
@@ -18,15 +18,19 @@ class _Option(Record):
     """An option with a value."""
 
     dest: str
-    convert: Callable[[str], Any]
-    choices: Container[str] | None
+    convert: Callable[[str], object]
+    choices: Container[object] | None
 
 
-class Flags:
-    """Values of a command line as attributes, like an `argparse.Namespace`."""
+if TYPE_CHECKING:
+    from argparse import Namespace as Flags
+else:
 
-    def __init__(self, values: dict[str, Any]) -> None:
-        vars(self).update(values)
+    class Flags:
+        """Values of a command line as attributes, like an `argparse.Namespace`."""
+
+        def __init__(self, **values: object) -> None:
+            vars(self).update(values)
 
 
 class PlainParser:
@@ -71,10 +75,10 @@ class PlainParser:
         metavar: str,
         help_text: str = "",
         *,
-        type: Callable[[str], Any] = str,  # noqa: A002 (the name in argparse)
-        default: Any = None,
+        type: Callable[[str], object] = str,  # noqa: A002 (the name in argparse)
+        default: object = None,
         dest: str = "",
-        choices: Container[str] | None = None,
+        choices: Container[object] | None = None,
         required: bool = False,
     ) -> None:
         """Add an option with a value."""
@@ -114,7 +118,7 @@ class PlainParser:
             return None
         values.update(zip(self._positionals, positionals, strict=False))
         values[self._list_name] = positionals[single:]
-        return Flags(values)
+        return Flags(**values)
 
     def _take_option(self, word: str, rest: Iterator[str], values: dict[str, Any]) -> bool:
         """Store the value of an option; return whether it is known, ordinary and valid."""

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
 from tempfile import SpooledTemporaryFile, gettempdir
-from typing import IO, Any
+from typing import IO, Any, BinaryIO, cast
 
 from engine.bounded_input import over_limit
 from engine.closeable import Closeable
@@ -61,13 +61,14 @@ class TextFile(Closeable):
             file = standard_input() if path == "-" else self._files.enter_context(open(path, "rb"))
         except OSError as error:
             raise self._unreadable(error) from None
-        self._file: Any = file
-        self._pipe: Any = None
+        self._file: BinaryIO = file
+        self._pipe: io.BufferedReader | None = None
         """The pipe, until all of it is in `_file`."""
         self._reserve: DiskReserve | None = None
         if path == "-" or not os.path.isfile(path):
             self._pipe = file
-            self._file = self._files.enter_context(SpooledTemporaryFile(_IN_MEMORY_BYTES))
+            spool = SpooledTemporaryFile(_IN_MEMORY_BYTES)
+            self._file = cast(BinaryIO, self._files.enter_context(spool))
 
     def _unreadable(self, error: OSError) -> UsageError:
         return UsageError(f"{self.name} cannot be read: {error.strerror}.")
@@ -95,7 +96,7 @@ class TextFile(Closeable):
                 "TMPDIR to a folder with enough space, or name a regular file."
             ) from None
 
-    def _whole_file(self) -> Any:
+    def _whole_file(self) -> BinaryIO:
         """Return a file with all bytes that can seek, as a zip file needs."""
         if self._pipe is not None:
             deque(self._pieces(), 0)

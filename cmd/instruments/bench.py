@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentTypeError
-from importlib import import_module
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from engine.errors import OutcomeUnknown, UsageError
-from engine_cmd.flags import CommandGroup, print_json
+from engine_cmd.flags import CommandGroup, Parser, print_json
 from engine_cmd.instruments.bench_report import (
     check_page_path,
     print_warnings,
@@ -37,32 +37,38 @@ EXIT_CODES = {"ok": 0, "worse": 1, "undecided": OutcomeUnknown.exit_code}
 
 def mr(argv: list[str]) -> int:
     """measure a job with 1 to N workers, and name what limits it"""
-    return _measure("mr", argv)
+    from engine_cmd.instruments.bench_mr import add_arguments, run
+
+    return _measure("mr", add_arguments, run, argv)
 
 
 def kv(argv: list[str]) -> int:
     """measure throughput, latency and failover of a store or of a Redis server"""
-    return _measure("kv", argv)
+    from engine_cmd.instruments.bench_kv import add_arguments, run
+
+    return _measure("kv", add_arguments, run, argv)
 
 
-def _measure(kind: str, argv: list[str]) -> int:
+def _measure(
+    kind: str,
+    add_arguments: Callable[[Parser], None],
+    run: Callable[[Namespace], int],
+    argv: list[str],
+) -> int:
     from engine.runtime.termination import Hangup, Termination
 
-    command = import_module(f"engine_cmd.instruments.bench_{kind}")
     parser = BENCH.parser(kind, "")
-    command.add_arguments(parser)
+    add_arguments(parser)
     report_flags(parser, kind)
     flags = parser.parse_args(argv)
     check_page_path(flags)
     with Termination(), Hangup():
-        code: int = command.run(flags)
-    return code
+        return run(flags)
 
 
 def compare(argv: list[str]) -> int:
     """say what changed between two results by more than the noise"""
-    code: int = run_check(_compare, argv)
-    return code
+    return run_check(_compare, argv)
 
 
 def _compare(argv: list[str]) -> int:

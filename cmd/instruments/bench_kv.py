@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES
 from engine.errors import RefusedError, UsageError
-from engine_cmd.flags import Parser, connection_flags, connection_options, int_between, to_float
+from engine_cmd.flags import Parser, connection_flags, int_between, to_float
 from engine_cmd.instruments.bench_report import print_report, show_progress
 
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ def _value_bytes(text: str) -> int:
 
 
 def _seconds(text: str) -> float:
-    value: float = to_float(text)
+    value = to_float(text)
     if not 0.01 <= value <= 86_400:
         raise ArgumentTypeError(f"{text!r} is not a number of seconds from 0.01 to 86400")
     return value
@@ -188,7 +188,9 @@ def _open_target(flags: Namespace, stack: ExitStack) -> tuple[Target, TemporaryS
     if flags.redis is not None:
         return RedisTarget(flags.redis, timeout=flags.timeout), None
     if flags.cluster is not None:
-        return StoreTarget(flags.cluster, **connection_options(flags)), None
+        return StoreTarget(
+            flags.cluster, timeout=flags.timeout, token=flags.token, via=dict(flags.via)
+        ), None
     show_progress("starting a temporary store")
     store = TemporaryStore(flags.replicas, groups=flags.groups or 0, proxy=False, dir=flags.dir)
     stack.enter_context(store)

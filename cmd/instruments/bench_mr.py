@@ -64,7 +64,7 @@ class _JobFlags:
     def flag(self, name: str, help_text: str) -> None:
         self._add(name, action="append_const", const=name, help=help_text)
 
-    def option(self, name: str, metavar: str, help_text: str, **details: Any) -> None:
+    def option(self, name: str, metavar: str, help_text: str = "", **details: Any) -> None:
         def checked(text: str) -> str:
             details.get("type", str)(text)
             if text == "-" and metavar in PATH_METAVARS:
@@ -82,10 +82,10 @@ class _JobFlags:
         if name not in self.LEFT_OUT:
             self._parser.add_argument(name, dest="job_flags", **details)
 
-    def _leave_out(self, *declaration: Any) -> None:
+    def _leave_out(self, *declaration: object) -> None:
         """Ignore the inputs, `--resume`, `--force` and `--progress`."""
 
-    positionals = exclusive_flags = switch = _leave_out
+    positional = positionals = exclusive_flags = switch = _leave_out
 
 
 def _worker_counts(text: str) -> list[int]:

@@ -54,8 +54,7 @@ WINDOWS_PER_RUN = 40
 
 def main(argv: list[str]) -> int:
     """Do one run; the verdict is the exit code."""
-    code: int = run_check(_run, argv)
-    return code
+    return run_check(_run, argv)
 
 
 def _run(argv: list[str]) -> int:
@@ -69,8 +68,7 @@ def _run(argv: list[str]) -> int:
     if end < len(argv):
         from engine_cmd.instruments import chaos_command
 
-        code: int = chaos_command.run(flags, argv[end + 1 :])
-        return code
+        return chaos_command.run(flags, argv[end + 1 :])
     if flags.fault_seconds:
         parser.error("--fault-seconds is only valid with -- COMMAND")
     if flags.list:
@@ -78,7 +76,7 @@ def _run(argv: list[str]) -> int:
     if flags.name:
         from engine_cmd.instruments import chaos_class
 
-        return int(chaos_class.run(flags, _config))
+        return chaos_class.run(flags, _config)
     if not flags.dir:
         parser.error("give --dir DIR, a new folder")
     settings = _config(flags)
@@ -96,7 +94,7 @@ def _run(argv: list[str]) -> int:
         print_json({**report, "error": error})
     else:
         _print(report)
-    return int(EXIT_CODES[chaos.verdict])
+    return EXIT_CODES[chaos.verdict]
 
 
 def _parser() -> Parser:
@@ -136,14 +134,14 @@ def patience_flag(parser: Parser) -> None:
 
 
 def _fault_seconds(text: str) -> float:
-    value: float = to_float(text)
+    value = to_float(text)
     if not 0.1 <= value <= 600:
         raise ArgumentTypeError(f"{text!r} is not a number from 0.1 to 600")
     return value
 
 
 def _factor(text: str) -> float:
-    value: float = to_float(text)
+    value = to_float(text)
     if not 1 <= value <= 100:
         raise ArgumentTypeError(f"{text!r} is not a number from 1 to 100")
     return value

@@ -73,7 +73,7 @@ def run(flags: Namespace, configure: Callable[[Namespace], RunConfig]) -> int:
         )
     else:
         _print(report, flags)
-    return int(EXIT_CODES[chaos.verdict])
+    return EXIT_CODES[chaos.verdict]
 
 
 def _new_folder(name: str) -> str:

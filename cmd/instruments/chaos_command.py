@@ -11,7 +11,7 @@ from argparse import Namespace
 from contextlib import suppress
 from math import inf
 from threading import Event
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine_cmd.flags import print_json
@@ -67,7 +67,7 @@ def run(flags: Namespace, command: list[str]) -> int:
         print(sentence)
         if verdict == "failed" and program.faults:
             print(f"repeat it: {_repetition(flags, seed, command)}")
-    return int(EXIT_CODES[verdict])
+    return EXIT_CODES[verdict]
 
 
 def _check(flags: Namespace, command: list[str]) -> None:
@@ -130,7 +130,7 @@ def _verdict(program: ProgramRun, kinds: list[str]) -> tuple[str, str]:
     return "undecided", f"undecided: the program succeeded, but no fault hit it: {advice}"
 
 
-def _figures(program: ProgramRun) -> dict[str, Any]:
+def _figures(program: ProgramRun) -> dict[str, object]:
     return {
         "program_exit_code": program.exit_code,
         "seconds": round(program.seconds, 3),

@@ -8,8 +8,8 @@ from typing import Any
 
 from engine.errors import UsageError
 from engine_cmd.flags import Parser, int_between, non_negative_int, print_json
-from engine_cmd.instruments.chaos import EXIT_CODES, patience_flag
-from engine_cmd.instruments.verdicts import run_check
+from engine_cmd.instruments.chaos import patience_flag
+from engine_cmd.instruments.verdicts import EXIT_CODES, run_check
 from engine_cmd.mr.flags import job_arguments, make_request
 
 DESCRIPTION = """\
@@ -29,8 +29,7 @@ were equal, 1 if one differed, 5 if nothing could be shown, 70 if the job fails 
 
 def main(argv: list[str]) -> int:
     """Test one job; the verdict is the exit code."""
-    code: int = run_check(_run, argv)
-    return code
+    return run_check(_run, argv)
 
 
 def _parser() -> Parser:
@@ -78,8 +77,7 @@ def _run(argv: list[str]) -> int:
     else:
         _print_faults(report)
         _print_verdict(report)
-    code: int = EXIT_CODES[report["verdict"]]
-    return code
+    return EXIT_CODES[report["verdict"]]
 
 
 def _create_folder(path: str | None, scratch: str | None) -> str:

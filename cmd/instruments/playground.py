@@ -40,8 +40,7 @@ def main(argv: list[str]) -> int:
             run_playground(folder, stop, flags.port, flags.round_seconds, announce)
             return 0
 
-        code: int = run_guarded(run, argv)  # in a child process, which reports its own errors
-        return code
+        return run_guarded(run, argv)  # in a child process, which reports its own errors
 
     return run_in_process_group(serve, "engine: server of the playground")
 

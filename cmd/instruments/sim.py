@@ -43,5 +43,4 @@ def main(argv: list[str]) -> int:
     simulation = import_module(SIMULATIONS[name]).SIMULATION
     if rest == [DESCRIBE]:
         raise Described(simulation.parser())
-    code: int = run_check(simulation.main, rest)
-    return code
+    return run_check(simulation.main, rest)

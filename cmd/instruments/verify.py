@@ -60,8 +60,7 @@ class ModelNames(tuple[str, ...]):
 
 def main(argv: list[str]) -> int:
     """Check one history, or the traces of one group; the verdict is the exit code."""
-    code: int = run_check(_verify, argv)
-    return code
+    return run_check(_verify, argv)
 
 
 def _verify(argv: list[str]) -> int:

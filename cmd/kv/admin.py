@@ -6,7 +6,7 @@ import os
 from argparse import Namespace
 from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError
 from engine_cmd import health_flags
@@ -62,14 +62,13 @@ def up(argv: list[str]) -> int:
     options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
     options += quota_arguments(flags) + (["--class", flags.replicate] if flags.replicate else [])
     restart = ["--no-restart"] if flags.no_restart else []
-    code: int | None = up_instead_of_kv(flags, [*options, *restart])
+    code = up_instead_of_kv(flags, [*options, *restart])
     if code is not None:
         return code
     if flags.detach:
         from engine_cmd.kv.detach import start_detached
 
-        exit_code: int = start_detached(argv, flags.dir, flags.json)
-        return exit_code
+        return start_detached(argv, flags.dir, flags.json)
     from engine.kv.admin.lifecycle import run_until_signal
     from engine.kv.admin.supervisor import ReplicaSupervisor
 
@@ -159,8 +158,7 @@ def status(argv: list[str]) -> int:
         report = ask(resolve_endpoints(flags))
     else:
         report = merge_reports(report_parts(store, ask))._replace(error=_store_problem(store))
-    code: int = print_report(flags, report, ConnectionFailed)
-    return code
+    return print_report(flags, report, ConnectionFailed)
 
 
 def _group_status(endpoints: ClusterEndpoints, seconds: float) -> Report:
@@ -198,7 +196,7 @@ def _differing_versions(statuses: dict[int, Status]) -> dict[int, str]:
     return ends if len(set(ends.values())) > 1 else {}
 
 
-def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str, Any]:
+def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Status | None) -> dict[str, object]:
     from engine.kv.admin.cluster_control import version_of
 
     known = {**replica_json(replica, status), "reachable": status is not None}
@@ -226,14 +224,14 @@ def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str,
     }
 
 
-def _slow_request_json(request: SlowRequest) -> dict[str, Any]:
+def _slow_request_json(request: SlowRequest) -> dict[str, object]:
     """Return a slow request for JSON."""
     from engine.kv.server.slowlog import format_key
 
     return {**request._asdict(), "key": format_key(request.key, request.cut)}
 
 
-def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Any) -> str:
+def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Status | None) -> str:
     if status is None:
         return f"replica {replica.id}: no answer at {replica.admin}"
     return (
@@ -252,8 +250,7 @@ def hash_(argv: list[str]) -> int:
     ask = partial(_group_hashes, timeout=flags.timeout)
     store = whole_sharded_store(flags)
     report = merge_reports(report_parts(store, ask)) if store else ask(resolve_endpoints(flags))
-    code: int = print_report(flags, report, EngineError)
-    return code
+    return print_report(flags, report, EngineError)
 
 
 def _group_hashes(endpoints: ClusterEndpoints, timeout: float | None) -> Report:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import ArgumentTypeError, Namespace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER
@@ -17,6 +17,7 @@ from engine_cmd.flags import (
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints
     from engine.kv.cluster_config import ReplicaInfo
+    from engine.replica.client_messages import Status
     from engine.shards.deployments.deployment import Deployment
 
 
@@ -67,7 +68,7 @@ def whole_sharded_store(flags: Namespace) -> Deployment | None:
     return find_deployment(cluster, flags.token, dict(flags.via)) if flags.group is None else None
 
 
-def replica_json(replica: ReplicaInfo | AdminEndpoint, status: Any) -> dict[str, Any]:
+def replica_json(replica: ReplicaInfo | AdminEndpoint, status: Status | None) -> dict[str, object]:
     """Return the ids and the client endpoint of a replica; null if unknown."""
     return {
         "id": replica.id,

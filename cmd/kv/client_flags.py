@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.kv.client.json_bytes import bytes_to_json
 from engine_cmd.flags import (
@@ -46,7 +46,7 @@ def count_keys(count: int) -> str:
     return "1 key" if count == 1 else f"{count} keys"
 
 
-def key_value_json(found: KeyValue) -> dict[str, Any]:
+def key_value_json(found: KeyValue) -> dict[str, object]:
     return {
         "key": bytes_to_json(found.key),
         "value": bytes_to_json(found.value),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from argparse import Namespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine_cmd.flags import Parser, kv_parser, print_result
@@ -81,13 +81,13 @@ def change_hosts(flags: Namespace, endpoints: ClusterEndpoints) -> None:
         cluster = change_replicas(endpoints, flags.id, address, flags.timeout)
     if flags.what in ("add", "replace"):
         new = cluster.replicas[-1]
-        print_steps(flags, before, cluster, **host_json(new, host_folders(cluster)[new.id]))
+        print_steps(flags, before, cluster, "", **host_json(new, host_folders(cluster)[new.id]))
     else:
         print_steps(flags, before, cluster)
 
 
 def print_steps(
-    flags: Namespace, before: ClusterFile, cluster: ClusterFile, last: str = "", **result: Any
+    flags: Namespace, before: ClusterFile, cluster: ClusterFile, last: str = "", **result: object
 ) -> None:
     """Print what the operator has to do on the hosts after a change of the cluster file, and then
     the step `last`. `result` has further keys for JSON."""
@@ -146,9 +146,10 @@ def _start_step(replica: HostReplica, folder: str) -> str:
     )
 
 
-def host_json(replica: HostReplica, folder: str = "") -> dict[str, Any]:
+def host_json(replica: HostReplica, folder: str = "") -> dict[str, object]:
     """Return a replica and the folder for its host, if given, for JSON."""
-    known: dict[str, Any] = {"id": replica.id, "member": replica.member, "client": replica.client}
+    known: dict[str, object]
+    known = {"id": replica.id, "member": replica.member, "client": replica.client}
     if replica.group is not None:
         known["group"] = replica.group or "controller"
     return known | replica.address._asdict() | ({"dir": os.path.abspath(folder)} if folder else {})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from argparse import Namespace
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, UsageError
 from engine_cmd.flags import Old, kv_parser, print_json, print_result
@@ -116,7 +116,7 @@ def _print_renewal(flags: Namespace, number: int, remaining: float) -> None:
     print(end="", flush=True)
 
 
-def _lease_json(found: LeaseInfo) -> dict[str, Any]:
+def _lease_json(found: LeaseInfo) -> dict[str, object]:
     return {"lease": found.id, "ttl": found.ttl, "remaining": found.remaining, "keys": found.keys}
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from argparse import ArgumentTypeError, Namespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed
 from engine_cmd.flags import Parser, connection_options, kv_parser, print_json
@@ -45,7 +45,7 @@ def quota_arguments(flags: Namespace) -> list[str]:
     return ["--quota", str(flags.quota)] if flags.quota else []
 
 
-def quota_json(status: Status) -> dict[str, Any] | None:
+def quota_json(status: Status) -> dict[str, object] | None:
     """Return the quota of a replica for JSON; None for releases before 0.3."""
     from engine.kv.quota import quota_of
 

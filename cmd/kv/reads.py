@@ -7,7 +7,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv.client.json_bytes import bytes_to_json
@@ -141,7 +141,7 @@ def _parse_read_flags(parser: Parser, argv: list[str]) -> Namespace:
     )
     local_flag(parser)
     sys.set_int_max_str_digits(0)  # the revisions of thousands of shards are one long number
-    flags: Namespace = parse_flags(parser, argv)
+    flags = parse_flags(parser, argv)
     if flags.json and (flags.escape or flags.null):
         raise UsageError("--escape and --null are formats of text: leave out --json.")
     return flags
@@ -192,14 +192,14 @@ def _print_pages_json(store: Store, pages: Iterator[Page], *, keys_only: bool) -
                 separator = ", "
     except EngineError as error:
         failure = error
-    rest: dict[str, Any] = {"revision": revision, "more": more}
+    rest: dict[str, object] = {"revision": revision, "more": more}
     if store.is_sharded:  # as text, because many readers of JSON round large numbers
         rest |= {"revision": str(revision), "after": str(revision)}
     print("], " + json.dumps(rest | _error_json(failure), ensure_ascii=False)[1:], flush=True)
     return failure.exit_code if failure else 0
 
 
-def _error_json(error: EngineError | None) -> dict[str, Any]:
+def _error_json(error: EngineError | None) -> dict[str, object]:
     """Return the fields that every JSON result has for its error."""
     if error is None:
         return {"error": None}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import EngineError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class Report(Record):
     """Result of a verb as JSON and as lines, and the sentence with which it fails, if any."""
 
-    json: dict[str, Any]
+    json: dict[str, object]
     lines: list[str]
     error: str | None
 

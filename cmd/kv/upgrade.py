@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
@@ -52,7 +52,7 @@ def upgrade(argv: list[str]) -> int:
     groups = _groups(flags)
     # A command that restarts a host restarts the replicas of later groups too.
     earlier = {name: one.statuses() for name, one in groups.items() if command and name}
-    restarted: list[dict[str, Any]] = []
+    restarted: list[dict[str, object]] = []
     for name, endpoints in groups.items():
         prefix = f"{name}: " if name else ""
         neighbours = _neighbours(endpoints) if command else {}
@@ -121,7 +121,7 @@ def _report(prefix: str, text: str) -> None:
     log_line(prefix + text)
 
 
-def _fail(flags: Namespace, error: EngineError, restarted: list[dict[str, Any]]) -> int:
+def _fail(flags: Namespace, error: EngineError, restarted: list[dict[str, object]]) -> int:
     """Raise an error, or print it with the replicas that were restarted."""
     if not flags.json:
         raise error from None

@@ -40,8 +40,7 @@ def main(argv: list[str]) -> int:
         run_arguments(parser)
         if (flags := parser.parse(argv[1:])) is not None:
             return _run_job(flags)
-    code: int = verb_group().main(argv)
-    return code
+    return verb_group().main(argv)
 
 
 def verb_group() -> CommandGroup:
@@ -157,8 +156,7 @@ def chaos(argv: list[str]) -> int:
     """kill a job's processes in every phase, and check that its output stays the same"""
     from engine_cmd.instruments import mr_chaos
 
-    code: int = mr_chaos.main(argv)
-    return code
+    return mr_chaos.main(argv)
 
 
 def apps(argv: list[str]) -> int:

@@ -11,10 +11,22 @@ from engine.static_typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from argparse import Namespace
+    from typing import Any, Protocol
 
     from engine.mapreduce.request import Request
-    from engine_cmd.flags import Parser
-    from engine_cmd.plain_flags import PlainParser
+
+    class Declarations(Protocol):
+        """A `Parser`, a `PlainParser`, or another receiver of the declarations of flags."""
+
+        def positional(self, name: str, metavar: str, help_text: str, /) -> None: ...
+        def positionals(self, name: str, metavar: str, help_text: str, /) -> None: ...
+        def flag(self, name: str, help_text: str, /) -> None: ...
+        def exclusive_flags(self, help_texts: dict[str, str], /) -> None: ...
+        def switch(self, name: str, help_text: str, /) -> None: ...
+        def hidden_option(self, name: str, /) -> None: ...
+        def option(self, name: str, metavar: str, /, *text: Any, **details: Any) -> None: ...
+        def repeatable(self, name: str, metavar: str, /, *text: Any, **details: Any) -> None: ...
+
 
 APP_HELP = "a built-in (engine mr apps), module:Class, or FILE.py with one Job (FILE.py:Class)"
 MEGABYTE = 1 << 20
@@ -34,7 +46,7 @@ CSV_FLAGS = {
 """Flags that replace attributes of the job. They reach it as options with these names."""
 
 
-def run_arguments(parser: Parser | PlainParser, *, app: bool = True) -> None:
+def run_arguments(parser: Declarations, *, app: bool = True) -> None:
     """Add the flags of `run`."""
     job_arguments(parser, app=app)
     help_text = "inline (one process), local (worker processes) or spark://HOST:PORT"
@@ -48,7 +60,7 @@ def run_arguments(parser: Parser | PlainParser, *, app: bool = True) -> None:
 
 
 def job_arguments(
-    parser: Parser | PlainParser, *, parallel: bool = True, app: bool = True, repeated: bool = False
+    parser: Declarations, *, parallel: bool = True, app: bool = True, repeated: bool = False
 ) -> None:
     """Add the flags of all verbs that run a job; some only apply to `parallel` ones.
 
@@ -97,7 +109,7 @@ def job_arguments(
         _watch_arguments(parser)
 
 
-def _output_arguments(parser: Parser | PlainParser) -> None:
+def _output_arguments(parser: Declarations) -> None:
     """Add the flags that say where the files of a job go."""
     help_text = (
         "directory or URL for mr-out-0 … and the manifest, or kv://… for a store; "
@@ -111,7 +123,7 @@ def _output_arguments(parser: Parser | PlainParser) -> None:
     )
 
 
-def _text_arguments(parser: Parser | PlainParser) -> None:
+def _text_arguments(parser: Declarations) -> None:
     """Add the flags that set options of `wordcount`, `index` and `grep`: see `OPTION_FLAGS`."""
     help_text = "read this field of JSON lines (nested: a.b), or column of CSV or Parquet"
     parser.option("--field", "NAME", help_text)
@@ -126,7 +138,7 @@ def _text_arguments(parser: Parser | PlainParser) -> None:
     parser.option("--stop-words", "FILE", help_text)
 
 
-def _watch_arguments(parser: Parser | PlainParser) -> None:
+def _watch_arguments(parser: Declarations) -> None:
     """Add the flags that show what a job does."""
     help_text = "progress and time left on stderr (default: if it is a terminal)"
     parser.switch("--progress", help_text)
@@ -152,8 +164,7 @@ def _invalid(message: str) -> Exception:
 def _port(text: str) -> int:
     from engine_cmd.flags import int_between
 
-    port: int = int_between(0, 65535)(text)
-    return port
+    return int_between(0, 65535)(text)
 
 
 def _positive_int(text: str) -> int:
@@ -171,7 +182,7 @@ def non_negative_int(text: str) -> int:
 def _positive_seconds(text: str) -> float:
     from engine_cmd.flags import to_float
 
-    seconds: float = to_float(text)
+    seconds = to_float(text)
     if 0 < seconds < float("inf"):
         return seconds
     raise _invalid(f"{text!r} is not a number of seconds above 0")

@@ -9,7 +9,7 @@ from engine.errors import JobFailed
 from engine.json_text import json_text
 from engine.mapreduce.units import format_bytes, plural
 from engine.runtime.termination import flush_streams, is_main_thread
-from engine.static_typing import TYPE_CHECKING, Any
+from engine.static_typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from engine.mapreduce.request import Request, Summary
@@ -89,7 +89,7 @@ class StdoutToStderr:
             os.close(self._descriptor)
 
 
-def summary_json(summary: Summary) -> dict[str, Any]:
+def summary_json(summary: Summary) -> dict[str, object]:
     """Return the JSON object of a finished job."""
     from engine import __version__
 

@@ -4,7 +4,7 @@ for a replicated class."""
 from __future__ import annotations
 
 from argparse import Namespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed
 from engine_cmd.flags import (
@@ -123,7 +123,7 @@ def status(argv: list[str]) -> int:
     return 0
 
 
-def _status_json(status: Status | None, address: str) -> dict[str, Any]:
+def _status_json(status: Status | None, address: str) -> dict[str, object]:
     if status is None:
         return {"admin": address, "reachable": False}
     fields = status._asdict()

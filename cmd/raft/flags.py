@@ -39,7 +39,8 @@ def fetch_statuses(flags: Namespace, addresses: list[str]) -> dict[str, Status]:
     from engine.replica.client import AdminClient
 
     statuses = {}
-    options = {**connection_options(flags), "timeout": min(flags.timeout or 2.0, 2.0)}
+    options = connection_options(flags)
+    options["timeout"] = min(flags.timeout or 2.0, 2.0)
     for address in addresses:
         try:
             with AdminClient(address, **options) as client:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, RefusedError, UsageError
 from engine_cmd.flags import (
@@ -50,6 +50,7 @@ def export_class(definition: ReplicatedClass) -> str:
 def up(argv: list[str]) -> int:
     """start replicas of a Python class on this machine"""
     from engine_cmd.kv import admin as kv_admin
+    from engine_cmd.kv.serve import parent_flag
 
     description = "Start and supervise the replicas of a class with marked commands and queries."
     parser = Parser(prog="engine raft up", description=description)
@@ -59,7 +60,7 @@ def up(argv: list[str]) -> int:
     parser.flag("--detach", "return once a leader is elected")
     help_text = "log size at which a snapshot is taken (default: 4 MiB); 0 for never"
     parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=4 << 20)
-    kv_admin.parent_flag(parser)
+    parent_flag(parser)
     parser.flag("--json", "print one JSON object once the group serves")
     flags = parser.parse_args(argv)
     from engine.replicated.definition import load_class
@@ -75,8 +76,7 @@ def up(argv: list[str]) -> int:
         *["--detach"] * flags.detach,
         *["--json"] * flags.json,
     ]
-    code: int = kv_admin.up(arguments)
-    return code
+    return kv_admin.up(arguments)
 
 
 def _default_folder(definition: ReplicatedClass) -> str:
@@ -115,8 +115,7 @@ def down(argv: list[str]) -> int:
     folder_flag(parser, "folder of `engine raft up`")
     parser.flag("--json", "one JSON object, errors too")
     parser.parse_args(argv)
-    code: int = kv_admin.down(argv)
-    return code
+    return kv_admin.down(argv)
 
 
 def call(argv: list[str]) -> int:
@@ -170,7 +169,7 @@ def call(argv: list[str]) -> int:
 
 def _parse_arguments(
     definition: ReplicatedClass, method: str, words: list[str]
-) -> tuple[list[Any], dict[str, Any]]:
+) -> tuple[list[object], dict[str, object]]:
     """Return the arguments and keywords of a call. Raises UsageError if they do not fit."""
     from inspect import formatannotation, signature
 
@@ -190,7 +189,7 @@ def _parse_arguments(
     except TypeError as error:
         raise UsageError(f"{definition.name}.{method}{expected}: {error}.") from None
 
-    def value_of(name: str, given: Any) -> Any:
+    def value_of(name: str, given: object) -> object:
         if not isinstance(given, str):  # the words for `*name`, or none of the words
             return tuple(value_of(name, one) for one in given) if type(given) is tuple else given
         hint = annotation_of(function, name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine_cmd import health_flags
@@ -137,7 +137,7 @@ def cancel(argv: list[str]) -> int:
     if handed_over:
         lines.append(f"{format_shards(handed_over)}: handed over already, so the move goes on")
     cancelled = [{"shard": shard, "group": group} for shard, group in stay.items()]
-    result: dict[str, Any] = {"configuration": configuration.number, "cancelled": cancelled}
+    result: dict[str, object] = {"configuration": configuration.number, "cancelled": cancelled}
     result["handed_over"] = handed_over
     others = set(range(len(configuration.owners))) - {*stay, *handed_over}
     if flags.shard is not None or not (blocked := unreachable_sources(store, others)):
@@ -214,7 +214,7 @@ def _print_moves(
     from engine.shards.admin.operations import follow_moves
 
     rows = [{"shard": shard, "from": old, "to": new} for shard, (old, new) in moves.items()]
-    result: dict[str, Any] = {"configuration": configuration.number, "moves": rows}
+    result: dict[str, object] = {"configuration": configuration.number, "moves": rows}
     if not flags.json:
         lines = [f"shard {shard}: group {old} to {new}" for shard, (old, new) in moves.items()]
         print("\n".join(lines) or "no shard moves", flush=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine_cmd.flags import (
     EXISTING_STORE,
@@ -66,7 +66,7 @@ def wait_flags(parser: Parser) -> None:
     parser.option("--timeout", "S", help_text, type=seconds, default=TIMEOUT)
 
 
-def configuration_json(configuration: ShardConfiguration) -> dict[str, Any]:
+def configuration_json(configuration: ShardConfiguration) -> dict[str, object]:
     groups = {
         str(group): {"clients": endpoints.clients, "peers": endpoints.peers}
         for group, endpoints in configuration.groups.items()
@@ -78,7 +78,7 @@ def configuration_json(configuration: ShardConfiguration) -> dict[str, Any]:
     }
 
 
-def error_json(problems: Sequence[object], code: int) -> dict[str, Any]:
+def error_json(problems: Sequence[object], code: int) -> dict[str, object]:
     """Return the keys of an error for a result that is printed in spite of problems."""
     if not problems:
         return {"error": None}

@@ -48,14 +48,12 @@ def init(argv: list[str]) -> int:
 
 def serve(argv: list[str]) -> int:
     """run the replicas of a host until they are stopped; the same as `engine kv serve`"""
-    code: int = kv_serve.serve(argv)
-    return code
+    return kv_serve.serve(argv)
 
 
 def upgrade(argv: list[str]) -> int:
     """restart the replicas of all groups one by one; the same as `engine kv upgrade`"""
-    code: int = kv_upgrade.upgrade(argv)
-    return code
+    return kv_upgrade.upgrade(argv)
 
 
 def hosts_flag(parser: Parser, *, required: bool = False) -> None:

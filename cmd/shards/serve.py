@@ -65,7 +65,7 @@ def supervise(flags: Namespace, argv: list[str], cluster: ClusterFile) -> None:
 def _reserve_ports(flags: Namespace, resources: ExitStack, part: int) -> list[str]:
     """Return the flags for the Redis clients and the probes of a part, whose ports stay reserved
     until `resources` are closed. Raises EngineError."""
-    words: list[str] = health_flags.flags_of_group(flags, part or None)
+    words = health_flags.flags_of_group(flags, part or None)
     if part != CONTROLLER:
         words += redis_flags.flags_of_group(flags, part)
     for flag, users in PORT_FLAGS.items():

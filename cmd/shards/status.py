@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed
 from engine_cmd.flags import print_json
@@ -50,7 +50,7 @@ def status(argv: list[str]) -> int:
 
 def _status_json(
     overview: Overview, leaders: dict[int, Status], stuck: dict[int, GroupFault]
-) -> dict[str, Any]:
+) -> dict[str, object]:
     groups = [
         {
             "group": group,
