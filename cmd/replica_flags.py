@@ -11,8 +11,7 @@ from engine_cmd import health_flags
 from engine_cmd.flags import Parser, ensure_token_file, non_negative_int
 
 if TYPE_CHECKING:
-    from engine.replica.config import ReplicaConfig
-    from engine.replica.server import ServerLimits
+    from engine.replica.config import ReplicaConfig, ServerLimits
 
 SEGMENT_BYTES_MIN, SEGMENT_BYTES_DEFAULT = 4096, 64 << 20
 SEGMENT_VARIABLE = "ENGINE_SEGMENT_BYTES"

@@ -63,7 +63,7 @@ def serve(argv: list[str]) -> int:
     if not flags.class_name and has_class_file(flags.dir):
         raise not_a_store(flags.dir)
     from engine.kv.cluster_config import has_cluster_file
-    from engine.replica.server import ServerLimits
+    from engine.replica.config import ServerLimits
 
     limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
     config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)

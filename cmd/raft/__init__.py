@@ -70,8 +70,8 @@ def serve(argv: list[str]) -> int:
     parser.flag("--json", "print one JSON object when it is ready")
     connection_flags(parser, "; created if missing")
     flags = parser.parse_args(argv)
+    from engine.replica.config import ServerLimits
     from engine.replica.process import serve as serve_member
-    from engine.replica.server import ServerLimits
 
     config = replica_config(flags, ServerLimits(flags.snapshot_every), trace=flags.trace)
     if flags.force_new_cluster:

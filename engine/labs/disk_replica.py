@@ -16,9 +16,8 @@ from engine.kv.server.process import Quarantine, serve
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.config import LAN_TIMEOUTS, Timeouts
 from engine.record import Record
-from engine.replica.config import ReplicaConfig
+from engine.replica.config import ReplicaConfig, ServerLimits
 from engine.replica.disk_recovery import DiskRecovery
-from engine.replica.server import ServerLimits
 from engine.sansio import SECOND
 from engine.shards.group.request_handler import GroupIdentity, ShardRequestHandler
 from engine.storage.member_dir import create_member_dir, read_member_id

@@ -3,8 +3,9 @@
 `engine.raft` decides what to append, send and commit; this package does the rest: disk, network,
 clients and status. Read the modules in this order:
 
-* `server`: `RaftServer` runs the Raft node. It attaches the payloads of messages, passes committed
-  entries to the `StateMachine` (`apply_loop`), takes snapshots and maintains the write-ahead log.
+* `server`: `RaftServer` runs the Raft node. It attaches the payloads of messages, and passes
+  committed entries to the `StateMachine` (`apply_loop`). `snapshots` takes and receives snapshots;
+  `disk_space` detects a full disk and schedules the maintenance of the write-ahead log.
 * `replica_server`: `ReplicaServer` adds client requests, and a short path for reads.
 * `request_handler`: `RequestHandler` turns client requests into entries, and applied entries into
   replies; `batching` decides how long to wait for more requests (group commit).

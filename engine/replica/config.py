@@ -7,10 +7,29 @@ from collections.abc import Iterable, Mapping
 from engine.errors import UsageError
 from engine.raft.config import LAN_TIMEOUTS, Timeouts
 from engine.record import Record
-from engine.replica.server import ServerLimits
+from engine.sansio import Nanos
 from engine.storage.wal import WalConfig
 
 GROUP = 1
+
+
+class ServerLimits(Record):
+    """Limits for snapshots, disk space and the apply loop."""
+
+    snapshot_every: int = 100_000
+    """Number of applied entries after which a snapshot is taken; 0 for never."""
+    snapshot_bytes: int = 0
+    """Size of applied entries after which a snapshot is taken; 0 for never."""
+    snapshot_idle: Nanos = 0
+    """Time without new entries after which a small snapshot is taken, so that an idle replica uses
+    less of its disk; 0 for never."""
+    snapshot_pause: int = 0
+    """Pause between the parts of a large snapshot, relative to the time that the last part took. It
+    leaves processor and disk to requests."""
+    reserve: int = 1 << 20
+    """Log space in bytes that is reserved for terms and votes when the disk is full."""
+    apply_bytes: int = 1 << 20
+    """Size of the entries that are applied in one iteration of the event loop."""
 
 
 class ReplicaConfig(Record):

@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any
 from engine.raft.leader import Leader
 from engine.raft.messages import AppendEntries, AppendReply
 from engine.raft.read_probes import FIRST_ROUND, ReadProbes
+from engine.replica.config import ServerLimits
 from engine.replica.request_handler import CLIENT_ROLES
-from engine.replica.server import RaftServer, ServerLimits
+from engine.replica.server import RaftServer
 from engine.sansio import (
     NEVER,
     POLL_BYTES_MAX,

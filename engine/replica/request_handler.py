@@ -36,6 +36,7 @@ from engine.wire.read_only import READ_ONLY_KEY, FromReader
 if TYPE_CHECKING:
     from engine.raft.node import Raft
     from engine.replica.client_messages import Status
+    from engine.replica.snapshots import SnapshotTaker
     from engine.sansio import Environment
     from engine.storage.entries import Entry
     from engine.storage.wal import WriteAheadLog
@@ -64,8 +65,8 @@ class Replica(Protocol):
     raft: Raft
     environment: Environment
     log: WriteAheadLog
+    taker: SnapshotTaker
     group: int
-    failed_snapshots: int
     reserved_level: int
 
     @property
@@ -76,7 +77,6 @@ class Replica(Protocol):
     def status(self, number: int, commands: int, digest: int) -> Status: ...
     def log_entries(self, first: int, last: int) -> tuple[Entry, ...]: ...
     def read_snapshot_chunk(self, last: int, offset: int, size: int) -> bytes: ...
-    def snapshot_now(self) -> bool: ...
     def reserve_level(self, level: int) -> None: ...
 
 

@@ -11,7 +11,8 @@ from engine.kernels.checksum import crc32c
 from engine.raft.config import LAB_TIMEOUTS, MILLISECOND
 from engine.raft.messages import DiskSpace, Propose
 from engine.replica.apply_loop import Applier
-from engine.replica.server import WRITES_PER_MAINTENANCE, RaftServer
+from engine.replica.disk_space import WRITES_PER_MAINTENANCE, SpaceKeeper
+from engine.replica.server import RaftServer
 from engine.sansio import SECOND
 from engine.testing.simulations.raft.simulated_node import SimulatedNode
 from engine.testing.simulations.raft.simulation import RaftCluster
@@ -44,12 +45,12 @@ def propose(cluster: RaftCluster, count: int) -> None:
 def _full_before_maintenance(_: Any) -> Any:
     """Mutant: the disk counts as full as soon as the log has no free space, before maintenance."""
 
-    def check_disk_space(self: RaftServer) -> list[Any]:
-        self._space_check_due = False
-        had_space, self._has_space = self._has_space, self.log.free_bytes() > self.limits.reserve
-        return [DiskSpace(self._has_space)] if self._has_space != had_space else []
+    def check(self: SpaceKeeper) -> list[DiskSpace]:
+        self.check_due = False
+        had_space, self.has_space = self.has_space, self._log.free_bytes() > self._reserve
+        return [DiskSpace(self.has_space)] if self.has_space != had_space else []
 
-    return check_disk_space
+    return check
 
 
 def terms_led(seed: int) -> int:
@@ -60,7 +61,7 @@ def terms_led(seed: int) -> int:
 
 def test_disk_counts_as_full_only_after_maintenance() -> None:
     assert [terms_led(seed) for seed in range(5)] == [1] * 5
-    with apply_patches((Patch(RaftServer, "_check_disk_space", _full_before_maintenance),)):
+    with apply_patches((Patch(SpaceKeeper, "check", _full_before_maintenance),)):
         assert max(terms_led(seed) for seed in range(5)) > 1
 
 
@@ -115,18 +116,19 @@ def test_space_for_smaller_batch_is_not_reported(monkeypatch: pytest.MonkeyPatch
     server = leader(group(3)).server
     body = bytes(300)
     proposal = Propose(77, ((crc32c(body), body),) * 20)
-    server._has_space, server._refused_bytes, server._space_check_due = False, 100, True
+    server.space.on_writes_refused(100)
+    server.space.check_due = True
     monkeypatch.setattr(server.log, "free_bytes", lambda: server.limits.reserve + 1)
     monkeypatch.setattr(server.log, "reserve", lambda size: size <= 100)
     assert RaftServer.filter_events(server, [proposal]) == [DiskSpace(False), proposal]
-    assert not server._has_space
+    assert not server.space.has_space
 
 
 def test_full_disk_refuses_entries_of_same_iteration(monkeypatch: pytest.MonkeyPatch) -> None:
     server = leader(group(3)).server
     body = bytes(300)
     proposal = Propose(77, ((crc32c(body), body),))
-    server._space_check_due = server._maintenance_exhausted = True
+    server.space.check_due = server.space._maintenance_exhausted = True
     monkeypatch.setattr(server.log, "free_bytes", lambda: server.limits.reserve)
     monkeypatch.setattr(server.log, "reserve", lambda size: False)
     assert RaftServer.filter_events(server, [proposal]) == [DiskSpace(False), proposal]
@@ -203,17 +205,17 @@ def test_paused_snapshot_ends_when_the_state_is_replaced(monkeypatch: pytest.Mon
     cluster.block_links(others, [follower.name])
     chunks = iter([bytes(100), b"outdated"])
     with monkeypatch.context() as patch:
-        patch.setattr("engine.replica.server.SMALL_SNAPSHOT_BYTES", 0)
+        patch.setattr("engine.replica.snapshots.SMALL_SNAPSHOT_BYTES", 0)
         patch.setattr(server.state, "snapshot_chunks", lambda: chunks)
-        server._begin_snapshot(pause=1 << 40)
+        server.taker._begin(pause=1 << 40)
         propose(cluster, 90)
     cluster.heal()
     wait(cluster, 3 * SECOND)
     assert server.applied_index > 90
-    assert server._chunk_due_at is not None
-    server._chunk_due_at = 0  # the pause ends
+    assert server.taker.chunk_due_at is not None
+    server.taker.chunk_due_at = 0  # the pause ends
     wait(cluster, SECOND)
-    assert (server.failed_snapshots, list(chunks)) == (1, [b"outdated"])
+    assert (server.taker.failures, list(chunks)) == (1, [b"outdated"])
 
 
 def test_maintenance_starts_no_job_without_work(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -120,7 +120,7 @@ class Maintenance:
         newest_index = snapshots[0].last if snapshots else 0
         if self._snapshot_in_progress is not None:
             index, revision, aborted = self._snapshot_in_progress
-            if newest_index < index and replica.failed_snapshots == aborted:
+            if newest_index < index and replica.taker.failures == aborted:
                 return  # the snapshot is not complete
             requests, self._current_requests = self._current_requests, {}
             self._snapshot_in_progress = None
@@ -132,9 +132,9 @@ class Maintenance:
             # Another one would replace the file while a client reads it.
             requests, self._snapshot_requests = self._snapshot_requests, {}
             self._answer_snapshot(requests, self._handler.store.revision)
-        elif replica.snapshot_now():
+        elif replica.taker.take_now():
             revision = self._handler.store.revision
-            self._snapshot_in_progress = replica.applied_index, revision, replica.failed_snapshots
+            self._snapshot_in_progress = replica.applied_index, revision, replica.taker.failures
             self._current_requests, self._snapshot_requests = self._snapshot_requests, {}
 
     def _answer_snapshot(self, requests: dict[Link, int], revision: int) -> None:

@@ -37,7 +37,8 @@ from engine.replica.client_messages import (
     Submit,
     Submitted,
 )
-from engine.replica.server import CloseSnapshot, Maintain, WriteChunk
+from engine.replica.disk_space import Maintain
+from engine.replica.snapshots import CloseSnapshot, WriteChunk
 from engine.replica.state_machine import StateMachine
 
 SERVER_LOOP = ("drained", "stepped", "written", "sent", "turned")
@@ -50,7 +51,7 @@ STATE_MACHINE = {
     StateMachine.on_read_ready.__name__: ("confirming", ""),
     StateMachine.on_proposal_result.__name__: ("", "answered"),
 }
-"""Failpoints before and after each method of `engine.replica.server.StateMachine`."""
+"""Failpoints before and after each method of `engine.replica.state_machine.StateMachine`."""
 BACKGROUND_WORK = {
     WriteChunk: "chunk written",
     CloseSnapshot: "snapshot closed",

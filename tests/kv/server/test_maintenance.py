@@ -21,11 +21,12 @@ class Replica:
     has_backlog = False
 
     def __init__(self) -> None:
-        self.applied_index = self.failed_snapshots = self.begun = 0
+        self.applied_index = self.failures = self.begun = 0
+        self.taker = self
         self.taking = False
         self.raft = SimpleNamespace(snapshots=SimpleNamespace(retained=[]))
 
-    def snapshot_now(self) -> bool:
+    def take_now(self) -> bool:
         if self.taking:
             return False
         self.taking = True
@@ -38,7 +39,7 @@ class Replica:
 
     def fail(self) -> None:
         self.taking = False
-        self.failed_snapshots += 1
+        self.failures += 1
 
 
 class MaintenanceHarness:

@@ -274,7 +274,7 @@ def snapshot_without_time(original: Any, self: KvStateMachine, chunks: Any) -> N
 def overtaken_snapshot_continued(original: Any, self: RaftServer, work: Any, state: Any) -> None:
     """Continue a replica's own snapshot after it has loaded another replica's state."""
     original(self, work, state)
-    self._state_replaced = False
+    self.taker._state_replaced = False
 
 
 @MUTANTS.patch(KvStateMachine, "restore")

@@ -22,8 +22,9 @@ from engine.raft.read_probes import FIRST_ROUND
 from engine.raft.validation import MESSAGES
 from engine.replica.apply_loop import ReadSnapshot
 from engine.replica.client_messages import Reconfigure, RequestTransfer
+from engine.replica.config import ServerLimits
 from engine.replica.replica_server import ReplicaServer
-from engine.replica.server import RaftServer, ServerLimits
+from engine.replica.server import RaftServer
 from engine.sansio import Event, Job, Link, Nanos, ReadState, Received, RequestBatch, Send
 from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore
@@ -194,7 +195,7 @@ class KvNode(SimulatedNode):
         super().start(job)
         is_installing = type(job.work) in (FinishSnapshot, ReadSnapshot)
         if is_installing and self.server.applied_index and self.cluster.queue.chance(0.5):
-            self.cluster.counters["snapshots overtaken"] += self.server.snapshot_now()
+            self.cluster.counters["snapshots overtaken"] += self.server.taker.take_now()
 
     def on_snapshot_loaded(self, previous: int, index: int) -> None:
         """Check a snapshot that was installed, or found at startup."""

@@ -18,7 +18,7 @@ from engine.raft.progress import Progress
 from engine.raft.read_index import ReadIndexQueue
 from engine.raft.snapshots import SnapshotTracker
 from engine.raft.vote_requests import VoteRequestHandler
-from engine.replica.server import RaftServer
+from engine.replica.snapshots import SnapshotTaker
 from engine.sansio import Nanos
 from engine.storage.recovery import Recovery
 from engine.testing.simulations.raft.cluster import NodeGroup
@@ -223,15 +223,15 @@ def change_before_own_term(_: Any, self: MembershipChange) -> str:
 # --- snapshots -----------------------------------------------------------------------------------
 
 
-@MUTANTS.patch(RaftServer, "_snapshot_position")
-def snapshot_off_by_one(original: Any, self: RaftServer) -> Any:
+@MUTANTS.patch(SnapshotTaker, "_position")
+def snapshot_off_by_one(original: Any, self: SnapshotTaker) -> Any:
     """Record a snapshot's last index as one lower than it is."""
     last, _, config = original(self)
-    return last - 1, max(0, self.core.log.term(last - 1)), config
+    return last - 1, max(0, self._raft.log.term(last - 1)), config
 
 
-@MUTANTS.patch(RaftServer, "_snapshot_position")
-def snapshot_without_members(original: Any, self: RaftServer) -> Any:
+@MUTANTS.patch(SnapshotTaker, "_position")
+def snapshot_without_members(original: Any, self: SnapshotTaker) -> Any:
     last, term, _ = original(self)
     return last, term, b""
 

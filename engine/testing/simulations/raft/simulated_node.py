@@ -24,7 +24,8 @@ from engine.raft.messages import (
     SnapshotReply,
 )
 from engine.raft.node import Raft
-from engine.replica.server import RaftServer, ServerLimits, recover
+from engine.replica.config import ServerLimits
+from engine.replica.server import RaftServer, recover
 from engine.sansio import Event, Job, JobFinished, Nanos, ReadState, Received, Send, Synced, Write
 from engine.storage.entries import COMMAND, Entry, RecoveredLog
 from engine.storage.snapshots import SnapshotStore

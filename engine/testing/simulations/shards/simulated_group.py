@@ -9,7 +9,8 @@ from engine.kv.sharding import GroupEndpoints
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.membership import encode_configuration, initial_configuration
 from engine.raft.node import Raft
-from engine.replica.server import RaftServer, ServerLimits
+from engine.replica.config import ServerLimits
+from engine.replica.server import RaftServer
 from engine.sansio import SECOND, Nanos
 from engine.shards.group.request_handler import ShardRequestHandler
 from engine.storage.entries import Entry

@@ -1,0 +1,109 @@
+"""Disk space of a member: detects a full disk, and schedules log maintenance."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from engine.raft.messages import DiskSpace
+from engine.record import Record
+from engine.sansio import SECOND, Environment, Nanos
+from engine.storage.wal import WriteAheadLog
+
+SPACE_CHECK_INTERVAL: Nanos = SECOND // 10
+"""Interval at which a full disk is checked for free space."""
+PREALLOCATE_INTERVAL: Nanos = 10 * SECOND
+"""Interval after which the log preallocates segments again, once the disk was full."""
+MAINTENANCE_STEP_INTERVAL: Nanos = SECOND // 200
+"""Interval between two steps of log maintenance, which shares the disk with writes."""
+LOW_SPACE_FACTOR = 4
+"""Maintenance does not pause while the free space is below this multiple of the reserve."""
+WRITES_PER_MAINTENANCE = 16
+"""Number of groups of writes between two runs of log maintenance."""
+
+
+class Maintain(Record):
+    """Job: run one step of log maintenance."""
+
+
+class SpaceKeeper:
+    """Keeps `reserve` bytes of a log free. To save calls, the server itself counts its writes in
+    the public fields, and tests them in every iteration."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        log: WriteAheadLog,
+        reserve: int,
+        start_job: Callable[[Maintain], None],
+    ) -> None:
+        self._environment, self._log = environment, log
+        self._reserve, self._start_job = reserve, start_job
+        self.has_space = self.check_due = True
+        self.margin = 0
+        """Bytes of entries that can be written before the free space is checked again: half of what
+        exceeded the reserve at the last check."""
+        # Start with maintenance: a process may end before the next regular one.
+        self.writes_since_maintenance = WRITES_PER_MAINTENANCE
+        self.more_maintenance = self._maintaining = self._maintenance_exhausted = False
+        self._refused_bytes = 0
+        """Size of the writes that were refused for lack of space."""
+        self._step_at: Nanos = 0
+        self._check_at: Nanos = 0
+        self._preallocate_at: Nanos = 0
+
+    def check(self) -> list[DiskSpace]:
+        """Report a change of disk space. The disk counts as full only if log maintenance could not
+        free any."""
+        self.check_due = False
+        exhausted, self._maintenance_exhausted = self._maintenance_exhausted, False
+        self.margin = (self._log.free_bytes() - self._reserve + 1) // 2
+        has_space = self.margin > 0
+        # After a full disk the log pauses preallocation, so reserve the space here.
+        if (has_space and self._refused_bytes) or (not has_space and exhausted):
+            has_space = self._log.reserve(self._refused_bytes or self._reserve)
+            self._refused_bytes = 0 if has_space else self._refused_bytes
+        if not has_space and not exhausted:
+            self.writes_since_maintenance = WRITES_PER_MAINTENANCE
+        elif has_space != self.has_space:
+            self.has_space = has_space
+            return [DiskSpace(has_space)]
+        return []
+
+    def on_writes_refused(self, size: int) -> None:
+        """Count the disk as full until the log has space for writes of this size."""
+        self.has_space, self._refused_bytes = False, size
+
+    def on_snapshot_saved(self) -> None:
+        """Request maintenance, since the log can be shortened."""
+        self._log.preallocate, self.writes_since_maintenance = True, WRITES_PER_MAINTENANCE
+
+    def maintain_if_due(self, is_taking_snapshot: bool) -> None:
+        """Run log maintenance from time to time, and more often while the disk is full."""
+        if self._maintaining:
+            return
+        now, log = self._environment.now(), self._log
+        if log.preallocate:
+            self._preallocate_at = now + PREALLOCATE_INTERVAL
+        elif now >= self._preallocate_at and not is_taking_snapshot:
+            log.preallocate = True
+        due_at = self._check_at
+        if self.more_maintenance:
+            due_at = self._step_at
+        elif self.writes_since_maintenance >= WRITES_PER_MAINTENANCE:
+            due_at = now
+        if now < due_at:
+            return
+        self.writes_since_maintenance, self._check_at = 0, now + SPACE_CHECK_INTERVAL
+        is_short = not self.has_space or log.free_bytes() <= self._reserve
+        if is_short or self.more_maintenance or log.needs_maintenance():
+            self._maintaining = True
+            self._start_job(Maintain())
+        else:
+            self.check_due = True
+
+    def on_maintained(self, has_more: bool) -> None:
+        """Handle the end of a `Maintain` job."""
+        self.check_due, self._maintaining = True, False
+        self.more_maintenance, self._maintenance_exhausted = has_more, not has_more
+        low_space = self._log.free_bytes() <= LOW_SPACE_FACTOR * self._reserve
+        self._step_at = self._environment.now() + (0 if low_space else MAINTENANCE_STEP_INTERVAL)

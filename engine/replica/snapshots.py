@@ -1,0 +1,213 @@
+"""Snapshots that a member writes to its disk: its own, and those that the leader sends."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from engine.raft.membership import encode_configuration
+from engine.raft.messages import SnapshotSaved, StoreChunk
+from engine.raft.node import Raft
+from engine.raft.snapshots import SnapshotMetadata
+from engine.record import Record
+from engine.replica.apply_loop import Applier
+from engine.replica.config import ServerLimits
+from engine.replica.disk_space import SPACE_CHECK_INTERVAL
+from engine.replica.state_machine import SnapshotPostponed
+from engine.sansio import SECOND, Environment, JobFinished, Nanos
+from engine.storage.files import is_disk_full
+from engine.storage.snapshots import Snapshot, SnapshotReceiver, SnapshotStore, SnapshotWriter
+
+SNAPSHOT_CHECK_INTERVAL: Nanos = SECOND // 50
+"""Interval at which a snapshot is considered while no entries are applied."""
+POSTPONED_SNAPSHOT_INTERVAL: Nanos = 2 * SECOND
+"""Interval at which a state that cannot be saved is tried again."""
+SMALL_SNAPSHOT_BYTES = 1 << 20
+"""Size up to which a snapshot is written without pauses, and an idle replica takes another one."""
+
+
+class WriteChunk(Record):
+    """Job: write a chunk of this member's own snapshot."""
+
+    data: bytes
+
+
+class CloseSnapshot(Record):
+    """Job: verify and sync the complete snapshot, and delete old ones."""
+
+
+class Release(Record):
+    """Job: delete the segments that the log has preallocated."""
+
+
+def metadata_of(snapshot: Snapshot) -> SnapshotMetadata:
+    """Return the description of a snapshot file for the Raft node."""
+    return SnapshotMetadata(snapshot.last, snapshot.term, snapshot.config, snapshot.size)
+
+
+class SnapshotTaker:
+    """Decides when to take a snapshot of the applier's state, and writes it, a job per chunk."""
+
+    def __init__(
+        self,
+        raft: Raft,
+        environment: Environment,
+        applier: Applier,
+        limits: ServerLimits,
+        start_job: Callable[[WriteChunk | CloseSnapshot | Release], None],
+    ) -> None:
+        self._raft, self._environment, self._applier = raft, environment, applier
+        self._limits, self._start_job = limits, start_job
+        self.failures = 0
+        """Number of snapshots that failed."""
+        self.check_at: Nanos = 0
+        """Time at which the server calls `take_if_due`."""
+        self.idle_since: Nanos = 0
+        """Time when an entry was last applied."""
+        self.chunks: Iterator[bytes] | None = None
+        """Rest of the current snapshot; None between two snapshots."""
+        self.chunk_due_at: Nanos | None = None
+        """Time of the next chunk, if there is a pause."""
+        self._writer: SnapshotWriter | None = None
+        self._pause = 0
+        """Pause between the chunks of the current snapshot: see `ServerLimits.snapshot_pause`."""
+        self._written_bytes = 0
+        self._covered_bytes = 0
+        """Size of the applied entries that the current snapshot covers."""
+        self._state_replaced = False
+        """True if the state was replaced since the current snapshot was started."""
+        self._chunk_started_at: Nanos = 0
+        self._retry_at: Nanos = 0
+
+    def take_if_due(self, now: Nanos) -> None:
+        """Continue the current snapshot, or start one if a limit is reached."""
+        self.check_at = now + SNAPSHOT_CHECK_INTERVAL
+        if self.chunks is not None:
+            self._write_chunk_if_due()
+        elif not self._applier.awaits_snapshot and (
+            self.has_applied_enough() or self._is_idle(now)
+        ):
+            self._begin(self._limits.snapshot_pause)
+
+    def take_now(self) -> bool:
+        """Start a snapshot now; return False if one is in progress, if there is no space, or
+        while one from the leader is read: the log no longer has the last applied entry then."""
+        if self.chunks is not None or self._applier.awaits_snapshot:
+            return False
+        self._begin(pause=0)
+        return self.chunks is not None
+
+    def has_applied_enough(self) -> bool:
+        """Return whether the entries since the last snapshot have reached a limit."""
+        if every := self._limits.snapshot_every:
+            snapshots = self._raft.snapshots.retained
+            if self._applier.applied_index - (snapshots[0].last if snapshots else 0) >= every:
+                return True
+        return 0 < self._limits.snapshot_bytes <= self._applier.applied_bytes
+
+    def _is_idle(self, now: Nanos) -> bool:
+        """Return whether no entry has come for a while, and a small snapshot would cover more
+        entries than the last one."""
+        newest, index = next(iter(self._raft.snapshots.retained), None), self._applier.applied_index
+        if newest and (newest.last == index or newest.size > SMALL_SNAPSHOT_BYTES):
+            return False
+        return index > 0 and 0 < self._limits.snapshot_idle <= now - self.idle_since
+
+    def _begin(self, pause: int) -> None:
+        """Start a snapshot, unless the disk was full at the last attempt."""
+        now, applier = self._environment.now(), self._applier
+        if now < self._retry_at:
+            return
+        try:
+            self._writer = applier.snapshots.writer(*self._position())
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            self._retry_at = now + SPACE_CHECK_INTERVAL
+            self._start_job(Release())
+            return
+        try:
+            self.chunks, self._state_replaced = applier.state.snapshot_chunks(), False
+        except SnapshotPostponed:
+            self._writer, self._retry_at = None, now + POSTPONED_SNAPSHOT_INTERVAL
+            return
+        self._covered_bytes, self._pause, self._written_bytes = applier.applied_bytes, pause, 0
+        self._write_next_chunk()
+
+    def _position(self) -> tuple[int, int, bytes]:
+        """Return the last entry, its term and the members that a snapshot taken now covers."""
+        index = self._applier.applied_index
+        members = self._raft.membership.configuration_at(index)
+        return index, self._raft.log.term(index), encode_configuration(members)
+
+    def _write_chunk_if_due(self) -> None:
+        if self.chunk_due_at is None or self._environment.now() < self.chunk_due_at:
+            return
+        if self._state_replaced:  # during the pause
+            self._abandon()
+        else:
+            self._write_next_chunk()
+
+    def _write_next_chunk(self) -> None:
+        assert self.chunks is not None
+        self._chunk_started_at, self.chunk_due_at = self._environment.now(), None
+        chunk = next(self.chunks, None)
+        self._written_bytes += len(chunk or b"")
+        self._start_job(CloseSnapshot() if chunk is None else WriteChunk(chunk))
+
+    def _abandon(self) -> None:
+        """Take another snapshot later, because there is no space or the state was replaced."""
+        self._writer = self.chunks = self.chunk_due_at = None
+        self._retry_at = self._environment.now() + SPACE_CHECK_INTERVAL
+        self.failures += 1
+
+    def on_state_replaced(self) -> None:
+        """Mark the current snapshot as outdated: the rest of its chunks no longer exists."""
+        self._state_replaced = self.chunks is not None
+
+    def on_job_finished(self, work: object, event: JobFinished) -> SnapshotSaved | None:
+        """Continue after a job; return the event for the Raft node if the snapshot is complete."""
+        if event.error or (self._state_replaced and type(work) is WriteChunk):
+            self._abandon()
+        elif type(work) is WriteChunk:
+            now, is_small = self._environment.now(), self._written_bytes <= SMALL_SNAPSHOT_BYTES
+            pause = 0 if is_small else self._pause * (now - self._chunk_started_at)
+            self.chunk_due_at = now + pause
+            self._write_chunk_if_due()
+        elif type(work) is CloseSnapshot:
+            self._writer = self.chunks = None
+            self._applier.applied_bytes -= min(self._covered_bytes, self._applier.applied_bytes)
+            return SnapshotSaved(event.result.last, event.result.size)
+        return None
+
+    def work(self, work: WriteChunk | CloseSnapshot) -> Snapshot | None:
+        """Run a job, on the background thread."""
+        assert self._writer is not None
+        if isinstance(work, WriteChunk):
+            self._writer.write(work.data)
+            return None
+        snapshot = self._writer.finish()
+        self._applier.snapshots.keep_newest(self._raft.config.snapshots_kept)
+        return snapshot
+
+
+class SnapshotDownload:
+    """Stores the snapshot that the leader sends, on the background thread."""
+
+    def __init__(self, snapshots: SnapshotStore) -> None:
+        self._snapshots, self._key = snapshots, (0, 0, 0)
+        self._receiver: SnapshotReceiver | None = None
+
+    def store(self, work: StoreChunk) -> int:
+        """Write a chunk if it is the next one, and return the offset of the chunk to request."""
+        key = (work.last, work.term, work.size)
+        if self._receiver is None or self._key != key:
+            self._receiver, self._key = self._snapshots.receiver(*key), key
+        if work.offset == self._receiver.next_offset and work.data:
+            self._receiver.write(work.data)
+        return self._receiver.next_offset
+
+    def finish(self) -> SnapshotMetadata:
+        """Verify and sync the complete snapshot. Raises DamagedData."""
+        receiver, self._receiver = self._receiver, None
+        assert receiver is not None
+        return metadata_of(receiver.finish())
