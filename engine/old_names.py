@@ -34,8 +34,8 @@ _MOVES = {
     ("engine.shards", "engine.shards.group"): "group_snapshot group_state log_commands mover "
     "request_handler shard_watchers",
     ("engine.testing", "engine.playground"): "playground=server playground_counts=counts "
-    "playground_html=page_html playground_job=job playground_js=page_js "
-    "playground_replicas=replicas playground_rounds=rounds playground_writes=writes",
+    "playground_job=job playground_replicas=replicas playground_rounds=rounds "
+    "playground_writes=writes",
     ("engine.testing.simulations.backup", "engine.testing.simulations.primary_backup"): "mutants "
     "simulation",
     ("engine.views", "engine.labs.views"): "client messages process view_service",

@@ -7,42 +7,13 @@ import re
 from engine.bench.machine import machine_line
 from engine.bench.page_plots import plot_html
 from engine.bench.results import Report, Table, numeric_columns, tables_of
-from engine.web import job_style
+from engine.static_files import read_static
+from engine.web.job_page import STYLE as JOB_STYLE
 from engine.web.job_page import escape_text, page_head
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine bench">\n'
 """Beginning of every page, by which an earlier one is recognised."""
-_STYLE = """
-.figures { display: grid; grid-template-columns: repeat(auto-fit, minmax(min(26rem, 100%), 1fr));
-  gap: 0 .7rem; }
-.figures .card { margin-inline: 0; }
-.chart { display: block; overflow: visible; width: calc(100% - 4rem); height: 210px;
-  margin: .7rem 1.2rem 1.5rem 2.8rem; }
-.chart svg { overflow: visible; }
-.chart text { font-size: 12px; fill: var(--faint); }
-.chart .event { fill: var(--bad); }
-.x { text-anchor: middle; text-align: center; } .y { text-anchor: end; }
-.grid { stroke: var(--line); }
-.mark { stroke: var(--fail); stroke-dasharray: 2 3; }
-.series line, .series polyline { fill: none; stroke: currentColor; stroke-width: 2;
-  vector-effect: non-scaling-stroke; }
-.series circle { fill: currentColor; }
-.legend .series { width: 1.4rem; }
-.s0 { color: var(--map); } .s1 { color: var(--copy); } .s2 { color: var(--reduce); }
-.s3 { color: var(--commit); } .s4 { color: var(--fail); } .s5 { color: var(--ink); }
-.ideal { color: var(--idle); } .ideal, .d1 { stroke-dasharray: 6 4; }
-.d2 { stroke-dasharray: 2 3; }
-#results td { padding-block: .4rem; overflow-wrap: anywhere; }
-#results .number { text-align: right; white-space: nowrap; }
-#results h3 { margin: 1rem 0 0; font-size: 1rem; }
-.pairs dd { overflow-wrap: anywhere; min-width: 0; } #settings dt { flex: none; }
-@media (max-width: 52rem) {
-  #results .number { text-align: left; }
-  #results td:empty { display: none; }
-  #results td:first-child { grid-column: 1 / -1; font-weight: 600; }
-}
-"""
-STYLE = job_style.STYLE + _STYLE
+STYLE = JOB_STYLE + read_static("bench", "report.css")
 _CELL = '<td{} data-of="{}">{}</td>'
 
 

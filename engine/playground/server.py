@@ -23,15 +23,19 @@ from typing import Any
 from engine.errors import EngineError, OutcomeUnknown, RefusedError
 from engine.kv.client.store import Store
 from engine.playground import writes
-from engine.playground.page_html import PAGE, POLICY
 from engine.playground.replicas import REPLICAS, SIGNALS, Replicas
 from engine.playground.rounds import WORKERS, Rounds
+from engine.static_files import fill, read_static
 from engine.testing.process_group import StopRequest
 from engine.web.health import CRITICAL, OK, WARNING
-from engine.web.http_server import PLAIN, HttpServer, Paths, Response
+from engine.web.http_server import PLAIN, HttpServer, Paths, Response, page_policy
 
 TICK_SECONDS = 0.1
 EVENTS_MAX = 40
+STYLE = read_static("web", "dashboard.css") + read_static("playground", "playground.css")
+SCRIPT = read_static("playground", "playground.js")
+PAGE = fill(read_static("playground", "playground.html"), style=STYLE, script=SCRIPT).encode()
+POLICY = page_policy(SCRIPT, STYLE)
 
 
 class Playground:

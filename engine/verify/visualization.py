@@ -2,7 +2,7 @@
 
 It has a row for each client, a box for each operation from its call to its return, and the longest
 legal order, numbered; the operations that would have to come next and cannot are red. The page's
-script (`visualization_html.py`) draws it from the data that are made here.
+script (`static/history.js`) draws it from the data that are made here.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ def render_page(results: Iterable[KeyResult], model: Model, name: str) -> str:
     """Return the HTML page for all keys that are not linearizable; `name` is the history's."""
     import html
 
-    from engine.verify.visualization_html import PAGE
+    from engine.static_files import fill, read_static
 
     violations = [result for result in results if result.verdict == NOT_LINEARIZABLE]
     data = json.dumps([key_data(result, model) for result in violations], ensure_ascii=True)
     for character in "<>&":  # no text may end the script element
         data = data.replace(character, f"\\u{ord(character):04x}")
     summary = "".join(f"<p>{html.escape(summarize(result))}</p>\n" for result in violations)
-    content = {"NAME": html.escape(name), "SUMMARY": summary, "DATA": data}
-    head, *parts = PAGE.split("@@")
-    return head + "".join(content.get(part, part) for part in parts)
+    page, style, script = (read_static("verify", f"history.{end}") for end in ("html", "css", "js"))
+    name = html.escape(name)
+    return fill(page, style=style, script=script, name=name, summary=summary, data=data)
 
 
 def summarize(result: KeyResult) -> str:

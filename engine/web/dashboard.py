@@ -9,16 +9,25 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
+from html import escape
 from threading import Event, Lock, Thread
 from time import monotonic
 
 from engine.kv.admin.metrics import ClusterSample, format_group_metrics
-from engine.web.dashboard_html import POLICY, render_page
-from engine.web.http_server import PROMETHEUS, Response, serve, serve_text
+from engine.static_files import fill, read_static
+from engine.web.http_server import PROMETHEUS, Response, page_policy, serve, serve_text
 from engine.web.store_data import StoreDashboardData
 from engine.web.store_poller import MonitoredStore, StorePoller, StoreStatus
 
 POLL_SECONDS = 1.0
+PAGE, STYLE, SCRIPT = (read_static("web", f"dashboard.{end}") for end in ("html", "css", "js"))
+POLICY = page_policy(SCRIPT, STYLE)
+
+
+def render_page(title: str) -> bytes:
+    """Return the dashboard page for the store with this title."""
+    text = fill(PAGE, name=escape(title), style=STYLE, script=SCRIPT)
+    return text.encode("utf-8", "replace")  # folder names may contain invalid UTF-8
 
 
 class BackgroundPoller:

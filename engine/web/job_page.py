@@ -12,46 +12,17 @@ from time import localtime, strftime
 from typing import Any
 
 from engine.mapreduce.units import format_bytes, format_duration, plural
+from engine.static_files import read_static
 from engine.web import job_charts
 from engine.web.http_server import page_policy, source_hash
-from engine.web.job_style import STYLE
 
 Status = dict[str, Any]
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine mr">\n'
 """Beginning of every page, by which an earlier report is recognised."""
 
-SCRIPT = r"""
-"use strict";
-/* The server holds each request for a moment. Without timers, this also works in a hidden tab. */
-async function follow() {
-  const lost = document.getElementById("lost");
-  while (!document.querySelector("[data-ended]")) {
-    const next = document.createElement("template");
-    try {
-      const response = await fetch("next.html");
-      if (!response.ok) throw new Error(response.statusText);
-      next.innerHTML = await response.text();
-    } catch {
-      lost.hidden = false;
-      document.body.className = "stale";
-      await new Promise(resolve => setTimeout(resolve, 2000));
-      continue;
-    }
-    lost.hidden = true;
-    document.body.className = "";
-    /* Parts that are unchanged stay, so that text in them can be selected. */
-    for (const part of [...next.content.children]) {
-      const old = document.getElementById(part.id);
-      if (!old.isEqualNode(part)) old.replaceWith(part);
-    }
-    document.title = document.getElementById("verdict").dataset.title;
-  }
-}
-follow();
-"""
-
-
+STYLE = read_static("web", "dashboard.css", "job.css")
+SCRIPT = read_static("web", "job.js")
 POLICY = page_policy(SCRIPT, STYLE)
 _INVISIBLE = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, changes of the writing direction, and bytes that were not valid UTF-8."""

@@ -21,6 +21,7 @@ LAYERS = (
         "engine.json_text",
         "engine.kernels",
         "engine.record",
+        "engine.static_files",
     ),
     ("engine.bounded_input",),
     ("engine.sansio", "engine.wire.codec", "engine.wire.schema"),

@@ -112,7 +112,8 @@ def test_wheel_holds_the_program_and_no_source(built: Built) -> None:
         assert f"engine/kernels/power_loss{suffix}" in names
     modules = [path.relative_to(ROOT).as_posix() for path in (ROOT / "engine").rglob("*.py")]
     commands = [f"engine_{path.relative_to(ROOT)}" for path in (ROOT / "cmd").rglob("*.py")]
-    modules += [path.relative_to(ROOT).as_posix() for path in (ROOT / "engine").rglob("*.lua")]
+    for pattern in ("*.lua", "static/*"):
+        modules += [path.relative_to(ROOT).as_posix() for path in (ROOT / "engine").rglob(pattern)]
     assert {"engine/py.typed", *modules, *commands} <= names
     folders = {name.split("/")[0] for name in names}
     listed = {"engine", "engine_cmd", "engine_datasets"}

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ("engine", "ext", "cmd", "tests", "benchmarks", "docs", "datasets")
-TEXTS = (".py", ".pyi", ".pyx", ".pxd", ".h", ".md", ".toml", ".in", "")
+TEXTS = (".py", ".pyi", ".pyx", ".pxd", ".h", ".html", ".css", ".js", ".md", ".toml", ".in", "")
 
 
 @cache

@@ -8,8 +8,7 @@ from hashlib import sha256
 
 import pytest
 
-from engine.web.dashboard_html import POLICY, render_page
-from engine.web.dashboard_js import SCRIPT
+from engine.web.dashboard import POLICY, SCRIPT, render_page
 
 PAGE = render_page("store").decode()
 
@@ -46,6 +45,10 @@ def test_folder_name_is_escaped() -> None:
     text = render_page("<img src=x onerror=alert(1)>").decode()
     assert "<img" not in text
     assert "<title>&lt;img src=x onerror=alert(1)&gt;</title>" in text
+
+
+def test_placeholder_in_a_folder_name_stays_text() -> None:
+    assert b"<title>@@SCRIPT@@</title>" in render_page("@@SCRIPT@@")
 
 
 def test_undecodable_folder_name_is_replaced() -> None:

@@ -1,8 +1,4 @@
-"""JavaScript of the dashboard."""
-
-from __future__ import annotations
-
-SCRIPT = r"""
+/* Loads /status.json once a second, and inserts all texts as text nodes. */
 "use strict";
 const POLL_MS = 1000, TIMEOUT_MS = 4000, STALE_SECONDS = 5, NAME = document.title;
 const COLUMNS = ["Replica", "Role", "Log", "Applied", "Disk", "Memory", "CPU", "Slow turns"];
@@ -420,4 +416,3 @@ async function poll() {
 
 document.addEventListener("visibilitychange", () => { if (lastUpdate) drawCharts(); });
 poll();
-"""

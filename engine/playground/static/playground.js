@@ -1,8 +1,4 @@
-"""JavaScript of the playground's page. It inserts all texts as text nodes."""
-
-from __future__ import annotations
-
-SCRIPT = r"""
+/* Inserts all texts as text nodes. */
 "use strict";
 const POLL_MS = 300, TIMEOUT_MS = 5000, REPLY_MS = 4000, TITLE = document.title;
 const byId = id => document.getElementById(id);
@@ -204,4 +200,3 @@ document.addEventListener("click", async event => {
 
 byId("json").href = "/status.json" + location.search;
 poll();
-"""
