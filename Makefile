@@ -19,7 +19,7 @@ help:  ## list the targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
 # What an installation is made of. When only kernels changed, only they are built again.
-$(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) $(wildcard ext/*)
+$(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/*
 	@$(PYTHON) .ci/prerequisites.py
 	@test -x $(PY) || $(PYTHON) -m venv $(VENV)
 	$(if $(filter-out ext/%,$?),$(INSTALL),$(PY) setup.py --quiet build_ext --inplace)
@@ -82,7 +82,7 @@ newest:  ## test and lint the last commit with the newest release of every tool
 # Tests that need a package of another extra are skipped.
 LOWEST := build/lowest
 LOWEST_EXTRAS ?= test zstd lua parquet remote
-LOWEST_TESTS ?= $(addprefix tests/,project/test_minimal_python.py wire/test_endpoint.py kernels/test_shuffle_types.py \
+LOWEST_TESTS ?= $(addprefix tests/,project/test_minimal_python.py wire/test_endpoint.py kernels/shuffle/test_shuffle_types.py \
 	redis/test_lua_replies.py $(addprefix mapreduce/,outputs/test_output_formats.py \
 	inputs/test_decoding.py inputs/test_record_types.py inputs/test_remote_files.py))
 lowest: $(VENV)/.ready  ## test with the lowest versions that pyproject.toml allows

@@ -1,12 +1,15 @@
-"""Build the kernels: `ext/x.pyx` is `engine.kernels.x`, `cmd/x.py` is `engine_cmd.x`.
+"""Build the kernels: `ext/SUBJECT/x.pyx` is `engine.kernels.x`, `cmd/x.py` is `engine_cmd.x`.
 
-`ext/power_loss.c` is not a kernel and is never imported: `engine.testing.chaos.power_loss` preloads
-it into programs under test. It needs Linux and glibc. Where it does not compile, for example with
-musl, the installation goes on without it.
+A kernel includes files of its own folder and of `ext/common`, and no others.
+
+`ext/power_loss/power_loss.c` is not a kernel and is never imported:
+`engine.testing.chaos.power_loss` preloads it into programs under test. It needs Linux and glibc.
+Where it does not compile, for example with musl, the installation goes on without it.
 
 `ENGINE_CFLAGS` adds compiler flags that override those of the kernels: `-O0` builds much faster.
 """
 
+import multiprocessing
 import os
 import shlex
 import sys
@@ -19,27 +22,31 @@ from setuptools.command.build_py import build_py
 if sys.platform == "win32":
     sys.exit("engine needs POSIX processes, signals and ipc sockets: use Linux, macOS or WSL 2.")
 
-sources = sorted(Path("ext").glob("*.pyx"))
+COMMON = Path("ext/common")
+sources = sorted(Path("ext").glob("*/*.pyx"))
 if not sources:
-    sys.exit("No ext/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
+    sys.exit("No ext/*/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
 
 more_flags = shlex.split(os.environ.get("ENGINE_CFLAGS", ""))
 extensions = [
     Extension(
         f"engine.kernels.{path.stem}",
         [str(path)],
-        depends=sorted(map(str, Path("ext").glob("*.h"))),
-        include_dirs=["ext"],
+        depends=sorted(map(str, [*path.parent.glob("*.h"), *COMMON.glob("*.h")])),
+        include_dirs=[str(path.parent), str(COMMON)],
         # Debug information would be seven eighths of the wheel.
         extra_compile_args=["-O3", "-g0", "-fno-strict-aliasing", *more_flags],
     )
     for path in sources
 ]
 if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, and it takes a while
+    # Processes that are not forked would run this file again, and a pool needs semaphores.
+    can_fork = multiprocessing.get_start_method() == "fork" and os.access("/dev/shm", os.W_OK)
     extensions = cythonize(
         extensions,
         build_dir="build/cython",
-        include_path=["ext"],
+        include_path=[str(COMMON)],
+        nthreads=min(os.cpu_count() or 1, len(sources)) if can_fork else 0,
         # engine/kernels/__init__.py has the rules that make a kernel safe without the GIL.
         compiler_directives={"language_level": "3", "freethreading_compatible": True},
     )
@@ -47,8 +54,8 @@ if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, an
 if sys.platform == "linux":
     preloaded = Extension(
         "engine.kernels.power_loss",
-        ["ext/power_loss.c"],
-        depends=sorted(map(str, Path("ext").glob("power_loss*.h"))),
+        ["ext/power_loss/power_loss.c"],
+        depends=sorted(map(str, Path("ext/power_loss").glob("*.h"))),
         extra_compile_args=["-O2", "-g0", "-fvisibility=hidden", "-U_FORTIFY_SOURCE"],
         libraries=["dl", "pthread"],
         optional=True,

@@ -187,7 +187,8 @@ def cat(inputs: Inputs) -> Competitor:
 def kernel_limit(workers: int, inputs: Inputs, build: Build) -> Competitor | str:
     """Return a C program that uses only the kernel's headers: no Python, no messages, no run
     files."""
-    flags = ["-O3", "-fno-strict-aliasing", f"-I{ROOT / 'ext'}"]
+    includes = [f"-I{ROOT / 'ext' / name}" for name in ("words", "shuffle", "common")]
+    flags = ["-O3", "-fno-strict-aliasing", *includes]
     program = compiled(build, HERE / "limit.c", ["cc", *flags, "-o"])
     if isinstance(program, str):
         return program

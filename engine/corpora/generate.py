@@ -2,7 +2,7 @@
 
 The generator counts each word while it writes, so `_counts.tsv` and the digests in the manifest do
 not depend on reading the text again: they can verify a word counter. `engine.corpora.text_model`
-has the statistics, `ext/text_generator.pyx` the loop.
+has the statistics, `ext/inputs/text_generator.pyx` the loop.
 
 The same arguments give the same bytes, on any platform and with any buffer size. A text has exactly
 the requested length; files end with a line break, after a whole word and, where another word does

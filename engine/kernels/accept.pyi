@@ -1,5 +1,5 @@
 """Connection limit for listening ZeroMQ sockets, which keeps file descriptors free
-(`ext/accept.pyx`).
+(`ext/io/accept.pyx`).
 
 libzmq accepts every connection, in a thread of its own, and aborts the process when there is no
 file descriptor for one. So its calls of accept4 are redirected to a function that compares the new

@@ -1,4 +1,4 @@
-"""Merge of sorted runs of counted words (`ext/count_merge.pyx`)."""
+"""Merge of sorted runs of counted words (`ext/shuffle/count_merge.pyx`)."""
 
 from collections.abc import Iterable, Sequence
 

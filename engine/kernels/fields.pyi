@@ -1,4 +1,4 @@
-"""The text of one field of JSON lines, CSV rows or an Arrow string array (`ext/fields.pyx`).
+"""The text of one field of JSON lines, CSV rows or an Arrow string array (`ext/inputs/fields.pyx`).
 
 Each function returns `(text, ends, missing, first_missing)`:
 

@@ -1,4 +1,4 @@
-"""Background fsync thread that never takes the GIL (`ext/fsync_thread.pyx`)."""
+"""Background fsync thread that never takes the GIL (`ext/io/fsync_thread.pyx`)."""
 
 class FsyncThread:
     """Thread that syncs files and reports progress by tickets. It starts with the first ticket.

@@ -1,4 +1,4 @@
-"""Loops over the operations of a history (`ext/histories.pyx`).
+"""Loops over the operations of a history (`ext/checker/histories.pyx`).
 
 An operation is a tuple with the fields of `engine.verify.history.Operation`, in that order;
 anything else is a TypeError. Steps are those of `engine.kernels.linearizability.search`, for the

@@ -1,4 +1,4 @@
-"""Parser of the valid lines of a history file (`ext/history_parser.pyx`).
+"""Parser of the valid lines of a history file (`ext/checker/history_parser.pyx`).
 
 It creates tuples with the fields of `engine.verify.history.Operation`, in that order.
 """

@@ -1,4 +1,4 @@
-"""Ordered hash table of the store's keys and records (`ext/key_table.pyx`).
+"""Ordered hash table of the store's keys and records (`ext/store/key_table.pyx`).
 
 A key takes the bytes of its name and record, and about 32 more. Each operation takes at most about
 a millisecond for any number of keys, except for those that return many keys. Results do not depend

@@ -1,4 +1,4 @@
-"""Fast path for frames that contain only plain get requests (`ext/kv_get.pyx`)."""
+"""Fast path for frames that contain only plain get requests (`ext/store/kv_get.pyx`)."""
 
 from engine.kernels.key_table import OrderedHashTable
 

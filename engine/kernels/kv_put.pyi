@@ -1,5 +1,5 @@
 """Fast path for frames that contain only plain puts in existing sessions, and removal of old events
-and sessions (`ext/kv_put.pyx`)."""
+and sessions (`ext/store/kv_put.pyx`)."""
 
 from collections import deque
 from collections.abc import Callable

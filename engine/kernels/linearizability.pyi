@@ -1,4 +1,4 @@
-"""Linearizability search for the history of one key (`ext/linearizability.pyx`).
+"""Linearizability search for the history of one key (`ext/checker/linearizability.pyx`).
 
 This is Wing and Gong's depth-first search ("Testing and Verifying Concurrent Objects", 1993) with
 Lowe's set of visited configurations ("Testing for linearizability", 2017). The GIL is released,

@@ -1,4 +1,4 @@
-"""Counting, validation and filtering of lines in contiguous buffers (`ext/lines.pyx`).
+"""Counting, validation and filtering of lines in contiguous buffers (`ext/inputs/lines.pyx`).
 
 No byte outside of a buffer is read, and the GIL is released. `isa` is one of `isa_levels()`; the
 default is the fastest.

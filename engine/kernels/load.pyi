@@ -1,5 +1,5 @@
-"""Inner loops of the load generator (`ext/load.pyx`): clients and their latencies, requests and
-responses. Only `Selector` and the streams do I/O, and nothing reads a clock. Times are
+"""Inner loops of the load generator (`ext/store/load.pyx`): clients and their latencies, requests
+and responses. Only `Selector` and the streams do I/O, and nothing reads a clock. Times are
 nanoseconds."""
 
 from collections.abc import Callable, Sequence

@@ -1,4 +1,4 @@
-r"""Exact counts of n-grams in bounded memory (`ext/ngrams.pyx`).
+r"""Exact counts of n-grams in bounded memory (`ext/words/ngrams.pyx`).
 
 An n-gram is `size` consecutive words, joined by one space. Words are those of
 `engine.kernels.words`. An n-gram goes on across punctuation and across a line end, but never across

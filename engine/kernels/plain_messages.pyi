@@ -1,4 +1,4 @@
-"""Frames of plain messages, encoded and decoded in one pass (`ext/plain_messages.pyx`).
+"""Frames of plain messages, encoded and decoded in one pass (`ext/io/plain_messages.pyx`).
 
 A message is *plain* if it consists of integers from 0 on, booleans, byte strings, and arrays and
 records of those, as the frequent messages of Raft do. For anything else, invalid input included,

@@ -1,4 +1,4 @@
-"""Process settings: title, parent-death signal, heartbeat; pidfds (`ext/process.pyx`)."""
+"""Process settings: title, parent-death signal, heartbeat; pidfds (`ext/io/process.pyx`)."""
 
 def set_title(title: str) -> None:
     """Set what `ps` shows of this process: its arguments and its short name (15 bytes).

@@ -1,4 +1,4 @@
-"""External sort of lines or of records of one size, bytewise (`ext/record_sort.pyx`).
+"""External sort of lines or of records of one size, bytewise (`ext/shuffle/record_sort.pyx`).
 
 A line is all bytes up to a newline or the end of the file; no byte is removed or replaced. In a
 run, a record is a key of kind `GROUPS` whose one value is the number of its copies, so

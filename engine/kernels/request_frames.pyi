@@ -1,5 +1,5 @@
 """Batches of client request frames: split into writes and reads, packed into log entries, answered
-(`ext/request_frames.pyx`). `engine.kv.commands` documents frames and entries, and
+(`ext/store/request_frames.pyx`). `engine.kv.commands` documents frames and entries, and
 `engine.kv.messages` the messages around them."""
 
 from collections.abc import Callable, Iterable

@@ -1,5 +1,5 @@
 """Redis connections: turns plain commands into store requests, and responses into replies
-(`ext/resp.pyx`).
+(`ext/store/resp.pyx`).
 
 Plain commands are GET, EXISTS, STRLEN, SET, SETNX, DEL, UNLINK and APPEND with one key and without
 options. They are copied from a connection's input buffer directly into a frame of requests, and the

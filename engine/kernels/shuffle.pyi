@@ -1,4 +1,5 @@
-"""Shuffle of jobs in Python: group, encode, spill and merge key/value pairs (`ext/shuffle.pyx`)."""
+"""Shuffle of jobs in Python: group, encode, spill and merge key/value pairs
+(`ext/shuffle/shuffle.pyx`)."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any

@@ -1,7 +1,7 @@
 """Keys of the types of the standard library, as tuples of simpler items, for the shuffle kernel.
 
-`ext/shuffle_keys.pxi` has the encoding. Equal keys have equal parts, and the parts of one type have
-the order of its keys.
+`ext/shuffle/shuffle_keys.pxi` has the encoding. Equal keys have equal parts, and the parts of one
+type have the order of its keys.
 """
 
 from __future__ import annotations

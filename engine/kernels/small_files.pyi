@@ -1,4 +1,5 @@
-"""Examines or reads a small file in one call, since `os` takes longer (`ext/small_files.pyx`)."""
+"""Examines or reads a small file in one call, since `os` takes longer
+(`ext/inputs/small_files.pyx`)."""
 
 def status_of(path: str) -> tuple[int, int, tuple[int, int, int]] | None:
     """Return (mode, device, (size, modification time in ns, inode)), or None after any error."""

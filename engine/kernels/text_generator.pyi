@@ -1,4 +1,4 @@
-"""Generator of synthetic text with exactly known word counts (`ext/text_generator.pyx`)."""
+"""Generator of synthetic text with exactly known word counts (`ext/inputs/text_generator.pyx`)."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""Records of write-ahead log segments (`ext/wal_records.pyx`); `engine/storage/log_format.py`
+"""Records of write-ahead log segments (`ext/io/wal_records.pyx`); `engine/storage/log_format.py`
 documents the format."""
 
 from array import array

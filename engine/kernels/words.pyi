@@ -1,4 +1,4 @@
-"""Word count: tokenizes, hashes, counts and partitions words (`ext/words.pyx`)."""
+"""Word count: tokenizes, hashes, counts and partitions words (`ext/words/words.pyx`)."""
 
 from _typeshed import ReadableBuffer
 

@@ -1,5 +1,5 @@
-"""Fast receive, send and poll for pyzmq sockets (`ext/zmq_frames.pyx`); the only kernel that uses
-sockets.
+"""Fast receive, send and poll for pyzmq sockets (`ext/io/zmq_frames.pyx`); the only kernel that
+uses sockets.
 
 With pyzmq's own functions, each empty read costs an exception and each frame two more calls. The
 wheels of pyzmq have no headers, and linking the system's libzmq would load a second copy, so the

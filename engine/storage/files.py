@@ -50,7 +50,7 @@ def _full_sync(fd: int, command: int) -> None:
     """Sync with F_FULLFSYNC, or with fsync on a file system that does not support it.
 
     Every other error is raised: after an I/O error, fsync could succeed although the data is lost.
-    `ext/file_sync.h` has the same rule for the fsync thread.
+    `ext/io/file_sync.h` has the same rule for the fsync thread.
     """
     try:
         fcntl.fcntl(fd, command)

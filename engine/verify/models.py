@@ -12,7 +12,7 @@ lock       `acquire` [HOLDER] → true or false; `release` [HOLDER] → true or 
 
 The results of `write`, `put` and `append` are ignored, except for `put` with a version. Each model
 is implemented twice: as `step` in Python, for one operation at a time, and as `table` for the
-kernel (`ext/histories.pyx`). The tests compare the two.
+kernel (`ext/checker/histories.pyx`). The tests compare the two.
 
 "maybe" is the labs' ErrMaybe: the client repeated its request and the version did not match. Either
 the first request was applied, or the version had never matched.

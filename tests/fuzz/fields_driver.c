@@ -1,4 +1,4 @@
-/* Run the parsers of ext/fields.pyx without Python, on buffers of exactly the size they may use.
+/* Run the parsers of fields.pyx without Python, on buffers of exactly the size they may use.
  *
  * Cases come from stdin and results go to stdout, as 64-bit numbers and as bytes after their size.
  * test_fields_sanitized.py has the order of the arguments. */

@@ -24,26 +24,30 @@ import atheris
 from targets import NAMES, REGRESSIONS, first_inputs
 
 ROOT = Path(__file__).resolve().parents[2]
+COMMON = ROOT / "ext/common"
 BUILD = ROOT / "build/fuzz"
 RUNTIME = str(Path(atheris.path()) / "asan_with_fuzzer.so")
 CLANG = [
     "clang", "-shared", "-fPIC", "-O1", "-gline-tables-only", "-w", "-fno-strict-aliasing",
     "-fwrapv",  # as in the flags with which Python builds extensions
     "-fsanitize=address,undefined,fuzzer-no-link", "-fno-sanitize-recover=all",
-    f"-I{ROOT / 'ext'}", f"-I{sysconfig.get_path('include')}",
+    f"-I{COMMON}", f"-I{sysconfig.get_path('include')}",
 ]  # fmt: skip
 
 
 def build_kernel(name: str) -> None:
     """Build a kernel with sanitizers, unless that was done after the last change of its sources."""
-    source, c_file, library = ROOT / f"ext/{name}.pyx", BUILD / f"{name}.c", BUILD / f"{name}.so"
-    shared = [path for path in source.parent.iterdir() if path.suffix in (".h", ".pxd", ".pxi")]
+    (source,) = ROOT.glob(f"ext/*/{name}.pyx")
+    c_file, library = BUILD / f"{name}.c", BUILD / f"{name}.so"
+    shared = [
+        path for path in (*source.parent.iterdir(), *COMMON.iterdir()) if path.suffix != ".pyx"
+    ]
     changed = max(path.stat().st_mtime for path in (source, *shared))
     if not library.exists() or library.stat().st_mtime < changed:
         print(f"Building {name} with sanitizers", flush=True)
         cython = [sys.executable, "-m", "cython", "-3", "--module-name", f"engine.kernels.{name}"]
-        subprocess.run([*cython, source, "-o", c_file], check=True)
-        subprocess.run([*CLANG, c_file, "-o", library], check=True)
+        subprocess.run([*cython, "-I", COMMON, source, "-o", c_file], check=True)
+        subprocess.run([*CLANG, f"-I{source.parent}", c_file, "-o", library], check=True)
 
 
 def restart_with_sanitizers(name: str) -> None:

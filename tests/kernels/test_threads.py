@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import msgpack
 import pytest
-from code_rules import ROOT
+from code_rules import ROOT, kernel_sources
 from support import ci_or_full, run, scaled_timeout
 
 from engine import mapreduce
@@ -28,7 +28,7 @@ from engine.wire.codec import decode, encode
 THREADS = 4
 FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
 REPEATS = ci_or_full(20_000, 200_000) if FREE_THREADED else 200
-KERNELS = sorted(path.stem for path in (ROOT / "ext").glob("*.pyx"))
+KERNELS = [path.stem for path in kernel_sources()]
 
 
 def in_threads(function):
@@ -54,9 +54,8 @@ runpy.run_path("setup.py")
 """
     ran = run([sys.executable, "-c", build], cwd=ROOT)
     assert ran.out.split() == ["True", *[f"engine.kernels.{name}" for name in KERNELS]], ran.err
-    for name in KERNELS:
-        source = (ROOT / "ext" / f"{name}.pyx").read_text()
-        assert not re.search(r"# *cython:.*freethreading_compatible", source), name
+    for path in kernel_sources():
+        assert not re.search(r"# *cython:.*freethreading_compatible", path.read_text()), path
 
 
 @pytest.mark.skipif(not FREE_THREADED, reason="this Python always has a GIL")

@@ -28,8 +28,8 @@ def test_wheel_is_built_when_the_library_does_not_compile(tmp_path: Path) -> Non
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=ignored)
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, tmp_path)
-    (tmp_path / "ext/small.pyx").write_text(KERNEL)
-    (tmp_path / "ext/power_loss.c").write_text('#error "another C library"\n')
+    (tmp_path / "ext/io/small.pyx").write_text(KERNEL)
+    (tmp_path / "ext/power_loss/power_loss.c").write_text('#error "another C library"\n')
     command = [sys.executable, "-m", "build", "--wheel", "--no-isolation", str(tmp_path)]
     ran = run(command, seconds=120)
     assert ran.code == 0, ran.out[-4000:] + ran.err[-4000:]

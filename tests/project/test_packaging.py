@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from code_rules import ROOT
+from code_rules import ROOT, kernel_sources
 from support import import_or_skip, run
 
 from engine import __version__
@@ -90,14 +90,13 @@ def installed(built: Built, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_sdist_holds_what_a_build_needs(built: Built) -> None:
     with tarfile.open(built.sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
-    for path in (ROOT / "ext").iterdir():
-        if path.suffix in (".pyx", ".pxd", ".pxi", ".h", ".c", ".py"):
-            assert f"ext/{path.name}" in names
+    sources = {path.relative_to(ROOT).as_posix() for path in ROOT.glob("ext/*/*.*")}
+    assert sources == {name for name in names if name.startswith("ext/") and "." in name}
     assert {"setup.py", "pyproject.toml", "LICENSE", "README.md", "cmd/main.py"} <= names
     assert not [name for name in names if name.endswith((".so", ".pyc"))]
-    drivers = {f"tests/kernels/{name}_driver.c" for name in ("word_count", "line")}
+    drivers = {f"tests/kernels/{name}_driver.c" for name in ("words/word_count", "inputs/line")}
     drivers.add("tests/fuzz/fields_driver.c")
-    written_by_hand = {"ext/power_loss.c", *drivers}
+    written_by_hand = {"ext/power_loss/power_loss.c", *drivers}
     assert {name for name in names if name.endswith(".c")} == written_by_hand
 
 
@@ -105,7 +104,7 @@ def test_wheel_holds_the_program_and_no_source(built: Built) -> None:
     suffix = sysconfig.get_config_var("EXT_SUFFIX")
     with zipfile.ZipFile(built.wheel) as archive:
         names = set(archive.namelist())
-    for path in (ROOT / "ext").glob("*.pyx"):
+    for path in kernel_sources():
         assert f"engine/kernels/{path.stem}{suffix}" in names
         assert f"engine/kernels/{path.stem}.pyi" in names
     if platform.libc_ver()[0] == "glibc":
@@ -185,4 +184,4 @@ def test_a_build_without_kernels_stops(tmp_path: Path) -> None:
     (tmp_path / "ext").mkdir()
     ran = run([sys.executable, "setup.py", "--version"], cwd=tmp_path)
     assert ran.code == 1
-    assert "No ext/*.pyx found" in ran.err
+    assert "No ext/*/*.pyx found" in ran.err

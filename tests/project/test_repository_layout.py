@@ -9,21 +9,20 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from code_rules import ROOT
+from code_rules import ROOT, kernel_sources
 
 
 def unpaired_kernels(root: Path) -> list[str]:
     """Return kernels without a source, a type stub or a test."""
-    written = {path.stem for path in (root / "ext").glob("*.pyx")}
+    written = {path.stem: path.parent.name for path in kernel_sources(root)}
     typed = {path.stem for path in (root / "engine/kernels").glob("*.pyi")}
-    tested = {path.stem[5:] for path in (root / "tests/kernels").glob("test_*.py")}
     return (
-        [f"ext/{name}.pyx has no engine/kernels/{name}.pyi" for name in written - typed]
-        + [f"engine/kernels/{name}.pyi has no ext/{name}.pyx" for name in typed - written]
+        [f"{name}.pyx has no engine/kernels/{name}.pyi" for name in written.keys() - typed]
+        + [f"engine/kernels/{name}.pyi has no source in ext/" for name in typed - written.keys()]
         + [
-            f"ext/{name}.pyx has no tests/kernels/test_{name}*.py"
-            for name in written
-            if not any(test == name or test.startswith(f"{name}_") for test in tested)
+            f"{name}.pyx has no tests/kernels/{subject}/test_{name}.py"
+            for name, subject in written.items()
+            if not (root / f"tests/kernels/{subject}/test_{name}.py").exists()
         ]
     )
 
@@ -39,7 +38,7 @@ def shadowing_commands(root: Path) -> list[str]:
 
 
 TREE_RULES = {
-    unpaired_kernels: ("ext/planted.pyx", ""),
+    unpaired_kernels: ("ext/io/planted.pyx", ""),
     shadowing_commands: ("cmd/queue.py", ""),
 }
 

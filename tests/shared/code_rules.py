@@ -15,6 +15,18 @@ FOLDERS = ("engine", "ext", "cmd", "tests", "benchmarks", "docs", "datasets")
 TEXTS = (".py", ".pyi", ".pyx", ".pxd", ".h", ".html", ".css", ".js", ".md", ".toml", ".in", "")
 
 
+def include_flags(subject: str) -> list[str]:
+    """Return the compiler flags for C code that includes the headers of a folder in ext/."""
+    return [f"-I{ROOT / 'ext' / folder}" for folder in (subject, "common")]
+
+
+def kernel_sources(root: Path = ROOT) -> list[Path]:
+    """Return the source file of every kernel, in the order of the build."""
+    found = sorted(root.glob("ext/*/*.pyx"))
+    assert found, f"{root} has no kernels"
+    return found
+
+
 @cache
 def _parsed(text: str) -> ast.Module:
     return ast.parse(text)

@@ -9,14 +9,13 @@ import fcntl
 import os
 import shlex
 import sysconfig
-from pathlib import Path
 
 import pytest
+from code_rules import include_flags
 from support import run
 
 from engine.storage import files
 
-EXT = Path(__file__).parents[2] / "ext"
 F_FULLFSYNC = 51
 C_SUBSTITUTES = f"""
 #include <errno.h>
@@ -60,7 +59,7 @@ def library(tmp_path_factory):
     folder = tmp_path_factory.mktemp("full_sync")
     (folder / "sync.c").write_text(C_SUBSTITUTES)
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC"))
-    flags = ["-shared", "-fPIC", "-Wall", "-Werror", f"-I{EXT}"]
+    flags = ["-shared", "-fPIC", "-Wall", "-Werror", *include_flags("io")]
     compiled = run([*compiler, *flags, "sync.c", "-o", "sync.so"], cwd=folder)
     assert compiled.code == 0, compiled.err
     return ctypes.CDLL(str(folder / "sync.so"))

@@ -8,11 +8,11 @@
         loss = power.apply()      # the folder now has what a disk might have after a power loss
 
 SIGKILL leaves the system's cache as it is, and so hides every forgotten sync. Here a library
-(`ext/power_loss.c`) is preloaded into the process and its children. Before each change below the
-folder it saves the old data in a journal that outlives the process, and `apply` undoes changes
-(`engine.testing.chaos.power_loss.rollback` decides which). The same library simulates a bad disk,
-at any time and for all processes at once: `delay_syncs`, `fail_sync`, `fail_writes`, `fail_stderr`,
-`shorten_writes`, until `heal`.
+(`ext/power_loss/power_loss.c`) is preloaded into the process and its children. Before each change
+below the folder it saves the old data in a journal that outlives the process, and `apply` undoes
+changes (`engine.testing.chaos.power_loss.rollback` decides which). The same library simulates a bad
+disk, at any time and for all processes at once: `delay_syncs`, `fail_sync`, `fail_writes`,
+`fail_stderr`, `shorten_writes`, until `heal`.
 
 Needs 64-bit Linux with glibc: elsewhere the library is not built, and `PowerLoss` raises
 `LibraryMissing`. Statically linked programs do not load it. Operations that it cannot undo (shared
@@ -91,7 +91,7 @@ HEADER_FIELDS = [
     "stderr_errno",
     *InjectedFaults._fields,
 ]
-"""The 64-bit fields at the start of the header, in the order of `ext/power_loss.h`."""
+"""The 64-bit fields at the start of the header, in the order of `ext/power_loss/power_loss.h`."""
 
 
 class PowerLoss(Closeable):

@@ -1,8 +1,8 @@
 """Decides what a power loss destroys: reads the journal of a dead process and undoes changes.
 
-`ext/power_loss.h` has the format of the journal, in which every change comes with the old data.
-This module never writes a byte that the program did not write: it restores parts of files and names
-to an earlier state, newest change first.
+`ext/power_loss/power_loss.h` has the format of the journal, in which every change comes with the
+old data. This module never writes a byte that the program did not write: it restores parts of files
+and names to an earlier state, newest change first.
 
 The rules are the guarantees of a journalling file system, and no more:
 

@@ -17,9 +17,18 @@ from resp_codec cimport (
 cdef enum:
     WRITE = 0
     READ = 1
-    HEAD = 12                 # maximum bytes of an array header and a frame number
-    NAME = 16
+    FRAME_HEADER_MAX = 12     # maximum bytes of an array header and a frame number
+    SESSION_ID_BYTES = 16
     NO_SESSION = 0xFFFFFFFF
+
+# Operation codes of `engine.kv.commands`.
+cdef enum:
+    OP_PUT = 2
+    OP_APPEND = 3
+    OP_DELETE = 4
+    OP_CAS_REVISION = 7
+    OP_GET = 32
+    OP_RANGE = 33
 
 # Result codes of `engine.kv.commands`.
 cdef enum:
@@ -81,7 +90,7 @@ cdef class RespStream:
 
     @property
     def memory_bytes(self):
-        cdef size_t args = self._in.args_room * 2 * sizeof(size_t)
+        cdef size_t args = self._in.args_capacity * 2 * sizeof(size_t)
         return self._in.buffer.capacity + self._out.capacity + args
 
     def feed(self, bytes data not None):
@@ -140,7 +149,7 @@ cdef struct Entry:
 
 
 cdef struct Session:
-    uint8_t name[NAME]
+    uint8_t id[SESSION_ID_BYTES]
     uint64_t sequence
     double used
 
@@ -150,14 +159,14 @@ cdef class CommandBatch:
     cdef readonly uint64_t number
     cdef Buffer _body
     cdef Entry *_entries
-    cdef size_t _many, _room
+    cdef size_t _count, _capacity
     cdef RequestBuffer _buffer
 
     def __cinit__(self, RequestBuffer requests, int mode):
-        requests._numbers += 1
-        self._buffer, self.mode, self.number = requests, mode, requests._numbers
-        space(&self._body, HEAD)
-        self._body.end = HEAD
+        requests._last_number += 1
+        self._buffer, self.mode, self.number = requests, mode, requests._last_number
+        space(&self._body, FRAME_HEADER_MAX)
+        self._body.end = FRAME_HEADER_MAX
 
     def __dealloc__(self):
         self._release_owners()
@@ -165,49 +174,49 @@ cdef class CommandBatch:
         PyMem_Free(self._body.at)
 
     def __len__(self):
-        return self._many
+        return self._count
 
     cdef void _release_owners(self) noexcept:
         cdef size_t n
-        for n in range(self._many):
+        for n in range(self._count):
             Py_DECREF(<object> self._entries[n].owner)
-        self._many = 0
+        self._count = 0
 
-    cdef int _enter(self, object owner, int kind, uint32_t session) except -1:
-        cdef size_t capacity = max(16, 2 * self._room)
+    cdef int _add_entry(self, object owner, int kind, uint32_t session) except -1:
+        cdef size_t capacity = max(16, 2 * self._capacity)
         cdef Entry *entries
-        if self._many == self._room:
+        if self._count == self._capacity:
             entries = <Entry *> PyMem_Realloc(self._entries, capacity * sizeof(Entry))
             if not entries:
                 raise MemoryError
-            self._entries, self._room = entries, capacity
+            self._entries, self._capacity = entries, capacity
         Py_INCREF(owner)
-        self._entries[self._many] = Entry(<PyObject *> owner, self._body.end, session, kind)
-        self._many += 1
+        self._entries[self._count] = Entry(<PyObject *> owner, self._body.end, session, kind)
+        self._count += 1
         return 0
 
-    cdef int _head(self, int extra) except -1:
-        """Write the header of a request that has `extra` fields besides its session."""
-        cdef uint32_t slot = self._entries[self._many - 1].session
+    cdef int _put_header(self, int field_count) except -1:
+        """Write the header of a request with `field_count` fields besides its session."""
+        cdef uint32_t slot = self._entries[self._count - 1].session
         cdef Session *session
         cdef uint8_t *at = space(&self._body, 32)
         if self.mode == READ:
-            at[0] = <uint8_t> (0x90 | extra)
+            at[0] = <uint8_t> (0x90 | field_count)
             self._body.end += 1
             return 0
         session = self._buffer._sessions + slot
         session.sequence += 1
-        at[0], at[1], at[2] = <uint8_t> (0x90 | (extra + 2)), 0xC4, NAME
-        memcpy(at + 3, session.name, NAME)
-        at[3 + NAME] = 0xCF
-        put_big(at + 4 + NAME, session.sequence, 8)
-        self._body.end += 12 + NAME
+        at[0], at[1], at[2] = <uint8_t> (0x90 | (field_count + 2)), 0xC4, SESSION_ID_BYTES
+        memcpy(at + 3, session.id, SESSION_ID_BYTES)
+        at[3 + SESSION_ID_BYTES] = 0xCF
+        put_big(at + 4 + SESSION_ID_BYTES, session.sequence, 8)
+        self._body.end += 12 + SESSION_ID_BYTES
         return 0
 
     def frame(self):
-        cdef size_t count = self._many + 1
+        cdef size_t count = self._count + 1
         cdef size_t size = 1 if count < 16 else 3
-        cdef uint8_t *at = self._body.at + HEAD - 9 - size
+        cdef uint8_t *at = self._body.at + FRAME_HEADER_MAX - 9 - size
         if count < 16:
             at[0] = <uint8_t> (0x90 | count)
         else:
@@ -215,7 +224,7 @@ cdef class CommandBatch:
             put_big(at + 1, count, 2)
         at[size] = 0xCF
         put_big(at + size + 1, self.number, 8)
-        return PyBytes_FromStringAndSize(<char *> at, self._body.end - (HEAD - 9 - size))
+        return PyBytes_FromStringAndSize(<char *> at, self._body.at + self._body.end - at)
 
     def on_response(self, bytes frame not None):
         cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
@@ -227,9 +236,9 @@ cdef class CommandBatch:
         cdef Entry *entry
         cdef size_t n
         at = integer(array(at, end, &count), end, &number)
-        if at == NULL or count != self._many + 1 or skip_arrays(at, end, self._many) != end:
+        if at == NULL or count != self._count + 1 or skip_arrays(at, end, self._count) != end:
             raise ValueError("these are no answers to this frame")
-        for n in range(self._many):
+        for n in range(self._count):
             start, at, entry = at, skip(at, end, 0), self._entries + n
             if self.mode == WRITE:
                 self._update_session(entry.session, start, at)
@@ -256,20 +265,20 @@ cdef class CommandBatch:
         """Retry a request whose response was truncated, and all later ones of its connection."""
         cdef CommandBatch batch
         cdef Entry *entry = self._entries + n
-        cdef size_t end = self._entries[n + 1].start if n + 1 < self._many else self._body.end
+        cdef size_t end = self._entries[n + 1].start if n + 1 < self._count else self._body.end
         cdef RespStream stream = <RespStream> <object> entry.owner
         batch = missing.get(stream)
         if batch is None:
             batch = missing[stream] = CommandBatch(self._buffer, self.mode)
         stream._frame = batch.number
-        batch._enter(stream, entry.kind, NO_SESSION)
+        batch._add_entry(stream, entry.kind, NO_SESSION)
         put(&batch._body, self._body.at + entry.start, end - entry.start)
         return 0
 
     def fail(self, bytes reply not None):
         cdef list idle_owners = [], calls = []
         cdef size_t n
-        for n in range(self._many):
+        for n in range(self._count):
             owner = <object> self._entries[n].owner
             if self._entries[n].kind == CALL:
                 calls.append((owner, None))
@@ -283,7 +292,7 @@ cdef class CommandBatch:
         """Release the sessions and owners of all requests."""
         cdef size_t n
         if self.mode == WRITE:
-            for n in range(self._many):
+            for n in range(self._count):
                 self._buffer._release(self._entries[n].session)
         self._release_owners()
         return 0
@@ -343,7 +352,7 @@ cdef bint _write_reply(
 
 
 cdef class RequestBuffer:
-    cdef uint64_t _numbers
+    cdef uint64_t _last_number
     cdef object _encode_error, _random_bytes
     cdef list _open
     cdef Session *_sessions
@@ -383,16 +392,16 @@ cdef class RequestBuffer:
         batch = self._batch(mode, len(commands), size)
         for command in commands:
             at = <const uint8_t *> PyBytes_AS_STRING(command)
-            batch._enter(owner, CALL, self._slot() if mode == WRITE else NO_SESSION)
-            batch._head(at[0] & 0x0F)
+            batch._add_entry(owner, CALL, self._take_session() if mode == WRITE else NO_SESSION)
+            batch._put_header(at[0] & 0x0F)
             put(&batch._body, at + 1, PyBytes_GET_SIZE(command) - 1)
 
     cdef CommandBatch _batch(self, int mode, size_t count, size_t size):
         """Return a batch with enough room, or a new one; an empty batch accepts any size."""
         cdef list batches = self._open[mode]
         cdef CommandBatch batch = <CommandBatch> batches[-1] if batches else None
-        if batch is None or batch._many + count > self._requests_max or (
-            batch._many and batch._body.end + size > self._bytes_max
+        if batch is None or batch._count + count > self._requests_max or (
+            batch._count and batch._body.end + size > self._bytes_max
         ):
             batch = CommandBatch(self, mode)
             batches.append(batch)
@@ -408,30 +417,30 @@ cdef class RequestBuffer:
         if stream.pending_count and stream._frame != batch.number:
             return False
         base = stream._in.buffer.at + stream._in.buffer.begin
-        batch._enter(stream, kind, self._slot() if mode == WRITE else NO_SESSION)
+        batch._add_entry(stream, kind, self._take_session() if mode == WRITE else NO_SESSION)
         stream._frame = batch.number
         stream.pending_count += 1
-        batch._head(4 if kind == SET else 5 if kind in (SETNX, EXISTS) else stream._in.count)
-        put(&batch._body, _OPS[kind], 1)
+        batch._put_header(_FIELD_COUNTS[kind])
+        put(&batch._body, &_OPERATIONS[kind], 1)
         put_binary(&batch._body, base + args[2], args[3])
         if kind == EXISTS:  # a range request for one key that only returns the count
             put(&batch._body, b"\xc0\x00\x02", 3)
-        elif kind == SETNX:
+        elif kind == SETNX:  # expects revision 0: the key is absent
             put(&batch._body, b"\x00", 1)
         if mode == WRITE and kind != DEL:
             put_binary(&batch._body, base + args[4], args[5])
-        if kind in (SET, SETNX):
+        if kind in (SET, SETNX):  # no lease
             put(&batch._body, b"\x00", 1)
         return True
 
-    cdef uint32_t _slot(self) except? 0xFFFFFFFF:
+    cdef uint32_t _take_session(self) except? 0xFFFFFFFF:
         cdef Session *session
         cdef size_t capacity
         if self._free_count:
             self._free_count -= 1
             session = self._sessions + self._free[self._free_count]
             if self.now - session.used > self.session_idle_max:
-                self._name(session)
+                self._start_session(session)
             return self._free[self._free_count]
         if self._session_count & (self._session_count - 1) == 0:
             capacity = max(16, 2 * self._session_count)
@@ -439,14 +448,14 @@ cdef class RequestBuffer:
             self._free = <uint32_t *> PyMem_Realloc(self._free, capacity * sizeof(uint32_t))
             if not self._sessions or not self._free:
                 raise MemoryError
-        self._name(self._sessions + self._session_count)
+        self._start_session(self._sessions + self._session_count)
         self._session_count += 1
         return <uint32_t> (self._session_count - 1)
 
-    cdef int _name(self, Session *session) except -1:
+    cdef int _start_session(self, Session *session) except -1:
         cdef bytes random_part = self._random_bytes(8)
-        put_big(session.name, self.session_created_at, 8)
-        memcpy(session.name + 8, PyBytes_AS_STRING(random_part), 8)
+        put_big(session.id, self.session_created_at, 8)
+        memcpy(session.id + 8, PyBytes_AS_STRING(random_part), 8)
         session.sequence, session.used = 0, self.now
         return 0
 
@@ -455,5 +464,8 @@ cdef class RequestBuffer:
         self._free_count += 1
 
 
-cdef const char *_OPS[8]
-_OPS[:] = [b"\x02", b"\x04", b"\x07", b"\x03", b"\x20", b"\x21", b"\x20", b""]
+# Requests for SET, DEL, SETNX, APPEND, GET, EXISTS and STRLEN. The operation is a field too.
+cdef uint8_t _OPERATIONS[7]
+cdef uint8_t _FIELD_COUNTS[7]
+_OPERATIONS[:] = [OP_PUT, OP_DELETE, OP_CAS_REVISION, OP_APPEND, OP_GET, OP_RANGE, OP_GET]
+_FIELD_COUNTS[:] = [4, 2, 5, 3, 2, 5, 2]

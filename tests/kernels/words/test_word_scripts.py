@@ -1,7 +1,7 @@
 """Word count of text that is mostly beyond ASCII.
 
-Its characters are looked up by windows of 128 code points (`ext/simd_window.h`), and many of its
-words have more than 16 bytes.
+Its characters are looked up by windows of 128 code points (`ext/words/simd_window.h`), and many of
+its words have more than 16 bytes.
 """
 
 import os

@@ -27,7 +27,7 @@ cdef enum:
 cdef struct Parser:
     Buffer buffer
     size_t *args          # offset and length of each argument of the current command
-    size_t count, args_room
+    size_t count, args_capacity
     size_t at             # bytes of the buffer parsed so far
     int64_t missing       # arguments still to be read; -1 between commands
     size_t bulk_max
@@ -41,19 +41,19 @@ cdef inline void consume(Parser *parser) noexcept:
     """Remove the current command from the buffer."""
     take(&parser.buffer, parser.at)
     parser.at, parser.missing, parser.whole, parser.count = 0, -1, False, 0
-    if parser.args_room > 64:
+    if parser.args_capacity > 64:
         PyMem_Free(parser.args)
-        parser.args, parser.args_room = NULL, 0
+        parser.args, parser.args_capacity = NULL, 0
 
 
 cdef inline int _add_argument(Parser *parser, size_t where, size_t size) except -1:
-    cdef size_t capacity = 8 if parser.args_room < 4 else 2 * parser.args_room
+    cdef size_t capacity = 8 if parser.args_capacity < 4 else 2 * parser.args_capacity
     cdef size_t *args
-    if parser.count == parser.args_room:
+    if parser.count == parser.args_capacity:
         args = <size_t *> PyMem_Realloc(parser.args, capacity * 2 * sizeof(size_t))
         if not args:
             raise MemoryError
-        parser.args, parser.args_room = args, capacity
+        parser.args, parser.args_capacity = args, capacity
     parser.args[2 * parser.count], parser.args[2 * parser.count + 1] = where, size
     parser.count += 1
     return 0

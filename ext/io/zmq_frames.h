@@ -1,4 +1,4 @@
-/* Access to the libzmq that pyzmq has loaded, for `ext/zmq_frames.pyx`. */
+/* Access to the libzmq that pyzmq has loaded, for `ext/io/zmq_frames.pyx`. */
 
 #include <dlfcn.h>
 #include <errno.h>

@@ -1,4 +1,4 @@
-/* Connection limit for libzmq's listening sockets, for `ext/accept.pyx`.
+/* Connection limit for libzmq's listening sockets, for `ext/io/accept.pyx`.
  *
  * libzmq aborts the process when accept4 fails for lack of file descriptors, and has no limit of its
  * own. A check in another thread would always come too late. So the entry for accept4 in the

@@ -8,7 +8,7 @@ from itertools import product
 from random import Random
 
 import pytest
-from code_rules import ROOT
+from code_rules import ROOT, include_flags
 from support import ci_or_full, run
 
 from engine.kernels.lines import LineFilter, count_lines, is_utf8, isa_levels
@@ -168,9 +168,9 @@ def test_other_than_contiguous_bytes_are_refused(function):
 
 @pytest.mark.skipif(not all(map(shutil.which, ARM_TOOLS)), reason=f"needs {ARM_TOOLS}")
 def test_arm_agrees_with_the_reference(tmp_path):
-    source = str(ROOT / "tests/kernels/line_driver.c")
+    source = str(ROOT / "tests/kernels/inputs/line_driver.c")
     driver, text = str(tmp_path / "driver"), tmp_path / "text"
-    built = run([COMPILER, "-O3", "-static", f"-I{ROOT / 'ext'}", source, "-o", driver])
+    built = run([COMPILER, "-O3", "-static", *include_flags("inputs"), source, "-o", driver])
     assert built.code == 0, built.err
     rng = Random(5)
     words = sorted({"".join(rng.choices("abcdeé", k=6)) for _ in range(100)})

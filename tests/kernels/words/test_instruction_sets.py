@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 
 import pytest
-from code_rules import ROOT
+from code_rules import ROOT, include_flags
 from support import IN_CI, engine, run
 from words_reference import (
     ATTEMPT,
@@ -58,9 +58,9 @@ def output_of(*command):
 
 
 def build_driver(compiler, folder, *flags):
-    source, driver = ROOT / "tests/kernels/word_count_driver.c", folder / "driver"
+    source, driver = ROOT / "tests/kernels/words/word_count_driver.c", folder / "driver"
     identity = [f"-DJOB={JOB}", f"-DTASK={TASK}", f"-DATTEMPT={ATTEMPT}"]
-    flags = ["-fno-strict-aliasing", f"-I{ROOT / 'ext'}", *identity, *flags]
+    flags = ["-fno-strict-aliasing", *include_flags("words"), *identity, *flags]
     output_of(compiler, *flags, source, "-o", driver)
     return driver
 

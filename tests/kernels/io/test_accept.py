@@ -1,4 +1,4 @@
-"""Tests of the connection limit for libzmq's sockets (`ext/accept.pyx`)."""
+"""Tests of the connection limit for libzmq's sockets (`ext/io/accept.pyx`)."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from engine.kernels.checksum import crc32c
 from engine.kernels.wal_records import RecordBatch, decode, record_size, scan, search
 from engine.storage.entries import CONFIG, Entry
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "storage"))
+sys.path.insert(0, str(Path(__file__).parents[2] / "storage"))
 import reference_log_format as oracle
 
 NUMBERS = st.integers(0, 2**64 - 1)

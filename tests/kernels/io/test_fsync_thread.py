@@ -1,4 +1,4 @@
-"""Tests of the background fsync thread (`ext/fsync_thread.pyx`)."""
+"""Tests of the background fsync thread (`ext/io/fsync_thread.pyx`)."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from support import eventually, is_running, run, scaled_timeout
 from engine.kernels import process
 from engine.runtime.interpreter import has_exited
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere both do nothing")
 
 
