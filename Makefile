@@ -106,14 +106,13 @@ compat:  ## make compat PYTHON=python3.14t: build and test the last commit with 
 		--editable '.[zstd]' pytest pytest-xdist pytest-timeout hypothesis cython setuptools
 	cd $(COMPAT) && CI= $(PY) -m pytest -n $(WORKERS) --dist loadscope --timeout 600 $(COMPAT_TESTS) $(PYTEST_ARGS)
 
-# Measured as users have it: installed from a wheel, not from the clone. PEERS=all also installs and
-# runs the slow peers of the word count, which take gigabytes and hours.
+# Measured as users have it: installed from a wheel, not from the clone. PEERS=all also installs the
+# peers in Python, which take gigabytes.
 BENCH := benchmarks/out
 BENCH_VENV ?= $(BENCH)/venv
 BENCH_PY := $(BENCH_VENV)/bin/python
-ALL_PEERS := $(filter all,$(PEERS))
 BENCH_EXTRAS := bench
-ifneq ($(ALL_PEERS),)
+ifeq ($(PEERS),all)
 BENCH_EXTRAS := bench,peers
 endif
 bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture of the README
@@ -123,7 +122,7 @@ bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture
 	$(BENCH_PY) $(PIP_INSTALL) --upgrade pip
 	$(BENCH_PY) -m pip install --quiet "$$(ls $(BENCH)/dist/*.whl)[$(BENCH_EXTRAS)]"
 	$(BENCH_PY) -m pip install --quiet --force-reinstall --no-deps $(BENCH)/dist/*.whl
-	$(BENCH_PY) benchmarks/run_all.py $(if $(wildcard $(TEXTS)/*.txt),--texts $(TEXTS)) $(if $(ALL_PEERS),--all-peers) $(BENCH_ARGS)
+	$(BENCH_PY) benchmarks/run_all.py $(if $(wildcard $(TEXTS)/*.txt),--texts $(TEXTS)) $(BENCH_ARGS)
 
 figures: $(VENV)/.ready  ## draw the picture again from the saved results of `make bench`
 	$(PY) benchmarks/figures.py

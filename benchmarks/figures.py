@@ -15,15 +15,15 @@ from html import escape
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from competitors import STD_RUST, TUNED_RUST
-from harness import HERE, ROOT
-from stores.report import CLIENTS
+from harness.system_info import ROOT
+from harness.workload import HERE
+from jobs.competitors import STD_RUST, TUNED_RUST
+from store.report import CLIENTS
 
 README_PICTURE = ROOT / "docs/images/figures.svg"
 CORPORA = ("books", "repeated", "natural")
 LIMIT = "C, the limit"
 COUNTERS = ("engine", LIMIT, TUNED_RUST, STD_RUST)
-OPTIONAL_COUNTERS = ("Go", "Polars", "DuckDB")
 STORES = {"ours": "engine", "etcd": "etcd", "redis": "Redis"}
 LOADS = {"put": "Durable writes", "get": "Reads"}
 FULL_BYTES, FULL_ROUNDS, FULL_SECONDS = 0.99e9, 5, 1.0
@@ -82,7 +82,7 @@ def word_count_panel(words: Saved) -> Panel:
     groups = {}
     for table in words.get("tables", ()):
         rows = correct_rows(table)
-        names = [name for name in (*COUNTERS, *OPTIONAL_COUNTERS) if name in rows]
+        names = [name for name in (*COUNTERS, "DuckDB") if name in rows]
         if table["kind"] in CORPORA and names:
             times = [(name, rows[name]["wall"]) for name in names]
             groups[table["title"]] = [Bar(name, wall, duration(wall)) for name, wall in times]
@@ -189,7 +189,7 @@ def draw_saved(folder: Path, publish: Path | None) -> str | None:
 
     Returns a message about what was written, or None if there are no results.
     """
-    words, store = read_results(folder / "results.json"), read_results(folder / "store.json")
+    words, store = read_results(folder / "wordcount.json"), read_results(folder / "store.json")
     panels = [word_count_panel(words), *(store_panel(store, load) for load in LOADS)]
     if not (panels := [panel for panel in panels if panel.groups]):
         return None
@@ -206,7 +206,7 @@ def draw_saved(folder: Path, publish: Path | None) -> str | None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add = parser.add_argument
-    add("--folder", type=Path, default=HERE / "out", help="with results.json and store.json")
+    add("--folder", type=Path, default=HERE / "out", help="with wordcount.json and store.json")
     add("--publish", type=Path, default=README_PICTURE, metavar="FILE", help="for a full run")
     options = parser.parse_args()
     if not (message := draw_saved(options.folder, options.publish)):

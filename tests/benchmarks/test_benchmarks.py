@@ -3,13 +3,13 @@
 No test depends on a measured time.
 """
 
-import importlib
 import json
 import os
 import random
 import shutil
 import sys
 from collections import Counter
+from importlib import import_module
 from types import SimpleNamespace
 from xml.etree import ElementTree
 
@@ -22,15 +22,38 @@ from engine.bench.stopwatch import Measurement
 from engine.mapreduce.apps.wordcount import words
 
 FOLDER = ROOT / "benchmarks"
-MODULES = "competitors figures harness inputs report run_all system_info targets wordcount"
+MODULES = {
+    **{
+        name: f"jobs.{name}" for name in ("competitors", "inputs", "report", "targets", "wordcount")
+    },
+    **{name: f"harness.{name}" for name in ("rounds", "system_info", "workload")},
+    **{name: name for name in ("figures", "run", "run_all")},
+    "checker": "checker.speed",
+    "store": "store.report",
+}
 GIGABYTE = 10**9
+PARSE_ONLY = """
+import argparse, contextlib, json, sys, run
+parse = argparse.ArgumentParser.parse_args
+def parse_and_stop(parser, arguments=None):
+    options = parse(parser, arguments)
+    if arguments is None:  # not those of run.py itself
+        print(sys.argv[0].split()[1])
+        raise StopIteration
+    return options
+argparse.ArgumentParser.parse_args = parse_and_stop
+for command in json.loads(sys.argv[1]):
+    sys.argv = command[1:]
+    with contextlib.suppress(StopIteration):
+        run.main()
+"""
 
 pytestmark = pytest.mark.skipif(not FOLDER.exists(), reason="an sdist has no benchmarks")
 
 
 @pytest.fixture(scope="module")
 def bench():
-    """Import the benchmarks aside, since the tests have a module `harness` of their own."""
+    """Import the benchmarks aside, since the tests have modules of the same names."""
     own = {path.stem for path in FOLDER.iterdir()}
 
     def take_modules():
@@ -40,7 +63,7 @@ def bench():
     hidden = take_modules()
     sys.path.insert(0, str(FOLDER))
     try:
-        return SimpleNamespace(**{name: importlib.import_module(name) for name in MODULES.split()})
+        return SimpleNamespace(**{name: import_module(path) for name, path in MODULES.items()})
     finally:
         sys.path.remove(str(FOLDER))
         take_modules()
@@ -51,7 +74,7 @@ def row(bench, name, *walls, memory=50e6, size=GIGABYTE, answer="equal"):
     kinds = {"engine": "engine", "limit": "limit", "python": "floor"}
     kind = kinds.get(name.split()[0].rstrip(":"), "peer")
     turns = [Measurement(wall, 1, 0, memory, 0, 0, 0, False, 0) for wall in walls]
-    return bench.harness.Result(name, kind, 2, size, turns[0], tuple(turns), answer)
+    return bench.rounds.Result(name, kind, 2, size, turns[0], tuple(turns), answer)
 
 
 def table(bench, kind, *rows):
@@ -98,16 +121,8 @@ def test_store_targets_are_lower_bounds(bench):
         {"protocol": "get", "store": "redis", "clients": 256, "ours_over": 0.8},
         {"protocol": "get", "store": "redis", "clients": 1, "ours_over": 0.1},
     ]
-    goals = [goal for goal in bench.targets.store_targets(rows) if goal.met is not None]
+    goals = [goal for goal in bench.store.store_targets(rows) if goal.met is not None]
     assert outcomes(goals) == [(1.29, False), (0.8, True)]
-
-
-def test_lone_requests_are_compared_only_with_the_baseline(bench):
-    rates = [("put", "e89d710", 500), ("put", "new", 800), ("get", "new", 2500)]
-    rates.append(("get", "e89d710", 1000))
-    rows = [{"load": load, "clients": 1, "checkout": name, "ops": ops} for load, name, ops in rates]
-    assert outcomes(bench.targets.lone_request_targets(rows)) == [(0.625, False), (0.4, True)]
-    assert not list(bench.targets.lone_request_targets(rows[1:3]))
 
 
 @pytest.mark.parametrize(
@@ -116,7 +131,7 @@ def test_lone_requests_are_compared_only_with_the_baseline(bench):
 def test_worst_history_decides_the_target_of_the_checker(bench, ours, peer, met):
     times = [{"engine": 1, "Porcupine": 9}, {"engine": ours, "Porcupine": peer}]
     rows = [{"table": "The check alone", "seconds": seconds} for seconds in times]
-    assert [goal.met for goal in bench.targets.checker_targets(rows)] == [met, None]
+    assert [goal.met for goal in bench.checker.checker_targets(rows)] == [met, None]
 
 
 def test_corpora_of_similar_size_do_not_distort_a_prediction(bench):
@@ -138,7 +153,7 @@ def save_results(
     ]
     tables = tuple(table(bench, kind, *rows) for kind in bench.figures.CORPORA)
     results = bench.report.Results(machine, tables, (), {})
-    (folder / "results.json").write_text(bench.report.as_json(results))
+    (folder / "wordcount.json").write_text(bench.report.as_json(results))
     throughput = [
         {"protocol": load, "clients": clients, "store": who, "ops": clients * 600 / slower}
         | {"turns": [{}] * 5}
@@ -147,7 +162,7 @@ def save_results(
         for slower, who in enumerate(("ours", *peers), 1)
     ]
     report = {"throughput": throughput, "seconds": seconds}
-    bench.harness.save_report(folder / "store.json", machine, report)
+    bench.workload.save_report(folder / "store.json", machine, report)
 
 
 def test_full_results_are_drawn_to_scale_and_published(bench, tmp_path):
@@ -256,19 +271,30 @@ def test_tuned_rust_counts_like_engine(bench, tmp_path):
 # --- whole runs ----------------------------------------------------------------------------------
 
 
+def test_full_run_passes_valid_options_to_every_benchmark(bench, tmp_path, monkeypatch):
+    commands = []
+    monkeypatch.setattr(bench.run_all.subprocess, "call", commands.append)
+    monkeypatch.setattr(sys, "argv", ["run_all.py", "--full", "--folder", str(tmp_path)])
+    bench.run_all.main()
+    monkeypatch.undo()
+    assert [command[2] for command in commands] == list(bench.run.MODULES)
+    ran = run([sys.executable, "-c", PARSE_ONLY, json.dumps(commands)], cwd=FOLDER, seconds=120)
+    assert ran.out.split() == list(bench.run.MODULES), ran.err
+
+
 def test_quick_run_measures_and_draws(bench, tmp_path):
-    """The full dose adds the limit, Rust, the store with its peers, and a pair of checkouts."""
+    """The full dose adds the limit, Rust, corpora, the checker, and the store with its peers."""
     if filesystem(tmp_path) in IN_MEMORY:
         pytest.skip("the benchmarks need a real disk")
     (tmp_path / "book.txt").write_text("to be or not to be\n")
     command = [sys.executable, str(FOLDER / "run_all.py"), "--quick", "--folder", str(tmp_path)]
     command += ["--texts", str(tmp_path), "--size", "1K", "--large-size", "10K", "--rounds", "0"]
     command += ["--parts", "words", "--corpora", "repeated"]
-    command += ci_or_full(["--run", "wordcount", "--only", "engine"], ["--baseline", str(ROOT)])
+    command += ci_or_full(["--run", "wordcount", "--only", "engine"], [])
     ran = run(command, seconds=ci_or_full(120, 1200))
     assert ran.code == 0, ran.err
     assert "| repeated 0.01 MB, peak RSS of the largest process relative to" in ran.out
-    tables = json.loads((tmp_path / "quick/results.json").read_text())["tables"]
+    tables = json.loads((tmp_path / "quick/wordcount.json").read_text())["tables"]
     answers = [
         one["answer"] for table in tables for one in table["rows"] if one["name"] == "engine"
     ]
@@ -279,7 +305,7 @@ def test_quick_run_measures_and_draws(bench, tmp_path):
 def test_stopwatch_is_compared_with_hyperfine(tmp_path):
     if filesystem(tmp_path) in IN_MEMORY or not shutil.which("hyperfine"):
         pytest.skip("this needs a real disk and hyperfine")
-    command = [sys.executable, str(FOLDER / "against_hyperfine.py"), "--folder", str(tmp_path)]
+    command = [sys.executable, str(FOLDER / "run.py"), "hyperfine", "--folder", str(tmp_path)]
     ran = run([*command, "--size=1M", "--rounds=1", "--runs=2", "--workers=2"], seconds=120)
     assert ran.code == 0, ran.err
     assert "| --workers 2, difference from hyperfine (ratio " in ran.out

@@ -1,21 +1,20 @@
-"""`benchmarks/corpora.py` runs, reuses its inputs, and notices a wrong output."""
+"""The benchmark of corpora runs, reuses its inputs, and notices a wrong output."""
 
 import json
-import shlex
 import sys
 
 import pytest
 from code_rules import ROOT
 from support import ci_or_full, run
 
-BENCHMARK = ROOT / "benchmarks/corpora.py"
+BENCHMARK = ROOT / "benchmarks/run.py"
 
 pytestmark = pytest.mark.skipif(not BENCHMARK.exists(), reason="an sdist has no benchmarks")
 
 
 def run_tiny(folder, *arguments):
     """Return the result of the command, and its saved results."""
-    command = [sys.executable, str(BENCHMARK), "--folder", str(folder), "--rounds", "0"]
+    command = [sys.executable, str(BENCHMARK), "corpora", "--folder", str(folder), "--rounds", "0"]
     command += ["--size", "200K", "--short-size", "50K", "--large-size", "400K", *arguments]
     ran = run(command, seconds=300)
     if "in memory: choose another --folder" in ran.err:
@@ -25,9 +24,8 @@ def run_tiny(folder, *arguments):
 
 
 def test_tiny_run_checks_outputs_and_reuses_inputs(tmp_path):
-    before = shlex.join([sys.executable, "-m", "engine_cmd.main"])
     some = ["--only", "tar.zip", "devanagari", "bigrams", "million"]
-    ran, saved = run_tiny(tmp_path, *ci_or_full(some, ["--large", "--before", before]))
+    ran, saved = run_tiny(tmp_path, *ci_or_full(some, ["--large"]))
     assert ran.code == 0, ran.err
     rows = [row for table in saved["tables"] for row in table["rows"]]
     assert {row["answer"] for row in rows if row["kind"] == "engine"} == {"equal"}

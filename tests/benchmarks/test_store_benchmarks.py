@@ -1,4 +1,4 @@
-"""The scripts of benchmarks/ that load stores, each with one short round."""
+"""The benchmarks that load stores, each with one short round."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = [
 @pytest.fixture
 def results_of(tmp_path):
     def run_script(name, *flags):
-        command = [sys.executable, str(FOLDER / f"{name}.py"), "--folder", str(tmp_path)]
+        command = [sys.executable, str(FOLDER / "run.py"), name, "--folder", str(tmp_path)]
         ran = run([*command, *flags], seconds=300)
         assert ran.code == 0, ran.err
         return json.loads((tmp_path / f"{name}.json").read_text())

@@ -357,7 +357,7 @@ def test_replicas_end_with_a_killed_program(tmp_path):
 
 @pytest.mark.skipif(not (ROOT / "benchmarks").exists(), reason="an sdist has no benchmarks")
 def test_benchmark_counts_every_command(tmp_path):
-    code = "import sys, replicated_counter as c; print(c.measure_engine(sys.argv[1], 64, 0.2))"
+    code = "import sys, store.replicated_counter as c; print(c.measure_engine(sys.argv[1], 64, .2))"
     ran = run([sys.executable, "-c", code, str(tmp_path)], cwd=ROOT / "benchmarks")
     assert ran.code == 0, ran.err
     assert float(ran.out) > 0

@@ -1,0 +1,1 @@
+"""Benchmark of the linearizability checker, with its histories."""

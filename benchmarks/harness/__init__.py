@@ -1,0 +1,1 @@
+"""Parts that all benchmarks share: steps, rounds, targets and the description of the machine."""

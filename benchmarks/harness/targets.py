@@ -1,0 +1,43 @@
+"""Performance targets with their measured values, as a Markdown table and as JSON values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+
+class Target(NamedTuple):
+    """A figure with its target. `value` is None if a part of it was not measured."""
+
+    text: str
+    value: float | None
+    bound: float
+    unit: str
+    at_least: bool = False
+    """The bound is a minimum, not a maximum."""
+
+    @property
+    def met(self) -> bool | None:
+        if self.value is None:
+            return None
+        return self.value >= self.bound if self.at_least else self.value <= self.bound
+
+
+def target_lines(goals: Sequence[Target]) -> str:
+    marks = {True: "met", False: "**missed**", None: "not measured"}
+    lines = ["### Targets", "", "| figure | measured | target | result |", "|---|---|---|---|"]
+    for goal in goals:
+        value = "-" if goal.value is None else f"{goal.value:.4g} {goal.unit}"
+        bound = f"at {'least' if goal.at_least else 'most'} {goal.bound:g} {goal.unit}"
+        text = goal.text.replace("|", "\\|")
+        lines.append(f"| {text} | {value} | {bound} | {marks[goal.met]} |")
+    return "\n".join(lines)
+
+
+def target_values(goals: Iterable[Target]) -> list[dict[str, Any]]:
+    return [{**goal._asdict(), "met": goal.met} for goal in goals]
+
+
+def read_targets(values: Iterable[Mapping[str, Any]]) -> list[Target]:
+    """Return the targets that `target_values` made."""
+    return [Target(*(value[name] for name in Target._fields)) for value in values]

@@ -1,0 +1,1 @@
+"""Benchmarks of jobs, with their inputs and reports. `peers/` has the compared programs."""

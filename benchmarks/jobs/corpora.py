@@ -1,0 +1,352 @@
+"""Benchmark of corpora as they come: many files, compressed, archives, fields, scripts, n-grams.
+
+Each row is measured in rounds of its own, together with its peers and with *P*: engine's word count
+of the same text in a few plain files (for other scripts, of as many bytes). All are whole commands
+on a warm page cache. `cat` and the decoders discard their output, and as many of them run at a time
+as there are workers and files. `corpus_forms.py` describes the inputs.
+
+Every output is compared with the generator's exact counts, or with the result of a few lines of
+plain Python. A wrong output has no ratio. The exit code is 1 if an output of engine was wrong; a
+missed target is only reported.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache, cached_property, partial
+from pathlib import Path
+
+from harness import system_info
+from harness.rounds import Competitor, Result, Rounds, run_rounds
+from harness.targets import Target
+from harness.workload import (
+    Workload,
+    make_parser,
+    run_workload,
+    warm_bytecode,
+    work_folder,
+)
+
+from jobs import competitors, inputs, report
+from jobs import corpus_forms as forms
+from jobs.competitors import PEERS, Inputs, Peer
+from jobs.expected_output import compare
+from jobs.footprint import Footprint
+from jobs.inputs import Corpus, parse_size, size_name
+from jobs.report import MB
+
+BOOK_BYTES = 20_000
+LARGE_BOOK_BYTES = 125_000
+LARGE_BYTES_PER_FILE = 10_000
+"""The row "million" has one file for so many bytes of `--large-size`."""
+DECODERS = {"gz": ("igzip", "isal"), "zst": ("zstd", "zstd")}
+"""Suffix -> program, and its package."""
+NGRAM_PEERS = (
+    Peer("DuckDB", "ngrams_duckdb.py", "duckdb"),
+    Peer("Polars", "ngrams_polars.py", "polars"),
+)
+
+
+@cache
+def expected_fingerprint(path: Path) -> int:
+    return fingerprint([path])
+
+
+def fingerprint(paths: Iterable[Path]) -> int:
+    """Return a hash of the lines that is independent of their order: sorting takes far longer."""
+    return sum(sum(map(hash, path.read_bytes().splitlines())) for path in paths)
+
+
+def check_answer(expected: Path, folder: Path) -> str:
+    """Return "equal", or how the output of engine or of a peer differs."""
+    answer = folder / "answer"
+    parts = [answer] if answer.is_file() else competitors.output_parts(folder)
+    is_equal = fingerprint(parts) == expected_fingerprint(expected)
+    return "equal" if is_equal else compare(parts, expected)
+
+
+def seconds(row: Result | None) -> float | None:
+    """Return the median time, or None if the competitor is missing, failed or was wrong."""
+    return row.wall if row and row.answer in ("equal", "n/a") else None
+
+
+def with_seconds(name: str, wall: float | None) -> str:
+    return name if wall is None else f"{name} {wall:.3f} s"
+
+
+class Corpora(Workload):
+    """Benchmark with one table for each row of ROWS. A row generates its inputs when it begins."""
+
+    def __init__(self, options: argparse.Namespace, work: Path) -> None:
+        super().__init__(options, work)
+        self.data = options.folder.resolve() / "corpora"
+        self.tables: list[report.Table] = []
+        self.goals: list[Target] = []
+        self.missing: competitors.Missing = {}
+
+    def prepare(self) -> None:
+        warm_bytecode()
+
+    def execute(self) -> None:
+        for name in self.options.only:
+            try:
+                ROWS[name](self)
+            except ModuleNotFoundError as error:
+                self.missing[name] = f"`{error.name}` not found; install it beside engine"
+
+    @cached_property
+    def text(self) -> Corpus:
+        return inputs.generated(self.data, "natural", self.options.size)
+
+    @cached_property
+    def short_text(self) -> Corpus:
+        return inputs.generated(self.data, "natural", self.options.short_size, files=3)
+
+    @property
+    def books(self) -> int:
+        return max(2, self.options.size // BOOK_BYTES)
+
+    # --- competitors, rounds and targets ---------------------------------------------------------
+
+    def engine(self, name: str, given: Inputs, *flags: str, app: str = "wordcount") -> Competitor:
+        ours = competitors.job(app, self.options.workers, given, *flags)
+        return ours._replace(name=name, check=partial(check_answer, given.expected))
+
+    def is_installed(self, program: str, package: str) -> bool:
+        found = shutil.which(program, path=system_info.environment()["PATH"])
+        if not found:
+            self.missing[program] = f"`{program}` not found; install {package}"
+        return bool(found)
+
+    def measure(
+        self, size: int, taking: Sequence[Competitor], read: Iterable[Inputs], rounds: int
+    ) -> list[Result]:
+        """Run the rounds. `size` is that of the text, and `read` is kept in the page cache."""
+        if self.options.rounds:
+            os.sync()  # no run may compete with the writeback of new inputs
+        files = [file for given in read for file in forms.files_of(given)]
+        limits = Rounds(rounds, self.options.timeout, self.options.timeout)
+        return run_rounds(taking, files, size, self.work, limits)
+
+    def add_table(self, title: str, *rows: Result) -> dict[str, Result]:
+        """Print and keep a table. Returns its rows by name."""
+        table = report.Table("corpora", title, "MB/s are of the plain text.", rows)
+        self.tables.append(table)
+        self.wrong += report.wrong_answers(table)
+        print(report.table_lines(table), end="\n\n", flush=True)
+        return {row.name: row for row in rows}
+
+    def add_ratio(
+        self, title: str, rows: dict[str, Result], ours: str, others: Sequence[str], bound: float
+    ) -> None:
+        """Add the target for the time of `ours`, relative to the sum of the times of `others`."""
+        wall, *walls = (seconds(rows.get(name)) for name in (ours, *others))
+        base = " + ".join(map(with_seconds, others, walls))
+        text = f"{title}: {with_seconds(ours, wall)}, relative to {base}"
+        self.goals.append(
+            Target(text, wall / sum(walls) if wall and all(walls) else None, bound, "x")
+        )
+
+    def beside_plain(
+        self, title: str, plain: Corpus, given: Inputs, *taking: Competitor
+    ) -> dict[str, Result]:
+        """Measure competitors that read `given` together with P."""
+        taking = (self.engine("P", plain.inputs), *taking)
+        rows = self.measure(plain.bytes, taking, {plain.inputs, given}, self.options.rounds)
+        return self.add_table(title, *rows)
+
+    def beside_reader(
+        self, what: str, given: Inputs, raw: Inputs, package: str, *program: str
+    ) -> None:
+        """Measure the word count of `given` together with P and a program that reads `raw`."""
+        title, name = f"{size_name(self.text.bytes)} in {what}", " ".join(program)
+        taking = [self.engine("P", self.text.inputs), self.engine("engine", given)]
+        if self.is_installed(program[0], package):
+            files = len(list(forms.files_of(raw)))
+            workers = min(files, self.options.workers)
+            arguments = [PEERS / "read_files.sh", workers, -(-files // workers), *raw.paths]
+            command = ["/bin/sh", *map(str, arguments), *program]
+            taking.append(Competitor(name, "floor", workers, lambda _: command))
+        read = {self.text.inputs, given, raw}
+        rows = self.measure(self.text.bytes, taking, read, self.options.rounds)
+        self.add_ratio(title, self.add_table(title, *rows), "engine", ["P", name], 1.25)
+
+    def watched(self, title: str, size: int, given: Inputs) -> Footprint | None:
+        """Return the peaks of one word count, or None if its output is wrong."""
+        peaks = Footprint(self.work)
+        ours = self.engine("engine, sampled", given)._replace(watch=peaks.sample)
+        (row,) = self.measure(size, [ours], [given], rounds=0)
+        self.add_table(title, row._replace(first=row.first._replace(tree=peaks.memory)))
+        return peaks if seconds(row) else None
+
+    # --- rows ------------------------------------------------------------------------------------
+
+    def many_files(self) -> None:
+        given = forms.small_files(self.text, self.books)
+        self.beside_reader(f"{self.books:,} files", given, given, "coreutils", "cat")
+
+    def compressed(self, suffix: str, files: int) -> None:
+        given, (program, package) = forms.compressed(self.text, suffix, files), DECODERS[suffix]
+        what = f"{files} .{suffix} files" if files > 1 else f"one .{suffix} file"
+        self.beside_reader(what, given, given, package, program, "-dc")
+
+    def archive(self, suffix: str, peer_suffix: str) -> None:
+        """Measure a tar file. igzip reads no zip files, so it gets the same stream as .tar.gz."""
+        given, raw = (forms.archive(self.text, one, self.books) for one in (suffix, peer_suffix))
+        program, package = DECODERS[peer_suffix]
+        what = f"a .tar.{suffix} of {self.books:,} books"
+        self.beside_reader(what, given, raw, package, program, "-dc")
+
+    def field(self, what: str, make: Callable[[Corpus], Inputs], bound: float) -> None:
+        title, given = f"{size_name(self.text.bytes)} in {what}", make(self.text)
+        ours = self.engine("engine", given, "--field", "text")
+        self.add_ratio(
+            title, self.beside_plain(title, self.text, given, ours), "engine", ["P"], bound
+        )
+
+    def script(self, name: str) -> None:
+        if name == "devanagari":
+            given = forms.devanagari(self.data, self.options.size)
+        else:
+            given = inputs.generated(self.data, "natural", self.options.size, script=name).inputs
+        size = sum(path.stat().st_size for path in given.paths)
+        title = f"{size / MB:.3g} MB of {name.title()}"
+        rows = self.beside_plain(title, self.text, given, self.engine("engine", given))
+        self.add_ratio(title, rows, "engine", ["P"], 1.4)
+
+    def ngrams(self, what: str, size: int) -> None:
+        text, workers = self.short_text, self.options.workers
+        title = f"{what} of {size_name(text.bytes)}"
+        given = forms.with_expected(text, what, forms.ngram_lines(text, size))
+        ours = self.engine("engine", given, "--ngram", str(size))
+        bounded = self.engine("engine --memory 64", given, "--ngram", str(size), "--memory", "64")
+        taking = [ours, bounded]
+        build = competitors.Build(self.options.peers_python, self.work, os.defpath)
+        for peer in NGRAM_PEERS:
+            program = competitors.command_prefix(peer, build)
+            if isinstance(program, str):
+                self.missing[peer.name] = f"{program}, or name an interpreter with --peers-python"
+                continue
+            command = competitors.program_command([*program, str(size)], workers, given)
+            taking.append(Competitor(peer.name, "peer", workers, command, ours.check))
+        rows = self.add_table(
+            title, *self.measure(text.bytes, taking, [given], self.options.rounds)
+        )
+        wall = seconds(rows[ours.name])
+        peers = {peer.name: seconds(rows.get(peer.name)) for peer in NGRAM_PEERS}
+        best = min(filter(None, peers.values()), default=None)
+        names = " and ".join(map(with_seconds, peers, peers.values()))
+        speed = (
+            f"{title}: speed of {with_seconds('engine', wall)}, relative to the faster of {names}"
+        )
+        self.goals.append(Target(speed, best / wall if wall and best else None, 2.5, "x", True))
+        row = rows[bounded.name]
+        about = f"{with_seconds(row.name, row.wall)}, largest process {row.largest / MB:.0f} MB"
+        self.goals.append(Target(f"{title}: {about}", int(not seconds(row)), 0, "wrong outputs"))
+
+    def index(self) -> None:
+        text = self.short_text
+        title = f"index of {size_name(text.bytes)}"
+        given = forms.with_expected(text, "index", forms.index_lines(text))
+        rows = self.beside_plain(title, text, given, self.engine("engine", given, app="index"))
+        self.add_ratio(title, rows, "engine", ["P"], 4)
+
+    def grep(self) -> None:
+        pattern = forms.grep_pattern(self.text)
+        title = f"grep for `{pattern}` in {size_name(self.text.bytes)}"
+        given = forms.with_expected(self.text, "grep", forms.grep_lines(self.text, pattern))
+        taking = [self.engine("engine", given, "--set", f"pattern={pattern}", app="grep")]
+        if self.is_installed("rg", "ripgrep"):
+            command = ["rg", f"-j{self.options.workers}", pattern, *map(str, given.paths)]
+            taking.append(Competitor("ripgrep", "peer", self.options.workers, lambda _: command))
+        rows = self.beside_plain(title, self.text, given, *taking)
+        peer = f" ({with_seconds('ripgrep', seconds(rows['ripgrep']))})" if taking[1:] else ""
+        self.add_ratio(title + peer, rows, "engine", ["P"], 1)
+
+    def large_archive(self) -> None:
+        text = self.text
+        copies = max(1, round(self.options.large_size / text.bytes))
+        books, size = max(2, text.bytes // LARGE_BOOK_BYTES), copies * text.bytes
+        title = f"{size_name(size)} in a .tar.zip of {copies * books:,} books"
+        large = forms.archive(text, "zip", books, copies)
+        small = forms.archive(text, "zip", self.books)
+        peaks = self.watched(f"{title}: memory and scratch space", size, large)
+        for what, name in (("memory of all processes", "memory"), ("scratch space", "scratch")):
+            value = getattr(peaks, name) / MB if peaks else None
+            self.goals.append(Target(f"{title}: peak {what}", value, 1000, "MB"))
+        taking = [self.engine("large", large), self.engine("small", small)]
+        first, second = self.measure(size, taking, [large, small], min(3, self.options.rounds))
+        rows = self.add_table(title, first, second._replace(bytes=text.bytes))
+        ours, base = size / MB / rows["large"].wall, text.bytes / MB / rows["small"].wall
+        rates = f"{title}: {ours:.0f} MB/s, relative to {base:.0f} MB/s of the small archive"
+        ratio = ours / base if all(map(seconds, rows.values())) else None
+        self.goals.append(Target(rates, ratio, 1, "x", at_least=True))
+
+    def million_files(self) -> None:
+        count = max(1, self.options.large_size // LARGE_BYTES_PER_FILE)
+        title = f"{size_name(self.text.bytes)} in {count:,} files"
+        peaks = self.watched(title, self.text.bytes, forms.small_files(self.text, count))
+        about = f"{title}: peak memory of the coordinator"
+        self.goals.append(Target(about, peaks.coordinator / MB if peaks else None, 1000, "MB"))
+
+
+ROWS: dict[str, Callable[[Corpora], None]] = {
+    "files": Corpora.many_files,
+    "gzip16": lambda run: run.compressed("gz", 16),
+    "gzip1": lambda run: run.compressed("gz", 1),
+    "tar.zip": lambda run: run.archive("zip", "gz"),
+    "zstd16": lambda run: run.compressed("zst", 16),
+    "zstd1": lambda run: run.compressed("zst", 1),
+    "tar.zst": lambda run: run.archive("zst", "zst"),
+    "jsonl": lambda run: run.field("a field of JSON lines", forms.json_lines, 2),
+    "parquet": lambda run: run.field("a column of Parquet", forms.parquet, 3),
+    "cyrillic": lambda run: run.script("cyrillic"),
+    "greek": lambda run: run.script("greek"),
+    "devanagari": lambda run: run.script("devanagari"),
+    "bigrams": lambda run: run.ngrams("bigrams", 2),
+    "trigrams": lambda run: run.ngrams("trigrams", 3),
+    "index": Corpora.index,
+    "grep": Corpora.grep,
+    "large": Corpora.large_archive,
+    "million": Corpora.million_files,
+}
+LARGE_ROWS = {"large", "million"}
+
+
+def parse() -> argparse.Namespace:
+    parser = make_parser(__doc__, rounds=5)
+    add, size = parser.add_argument, {"type": parse_size, "metavar": "SIZE"}
+    add("--only", nargs="+", choices=ROWS, metavar="NAME", help=f"rows, of {', '.join(ROWS)}")
+    add("--workers", type=int, default=2, help="processes or threads (default %(default)s)")
+    add("--size", **size, default="400M", help="of the text (default %(default)s)")
+    add("--short-size", **size, default="30M", help="for n-grams and index (default %(default)s)")
+    add("--large", action="store_true", help="also the rows large and million: 10 GB of disk")
+    add("--large-size", **size, default="10G", help="scales these rows (default %(default)s)")
+    add("--peers-python", default=sys.executable, metavar="PATH", help="has DuckDB and Polars")
+    add("--timeout", type=float, default=600, help="seconds after which a run is stopped")
+    add("--quick", action="store_true", help="20 MB and one round, to test the programs")
+    options = parser.parse_args()
+    if options.quick:
+        options.size, options.short_size, options.large_size = map(parse_size, ("20M", "2M", "60M"))
+        options.rounds = 1
+    unwanted = set() if options.large else LARGE_ROWS
+    options.only = options.only or [name for name in ROWS if name not in unwanted]
+    if not shutil.which(options.peers_python):
+        parser.error(f"--peers-python: {options.peers_python} not found")
+    return options
+
+
+def main() -> int:
+    options = parse()
+    with work_folder(options.folder, "corpora") as work:
+        machine = system_info.describe(work, options.peers_python)
+        print(report.machine_lines(machine), end="\n\n", flush=True)
+        run = Corpora(options, work)
+        code = run_workload(run)
+    results = report.Results(machine, tuple(run.tables), tuple(run.goals), run.missing)
+    report.finish(results, options.folder / "corpora.json")
+    return code

@@ -1,0 +1,42 @@
+"""Run one benchmark: `python benchmarks/run.py NAME --help`.
+
+Only this folder is added to the search path, never the clone, so the benchmarks measure the engine
+that is installed for this interpreter.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from importlib import import_module
+
+MODULES = {
+    "wordcount": "jobs.wordcount",
+    "corpora": "jobs.corpora",
+    "python_jobs": "jobs.python_jobs",
+    "sort": "jobs.sort",
+    "faults": "jobs.faults",
+    "hyperfine": "jobs.against_hyperfine",
+    "store": "store.throughput",
+    "crowds": "store.crowds",
+    "gateway": "store.gateway",
+    "shards": "store.shards",
+    "counter": "store.replicated_counter",
+    "log": "store.log",
+    "generator": "store.generator",
+    "checker": "checker.speed",
+}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Run one benchmark. Each has its own --help.")
+    parser.add_argument("name", choices=MODULES, metavar="NAME", help=", ".join(MODULES))
+    name = parser.parse_args(sys.argv[1:2]).name
+    sys.argv[:2] = [f"run.py {name}"]
+    os.environ["PYTHONSAFEPATH"] = "1"  # or `python -m` in a child would import the clone
+    return int(import_module(MODULES[name]).main())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
