@@ -4,7 +4,7 @@ Each replica is a process: a Raft member (`engine.replica`) with the store as it
 Clients send frames of requests. Writes become log entries, and a session table filters duplicate
 requests; linearizable reads are confirmed by a read index.
 
-* `commands.py`: op codes, result codes, and the format of requests and log entries. Start here.
+* `commands.py`: the table of operations, and the format of requests and log entries. Start here.
 * `state/`: the replicated state machine `KvStateMachine`: keys, leases, sessions, event history,
   snapshots
 * `messages.py`, `validation.py`: messages between clients and replicas, and the check of requests

@@ -1,5 +1,5 @@
-"""Commands of the store: op codes, result codes, the format of frames and log entries, and
-functions that build them.
+"""Commands of the store: the table of operations, result codes, the format of frames and log
+entries, and functions that build them.
 
 All frames are msgpack: arrays, integers, byte strings, booleans and nil. There are no maps, and
 text appears only in the reason of a failed request. Grammar::
@@ -22,37 +22,9 @@ out, and its sender does not follow the protocol. Everything else is an answer. 
 above the group's format level (`engine.kv.format_level`) is dropped too, and the leader answers all
 its requests with REFUSED.
 
-Writes, with the answers of successful ones::
-
-    2  PUT           key value lease                -> [OK, revision, version]
-    3  APPEND        key value                      -> [OK, revision, version, size]
-    4  DELETE        key                            -> [OK, revision, deleted]
-    5  DELETE_RANGE  start end                      -> [OK, revision, deleted]
-    6  CAS_VALUE     key expected|nil value lease   -> [OK, revision, version]
-    7  CAS_REVISION  key expected value lease       -> [OK, revision, version]
-    8  PUT_VERSION   key value version              -> [OK, revision, version]
-    9  TXN           compares then else             -> [OK, revision, succeeded, [answer, …]]
-    10 LEASE_GRANT   ttl id                         -> [OK, revision, id, ttl]
-    11 LEASE_REVOKE  id                             -> [OK, revision, deleted]
-    12 LEASE_KEEP_ALIVE id                          -> [OK, revision, ttl]
-    13 CONFIGURE     [limit|nil, …]                 -> [OK, revision]
-    14 COMPACT       revision                       -> [OK, revision, compacted]
-    15 END_SESSION                                  -> [OK, revision]
-
-The op 31 is taken: it is a command of a replicated class (`engine.replicated.calls`).
-
-Reads::
-
-    32 GET           key                            -> [OK, revision, value, create, mod, version,
-                                                        lease]
-    33 RANGE         start end limit flags          -> [OK, revision, more, total, [row, …]]
-                                            row      = [key, value, create, mod, version, lease]
-    34 LEASE_GET     id                             -> [OK, revision, ttl, remaining, keys]
-    35 LEASES        limit                          -> [OK, revision, more, [[id, ttl, remaining,
-                                                        keys], …]]
-    36 LIMITS                                       -> [OK, revision, [limit, …]]
-    37 INFO                                         -> [OK, revision, time, keys, bytes, sessions,
-                                                        leases, compacted]
+`OPERATIONS` has the arguments of each op, and the fields of its successful answer, which begins
+with OK and the revision. A row of RANGE is [key, value, create, mod, version, lease], and one of
+LEASES is [id, ttl, remaining, keys].
 
 A *range* is from `start` to before `end`; `end` b"" is past the last key, nil is `start` alone.
 RANGE returns at most `limit` rows (0: any), 10 000 rows and 1 MiB, but at least one row; `more` is
@@ -75,12 +47,11 @@ which the client detects at once:
 milliseconds; with id 0 the store chooses an unused one. CAS_VALUE with nil and CAS_REVISION with 0
 expect that the key does not exist. PUT_VERSION is that of the MIT labs: 0 creates a key.
 
-In a transaction, then and else are lists of at most 128 (from format level 2 on, 1024) of PUT,
-APPEND, DELETE, DELETE_RANGE, GET and RANGE, as [op, argument, …]; no key may be written by two of
-them. A compare is [key, target, operator, operand], with targets VALUE 0 (bytes, or nil for no such
-key), VERSION 1, CREATE 2, MOD 3, LEASE 4 (integers, all 0 if there is no such key), operators = 0,
-!= 1, < 2, > 3. If one of the writes is rejected, none is carried out, and its answer is that of the
-transaction.
+In a transaction, then and else are lists of at most 128 (from format level 2 on, 1024) operations,
+as [op, argument, …]; no key may be written by two of them. A compare is [key, target, operator,
+operand], with targets VALUE 0 (bytes, or nil for no such key), VERSION 1, CREATE 2, MOD 3, LEASE 4
+(integers, all 0 if there is no such key), operators = 0, != 1, < 2, > 3. If one of the writes is
+rejected, none is carried out, and its answer is that of the transaction.
 
 Answers of failed requests::
 
@@ -136,8 +107,9 @@ LEASE_KEEP_ALIVE = 12
 CONFIGURE = 13
 COMPACT = 14
 END_SESSION = 15
+# 31 is a command of a replicated class: `engine.replicated.calls`
 
-GET = 32
+GET = 32  # the reads begin here
 RANGE = 33
 LEASE_GET = 34
 LEASES = 35
@@ -187,6 +159,77 @@ _HEAD = struct.Struct("<BBHIQ")
 
 Command = tuple[Any, ...]
 """(op, argument, …)"""
+Answer = tuple[Any, ...]
+"""(result code, field, …)"""
+
+
+# --- operations -----------------------------------------------------------------------------------
+
+
+class Operation(Record):
+    """Operation of the store. The names of its arguments decide how it is validated, routed to a
+    shard and checked against the limits:
+
+        key          bytes; the first argument, and the only key that the operation uses
+        start end    a range; the first two arguments
+        value        bytes that replace the value of the key
+        addition     bytes that are added to the value of the key
+        expected     bytes or nil
+        lease        the id of the key's lease, 0 or -1; without it, a transaction keeps the lease
+        limits       [limit|nil, …]
+        compares then else    the lists of a transaction
+
+    Any other argument is an integer from 0 on.
+    """
+
+    code: int
+    name: str
+    """Name in the slow log, and in the JSON of a transaction."""
+    arguments: str
+    answer: str
+    level: int
+    """First format level that has the operation: see `engine.kv.format_level`."""
+    in_txn: bool = False
+    """A transaction may contain it. It must have a key or a range."""
+
+    @property
+    def is_write(self) -> bool:
+        return self.code < GET
+
+
+OPERATIONS = {row.code: row for row in (
+    Operation(PUT, "put", "key value lease", "version", 1, in_txn=True),
+    Operation(APPEND, "append", "key addition", "version size", 1, in_txn=True),
+    Operation(DELETE, "delete", "key", "deleted", 1, in_txn=True),
+    Operation(DELETE_RANGE, "delete range", "start end", "deleted", 1, in_txn=True),
+    Operation(CAS_VALUE, "cas", "key expected value lease", "version", 1),
+    Operation(CAS_REVISION, "cas", "key mod value lease", "version", 1),
+    Operation(PUT_VERSION, "put version", "key value version", "version", 1),
+    Operation(TXN, "txn", "compares then else", "succeeded answers", 1),
+    Operation(LEASE_GRANT, "lease grant", "ttl id", "id ttl", 1),
+    Operation(LEASE_REVOKE, "lease revoke", "id", "deleted", 1),
+    Operation(LEASE_KEEP_ALIVE, "lease alive", "id", "ttl", 1),
+    Operation(CONFIGURE, "configure", "limits", "", 1),
+    Operation(COMPACT, "compact", "revision", "compacted", 1),
+    Operation(END_SESSION, "end session", "", "", 1),
+    Operation(GET, "get", "key", "value create mod version lease", 1, in_txn=True),
+    Operation(RANGE, "range", "start end limit flags", "more total rows", 1, in_txn=True),
+    Operation(LEASE_GET, "lease get", "id", "ttl remaining keys", 1),
+    Operation(LEASES, "leases", "limit", "more rows", 1),
+    Operation(LIMITS, "limits", "", "limits", 1),
+    Operation(INFO, "info", "", "time keys bytes sessions leases compacted", 1),
+)}  # fmt: skip
+
+
+def operations_with(argument: str) -> dict[int, int]:
+    """Return the op codes that have an argument, each with its position in their commands."""
+    names = {code: row.arguments.split() for code, row in OPERATIONS.items()}
+    return {code: 1 + names[code].index(argument) for code in names if argument in names[code]}
+
+
+def operations_in(command: Command) -> Sequence[Command]:
+    """Return the operations in both branches of a transaction, or else the command alone."""
+    return (*command[2], *command[3]) if command[0] == TXN else (command,)
 
 
 # --- entries --------------------------------------------------------------------------------------
@@ -251,7 +294,7 @@ def pack_frame(number: int, *requests: Command) -> bytes:
     return packed
 
 
-def unpack_answers(frame: bytes) -> tuple[int, list[tuple[Any, ...]]]:
+def unpack_answers(frame: bytes) -> tuple[int, list[Answer]]:
     """Decode a frame of answers into (number, answers). Raises ValueError for invalid data."""
     try:
         message = msgpack.unpackb(frame, use_list=False, max_ext_len=0)

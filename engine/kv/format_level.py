@@ -23,19 +23,16 @@ Worked example: 03 6c 65 76 65 6c 02 00 raises it to 2.
 from __future__ import annotations
 
 import struct
-from typing import Any
+from collections.abc import Sequence
 
 from engine.errors import RefusedError
-from engine.kv import commands
+from engine.kv.commands import OPERATIONS, Command, operations_in
 
 FIRST_LEVEL = 1
 CURRENT_LEVEL = 2
 """Highest level that this release knows."""
 FORMAT_LEVEL = "format_level"
 """Name of the level among the figures of a status; releases before 0.3 do not report it."""
-WRITE_LEVELS = dict.fromkeys(range(commands.PUT, commands.END_SESSION + 1), FIRST_LEVEL)
-"""Level of each write operation. Clients send one above `FIRST_LEVEL` in a frame of its own, since
-a group below its level drops the whole frame."""
 
 _ENTRY = struct.Struct("<6sH")
 _PREFIX = b"\x03level"
@@ -69,9 +66,13 @@ def check_level(level: int) -> None:
         )
 
 
-def required_level(message: tuple[Any, ...]) -> int:
-    """Return the level that a well-formed frame of writes needs."""
-    return max([WRITE_LEVELS[request[2]] for request in message[1:]])
+def required_level(requests: Sequence[Command]) -> int:
+    """Return the level that well-formed write requests need, with those in their transactions."""
+    level = FIRST_LEVEL
+    for request in requests:
+        for command in operations_in(request[2:]):
+            level = max(level, OPERATIONS[command[0]].level)
+    return level
 
 
 def refusal(what: str) -> str:

@@ -7,13 +7,14 @@ Only types and shapes are checked. A well-formed request with invalid arguments 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from operator import call
+from typing import Any, TypeGuard
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
 
-Check = Callable[[Any], bool]
+Check = Callable[[object], bool]
 Operations = dict[int, tuple[Check, ...]]
 """Operations by op code, with a check for each argument."""
 
@@ -21,27 +22,27 @@ UNPACK_ERRORS = (ValueError, TypeError, RecursionError, OverflowError)
 """Errors that msgpack raises for data that does not follow the protocol."""
 
 
-def _bytes(value: Any) -> bool:
+def _bytes(value: object) -> bool:
     return type(value) is bytes
 
 
-def _bytes_or_nil(value: Any) -> bool:
+def _bytes_or_nil(value: object) -> bool:
     return value is None or type(value) is bytes
 
 
-def _non_negative(value: Any) -> bool:
+def _non_negative(value: object) -> bool:
     return type(value) is int and 0 <= value <= commands.INTEGER_MAX
 
 
-def _lease(value: Any) -> bool:
+def _lease(value: object) -> bool:
     return type(value) is int and commands.KEEP_LEASE <= value <= commands.INTEGER_MAX
 
 
-def _limits(value: Any) -> bool:
+def _limits(value: object) -> bool:
     return type(value) is tuple and all(item is None or _non_negative(item) for item in value)
 
 
-def _compare(value: Any) -> bool:
+def _compare(value: object) -> bool:
     if type(value) is not tuple or len(value) != 4:
         return False
     key, target, operator, operand = value
@@ -55,60 +56,50 @@ def _compare(value: Any) -> bool:
     return valid and operator <= commands.GREATER
 
 
-def _compares(value: Any) -> bool:
+def _compares(value: object) -> bool:
     return type(value) is tuple and all(map(_compare, value))
 
 
-def _branch(value: Any) -> bool:
-    return type(value) is tuple and all(_command(item, TXN_OPERATIONS) for item in value)
+def _branch(value: object) -> bool:
+    return type(value) is tuple and all(well_formed_command(item, TXN_OPERATIONS) for item in value)
 
 
-_TXN_WRITES: Operations = {
-    commands.PUT: (_bytes, _bytes, _lease),
-    commands.APPEND: (_bytes, _bytes),
-    commands.DELETE: (_bytes,),
-    commands.DELETE_RANGE: (_bytes, _bytes_or_nil),
+_CHECKS: dict[str, Check] = {
+    **dict.fromkeys(("key", "start", "value", "addition"), _bytes),
+    **dict.fromkeys(("end", "expected"), _bytes_or_nil),
+    **dict.fromkeys(("then", "else"), _branch),
+    "lease": _lease,
+    "limits": _limits,
+    "compares": _compares,
 }
-_TXN_READS: Operations = {
-    commands.GET: (_bytes,),
-    commands.RANGE: (_bytes, _bytes_or_nil, _non_negative, _non_negative),
-}
-TXN_OPERATIONS = _TXN_WRITES | _TXN_READS
-"""Operations that a transaction may contain."""
+"""Checks of the arguments that are not plain integers, by their names in `commands.OPERATIONS`."""
 
-WRITES: Operations = _TXN_WRITES | {
-    commands.CAS_VALUE: (_bytes, _bytes_or_nil, _bytes, _lease),
-    commands.CAS_REVISION: (_bytes, _non_negative, _bytes, _lease),
-    commands.PUT_VERSION: (_bytes, _bytes, _non_negative),
-    commands.TXN: (_compares, _branch, _branch),
-    commands.LEASE_GRANT: (_non_negative, _non_negative),
-    commands.LEASE_REVOKE: (_non_negative,),
-    commands.LEASE_KEEP_ALIVE: (_non_negative,),
-    commands.CONFIGURE: (_limits,),
-    commands.COMPACT: (_non_negative,),
-    commands.END_SESSION: (),
-}
 
-READS: Operations = _TXN_READS | {
-    commands.LEASE_GET: (_non_negative,),
-    commands.LEASES: (_non_negative,),
-    commands.LIMITS: (),
-    commands.INFO: (),
-}
+def _operations(is_included: Callable[[commands.Operation], bool]) -> Operations:
+    return {
+        row.code: tuple(_CHECKS.get(name, _non_negative) for name in row.arguments.split())
+        for row in filter(is_included, commands.OPERATIONS.values())
+    }
+
+
+WRITES = _operations(lambda row: row.is_write)
+READS = _operations(lambda row: not row.is_write)
+TXN_OPERATIONS = _operations(lambda row: row.in_txn)
 
 assert commands.LESS < commands.GREATER  # the greatest operator
 
 
-def _command(value: Any, known: Operations) -> bool:
+def well_formed_command(value: object, known: Operations) -> bool:
+    """Return whether a value is [op, argument, …] of one of these operations."""
     if type(value) is not tuple or not value or type(value[0]) is not int:
         return False
     checks = known.get(value[0])
     if checks is None or len(checks) != len(value) - 1:
         return False
-    return all(check(item) for check, item in zip(checks, value[1:], strict=True))
+    return all(map(call, checks, value[1:]))
 
 
-def _request(value: Any) -> bool:
+def _request(value: object) -> bool:
     if type(value) is not tuple or len(value) < 3:
         return False
     session, sequence = value[:2]
@@ -117,15 +108,15 @@ def _request(value: Any) -> bool:
         and len(session) in (0, commands.SESSION_BYTES)
         and _non_negative(sequence)
         and sequence > 0
-        and _command(value[2:], WRITES)
+        and well_formed_command(value[2:], WRITES)
     )
 
 
-def _read(value: Any) -> bool:
-    return _command(value, READS)
+def _read(value: object) -> bool:
+    return well_formed_command(value, READS)
 
 
-def _frame(message: Any, part: Check) -> bool:
+def _frame(message: object, part: Check) -> bool:
     return (
         type(message) is tuple
         and 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1
@@ -134,17 +125,17 @@ def _frame(message: Any, part: Check) -> bool:
     )
 
 
-def well_formed_write(message: Any) -> bool:
+def well_formed_write(message: object) -> TypeGuard[tuple[Any, ...]]:
     """Return whether a decoded message is [number, request, …]."""
     return _frame(message, _request)
 
 
-def well_formed_read(message: Any) -> bool:
+def well_formed_read(message: object) -> TypeGuard[tuple[Any, ...]]:
     """Return whether a decoded message is [number, read, …]."""
     return _frame(message, _read)
 
 
-def unpack_frame(frame: bytes) -> Any:
+def unpack_frame(frame: bytes) -> object:
     """Decode a frame. Returns None if it is not valid msgpack."""
     try:
         return msgpack.unpackb(frame, use_list=False, strict_map_key=True, max_ext_len=0)
@@ -152,7 +143,7 @@ def unpack_frame(frame: bytes) -> Any:
         return None
 
 
-def write_requests(frame: bytes) -> tuple[Any, ...]:
+def write_requests(frame: bytes) -> tuple[commands.Command, ...]:
     """Return the requests in a frame of writes; a malformed frame has none."""
     message = unpack_frame(frame)
     return tuple(message[1:]) if well_formed_write(message) else ()

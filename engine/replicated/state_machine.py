@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from typing import Any
+from typing import Any, TypeGuard
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -31,12 +31,13 @@ from engine.kernels.checksum import crc32c
 from engine.kernels.request_frames import decode_entry
 from engine.kv import commands
 from engine.kv.class_data import BINDING_CHUNK, CLASS_ENTRY, OBJECT_CHUNK, not_a_class
+from engine.kv.commands import Answer
 from engine.kv.format_level import level_after
 from engine.kv.state.reads import READ_HANDLERS, ResponseBudget
 from engine.kv.state.snapshot_codec import CHUNK_BYTES, CHUNK_ERRORS
 from engine.kv.state.state_machine import KvStateMachine
-from engine.kv.state.store_state import Answer, Arguments
-from engine.kv.validation import unpack_frame, well_formed_read, well_formed_write
+from engine.kv.state.store_state import Arguments
+from engine.kv.validation import unpack_frame, well_formed_read
 from engine.replica.state_machine import SnapshotPostponed
 from engine.replicated.calls import CALL, NO_METHOD, QUERY_PREFIX, Outcome, failure, run_method
 from engine.replicated.definition import QUERY, ReplicatedClass
@@ -120,7 +121,7 @@ class ClassStateMachine(KvStateMachine):
     def _apply_frames(self, frames: list[bytes], answers: list[bytes]) -> None:
         for frame in frames:
             message = unpack_frame(frame)
-            if not _is_frame_of_commands(message) and not well_formed_write(message):
+            if not (_is_frame_of_commands(message) or self._accepts(message)):
                 answers.append(b"")
                 continue
             budget, large = ResponseBudget(), len(frame) > self.limits.request_bytes
@@ -298,7 +299,7 @@ class ClassStateMachine(KvStateMachine):
             return iter([0])
 
 
-def _is_frame_of_commands(message: Any) -> bool:
+def _is_frame_of_commands(message: Any) -> TypeGuard[tuple[Any, ...]]:
     """Return whether a decoded message is [number, commands, …]."""
     if type(message) is not tuple or not 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1:
         return False

@@ -20,12 +20,15 @@ RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b"}
 CURRENT = "current"
 NEW_OPERATION = 16
 WITH_NEW_OPERATION = f"""
-from engine.kv import commands, format_level, validation
-from engine.kv.state import writes
+from engine.kv import commands, format_level
 
-validation.WRITES[{NEW_OPERATION}] = validation.WRITES[commands.PUT]
-writes.WRITE_HANDLERS[{NEW_OPERATION}] = writes.WRITE_HANDLERS[commands.PUT]
-format_level.WRITE_LEVELS[{NEW_OPERATION}] = format_level.CURRENT_LEVEL
+row = commands.OPERATIONS[commands.PUT]._replace(code={NEW_OPERATION})
+commands.OPERATIONS[row.code] = row._replace(level=format_level.CURRENT_LEVEL)
+
+from engine.kv.state import writes  # it reads the table when it is imported
+
+writes.WRITE_HANDLERS[row.code] = writes.put
+writes.TXN_WRITE_HANDLERS[row.code] = writes.apply_put
 """
 """Gives the current release a put under an op code that no earlier one knows."""
 

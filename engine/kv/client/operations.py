@@ -16,15 +16,17 @@ from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client.response_errors import NO_LEASE_FOR_KEY, older_release_error, unwrap
 from engine.kv.client.response_errors import CompareFailed as CompareFailed
+from engine.kv.commands import Answer
 from engine.kv.messages import LOCAL, READ, WRITE
 from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.state.limits import by_position
-from engine.kv.validation import well_formed_read, well_formed_write
+from engine.kv.validation import READS, WRITES, well_formed_command
 from engine.record import Record
 
 Text = bytes | str
-Decode = Callable[[tuple[Any, ...], int], Any]
+Decode = Callable[[Answer, int], Any]
 LEASE_SECONDS_MAX = TTL_MS_MAX // 1000
+_KEY_WRITES = commands.operations_with("key").keys() & WRITES.keys()
 
 
 class KeyValue(Record):
@@ -54,7 +56,7 @@ class Txn(Record):
 
     revision: int
     succeeded: bool
-    answers: tuple[tuple[Any, ...], ...]
+    answers: tuple[Answer, ...]
 
 
 class Info(Record):
@@ -90,7 +92,7 @@ class PreparedRequest(Record):
     key."""
 
     mode: int
-    command: tuple[Any, ...]
+    command: commands.Command
     deduplicate: bool
     decode: Decode
     key: bytes | None = None
@@ -127,11 +129,7 @@ def _check_lease_id(lease: int) -> int:
 def _validated(mode: int, command: commands.Command) -> commands.Command:
     """Return a command that contains arguments of the caller, after a check of their types. Raises
     UsageError: the store would not answer a malformed request."""
-    if mode == WRITE:
-        valid = well_formed_write((0, (b"", 1, *command)))
-    else:
-        valid = well_formed_read((0, command))
-    if not valid:
+    if not well_formed_command(command, WRITES if mode == WRITE else READS):
         raise UsageError(f"Invalid arguments: {repr(command[1:])[:200]}.")
     return command
 
@@ -139,15 +137,15 @@ def _validated(mode: int, command: commands.Command) -> commands.Command:
 # --- decoding of responses ------------------------------------------------------------------------
 
 
-def _decode_revision(answer: tuple[Any, ...], attempts: int) -> int:
+def _decode_revision(answer: Answer, attempts: int) -> int:
     return int(unwrap(answer, attempts, NO_LEASE_FOR_KEY)[0])
 
 
-def _decode_count(answer: tuple[Any, ...], attempts: int) -> int:
+def _decode_count(answer: Answer, attempts: int) -> int:
     return int(unwrap(answer, attempts)[1])
 
 
-def _decode_success(answer: tuple[Any, ...], attempts: int) -> bool:
+def _decode_success(answer: Answer, attempts: int) -> bool:
     if answer[0] == commands.COMPARE_FAILED:
         return False
     unwrap(answer, attempts, NO_LEASE_FOR_KEY)
@@ -181,7 +179,7 @@ def grant_for_put(key: Text, value: Text, lease: int, ttl: float) -> PreparedReq
 def put_with_own_lease(key: Text, value: Text, lease: int) -> PreparedRequest:
     """Write a key with the lease of `grant_for_put`. After RefusedError the caller revokes it."""
 
-    def decode(answer: tuple[Any, ...], attempts: int) -> int:
+    def decode(answer: Answer, attempts: int) -> int:
         if answer[0] == commands.NOT_FOUND:
             raise RefusedError("Nothing was done: the ttl ended before the key was written.")
         return _decode_revision(answer, attempts)
@@ -215,7 +213,7 @@ def cas_revision(key: Text, expected: int, value: Text, lease: int = 0) -> Prepa
 
 
 def put_version(key: Text, value: Text, version: int) -> PreparedRequest:
-    def decode(answer: tuple[Any, ...], attempts: int) -> int:
+    def decode(answer: Answer, attempts: int) -> int:
         if answer[0] in (commands.COMPARE_FAILED, commands.NOT_FOUND) and attempts > 1:
             raise VersionUnknown(
                 "The version has changed, by an earlier attempt of this put or by another write."
@@ -231,7 +229,7 @@ def txn(
     then: Sequence[commands.Command],
     otherwise: Sequence[commands.Command] = (),
 ) -> PreparedRequest:
-    def decode(answer: tuple[Any, ...], attempts: int) -> Txn:
+    def decode(answer: Answer, attempts: int) -> Txn:
         revision, succeeded, answers = unwrap(answer, attempts, NO_LEASE_FOR_KEY)
         return Txn(revision, succeeded, answers)
 
@@ -251,7 +249,7 @@ def _check_written_once(branch: Sequence[commands.Command]) -> None:
     """Raise UsageError if two operations of a transaction write the same key."""
     written: set[bytes] = set()
     for op, *arguments in branch:
-        if op in (commands.PUT, commands.APPEND, commands.DELETE):
+        if op in _KEY_WRITES:
             if arguments[0] in written:
                 key = arguments[0][:40].decode("utf-8", "surrogateescape")
                 raise UsageError(
@@ -263,7 +261,7 @@ def _check_written_once(branch: Sequence[commands.Command]) -> None:
 def get(key: Text, *, local: bool = False) -> PreparedRequest:
     name = as_bytes(key)
 
-    def decode(answer: tuple[Any, ...], attempts: int) -> KeyValue | None:
+    def decode(answer: Answer, attempts: int) -> KeyValue | None:
         if answer[0] == commands.NOT_FOUND:
             return None
         return KeyValue(name, *unwrap(answer, attempts)[1:])
@@ -280,7 +278,7 @@ def page(
     local: bool = False,
     revision: int | None = None,
 ) -> PreparedRequest:
-    def decode(answer: tuple[Any, ...], attempts: int) -> Page:
+    def decode(answer: Answer, attempts: int) -> Page:
         current, more, total, rows, *read_at = unwrap(answer, attempts)
         if revision is not None and not read_at:
             raise older_release_error("read keys at an earlier revision")
@@ -315,7 +313,7 @@ def old_lock_keys() -> PreparedRequest:
     """Ask a shard for the keys of all locks that were taken before the store was sharded and may
     still exist. The result is None if its replica does not know them."""
 
-    def decode(answer: tuple[Any, ...], attempts: int) -> tuple[bytes, ...] | None:
+    def decode(answer: Answer, attempts: int) -> tuple[bytes, ...] | None:
         _, _, _, *keys = unwrap(answer, attempts)
         return keys[0] if keys else None
 
@@ -349,7 +347,7 @@ def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
             f"{LEASE_SECONDS_MAX} (10 years), not {ttl:.12g}."
         )
 
-    def decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, float]:
+    def decode(answer: Answer, attempts: int) -> tuple[int, float]:
         _, number, milliseconds = unwrap(answer, attempts)
         return number, milliseconds / 1000
 
@@ -372,7 +370,7 @@ def lease_time_to_live(lease: int) -> PreparedRequest:
     """Look up a lease; the result is (ttl, remaining time, number of keys), with times in seconds.
     Raises NotFoundError."""
 
-    def decode(answer: tuple[Any, ...], attempts: int) -> tuple[float, float, int]:
+    def decode(answer: Answer, attempts: int) -> tuple[float, float, int]:
         _, ttl, remaining, keys = unwrap(answer, attempts)
         return ttl / 1000, remaining / 1000, keys
 
@@ -383,7 +381,7 @@ def leases_after(after: int) -> PreparedRequest:
     """List the active leases with ids above `after`, in order. The result is (leases, the `after`
     of the next page or None)."""
 
-    def decode(answer: tuple[Any, ...], attempts: int) -> tuple[list[LeaseInfo], int | None]:
+    def decode(answer: Answer, attempts: int) -> tuple[list[LeaseInfo], int | None]:
         _, more, rows, *is_paged = unwrap(answer, attempts)
         if more and not is_paged:
             raise older_release_error(f"list more than {commands.ROWS_MAX} leases")

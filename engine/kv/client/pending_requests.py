@@ -6,11 +6,15 @@ from typing import Any
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
 from engine.kv import commands
-from engine.kv.commands import Command
+from engine.kv.commands import Answer, Command
+from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.messages import WRITE
 from engine.sansio import NEVER, SECOND, Nanos
 
-LARGE_RESPONSE_OPS = {commands.RANGE, commands.LEASES, commands.TXN}
+OWN_FRAME_OPS = {commands.RANGE, commands.LEASES, commands.TXN}
+OWN_FRAME_OPS |= {row.code for row in commands.OPERATIONS.values() if row.level > FIRST_LEVEL}
+"""Operations with large responses, and those for which a group of a lower format level drops the
+whole frame."""
 NOTHING_DONE = ": nothing was done."
 
 
@@ -54,10 +58,10 @@ class PendingRequest:
         """Reason of the most recent rejection."""
         self.routing_key: bytes | None = None
         """Key that selects the shard of a command without a key, if the store is sharded."""
-        self.own_frame = command[0] in LARGE_RESPONSE_OPS
-        """Send it in its own frame, so that its response does not use up the space of others."""
+        self.own_frame = command[0] in OWN_FRAME_OPS
+        """Send it in its own frame, so that it cannot make other requests fail."""
         self.done = False
-        self.answer: tuple[Any, ...] = ()
+        self.answer: Answer = ()
         self.error: EngineError | None = None
 
     @property

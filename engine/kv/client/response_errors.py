@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from engine.bounded_input import over_limit
 from engine.errors import EngineError, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
+from engine.kv.commands import Answer
 from engine.kv.state.event_history import Compacted
 
 
@@ -47,8 +46,8 @@ NO_LEASE_FOR_KEY = (
 
 
 def unwrap(
-    answer: tuple[Any, ...], attempts: int, missing: str = "The key or lease does not exist."
-) -> tuple[Any, ...]:
+    answer: Answer, attempts: int, missing: str = "The key or lease does not exist."
+) -> Answer:
     """Return the fields of a successful response, or raise the error that its code stands for.
     `missing` is the message for NOT_FOUND, unless the merged answer of all shards has its own."""
     code, *rest = answer
@@ -75,7 +74,7 @@ def unwrap(
     raise RefusedError(f"Nothing was done: {reason}.")
 
 
-def describe_figures(refusal: tuple[Any, ...]) -> str:
+def describe_figures(refusal: Answer) -> str:
     """Return the size and limit of an answer TOO_LARGE or TOO_MANY in parentheses, or "" if the
     server has not sent them."""
     if len(refusal) < 4:

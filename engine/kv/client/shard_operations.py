@@ -7,30 +7,18 @@ the revision of each shard. A watch can start there, and a compaction end there.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from random import Random
-from typing import Any
 
 from engine.errors import OutcomeUnknown, UsageError
 from engine.kernels.request_frames import slot_of
 from engine.kv import commands
-from engine.kv.commands import Command
+from engine.kv.commands import Answer, Command
 from engine.kv.sharding import shard_of
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 
-Answer = tuple[Any, ...]
-
-KEY_OPERATIONS = {
-    commands.PUT,
-    commands.APPEND,
-    commands.DELETE,
-    commands.CAS_VALUE,
-    commands.CAS_REVISION,
-    commands.PUT_VERSION,
-    commands.GET,
-}
-"""Commands whose first argument is the only key that they use."""
-RANGE_OPERATIONS = {commands.RANGE, commands.DELETE_RANGE}
+KEY_OPERATIONS = commands.operations_with("key")
+RANGE_OPERATIONS = commands.operations_with("start")
 ROWS_MIN = 64
 """Minimum number of rows that each shard returns for a part of a long range."""
 
@@ -104,7 +92,7 @@ def find_shard(command: Command, shard_count: int) -> int | None:
     if op in KEY_OPERATIONS or (op in RANGE_OPERATIONS and command[2] is None):
         return shard_of(command[1], shard_count)
     if op == commands.TXN:
-        return _find_txn_shard(command[1:], shard_count)
+        return _find_txn_shard(command, shard_count)
     return 0 if op == commands.LIMITS or shard_count == 1 else None
 
 
@@ -117,10 +105,9 @@ def spans_shards(command: Command) -> bool:
         return True
 
 
-def _find_txn_shard(parts: Sequence[Any], shard_count: int) -> int:
-    compares, *branches = parts
-    keys = [compare[0] for compare in compares]
-    for operation in [operation for branch in branches for operation in branch]:
+def _find_txn_shard(command: Command, shard_count: int) -> int:
+    keys = [compare[0] for compare in command[1]]
+    for operation in commands.operations_in(command):
         if operation[0] in RANGE_OPERATIONS and operation[2] is not None:
             raise UsageError(
                 "A transaction in a sharded store cannot use a range of keys, since they are in "
@@ -166,7 +153,7 @@ def merge(command: Command, answers: Sequence[Answer]) -> Answer:
             raise OutcomeUnknown("Only a part of the range was deleted: repeat the request.")
         return _merge_unavailable(command, answers) if op == commands.RANGE else rejected[0]
     revision = pack_revisions([answer[1] for answer in answers])
-    rest: Iterable[Any] = MERGES[op](command, answers) if op in MERGES else answers[0][2:]
+    rest = MERGES[op](command, answers) if op in MERGES else answers[0][2:]
     return commands.OK, revision, *rest
 
 

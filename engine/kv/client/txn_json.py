@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from engine.bounded_input import parse_json
 from engine.errors import UsageError
 from engine.kv import commands
 from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
 from engine.kv.client.response_errors import RESPONSE_TOO_LARGE
-from engine.kv.commands import EQUAL, GREATER, LESS, NOT_EQUAL, Command
+from engine.kv.commands import EQUAL, GREATER, LESS, NOT_EQUAL, Answer, Command
+from engine.kv.validation import TXN_OPERATIONS, WRITES, well_formed_command
 
 TARGETS = {
     "value": commands.VALUE,
@@ -25,10 +25,13 @@ _COMPARE_FORM = (
     'A compare is [KEY, "value", "=", TEXT] or [KEY, "version", "<", NUMBER]; the targets are '
     f"{', '.join(TARGETS)}."
 )
-_OPERATION_FORM = (
-    'An operation is a list of strings: "put" or "append" with KEY and VALUE, "get" or "delete" '
-    'with KEY, or "range" with START and END.'
-)
+_OPERATIONS = {
+    row.name: row
+    for row in commands.OPERATIONS.values()
+    if row.in_txn and row.code != commands.DELETE_RANGE
+}
+_LEFT_OUT = ("lease", "limit", "flags")
+"""Arguments that JSON does not have; they are the last ones of their operations, and 0."""
 
 
 def parse_txn(text: str) -> tuple[list[Command], list[Command], list[Command]]:
@@ -49,66 +52,63 @@ def parse_txn(text: str) -> tuple[list[Command], list[Command], list[Command]]:
     return parts[0], parts[1], parts[2]
 
 
-def _parse_row(name: str, position: int, row: Any, parse: Any) -> Command:
+def _parse_row(name: str, position: int, row: object, parse: Callable[..., Command]) -> Command:
     try:
         if not isinstance(row, list):
             raise TypeError(row)
-        command: Command = parse(*row)
-        return command
+        return parse(*row)
     except (TypeError, ValueError, KeyError):
         raise UsageError(
             f'Number {position} of "{name}" is invalid: {json.dumps(row)[:200]}. '
-            f"{_COMPARE_FORM if name == 'if' else _OPERATION_FORM}"
+            f"{_COMPARE_FORM if name == 'if' else _describe_operations()}"
         ) from None
 
 
-def _encode_text(text: Any) -> bytes:
-    if not isinstance(text, str):
-        return bytes_from_json(text)
-    return text.encode("utf-8", "surrogateescape")
+def _describe_operations() -> str:
+    forms = []
+    for name, operation in _OPERATIONS.items():
+        given = [one.upper() for one in operation.arguments.split() if one not in _LEFT_OUT]
+        forms.append(f'["{name}", {", ".join(given)}]')
+    return f"An operation is one of {', '.join(forms)}."
 
 
-def _parse_compare(key: Any, target: str, operator: str, operand: Any) -> Command:
-    value: bytes | int | None
-    if target == "value":
-        if operand is None and operator not in ("=", "!="):
-            raise ValueError(operator)
-        value = None if operand is None else _encode_text(operand)
-    elif type(operand) is int:
-        if not 0 <= operand <= commands.INTEGER_MAX:
-            raise ValueError(operand)
-        value = operand
-    else:
-        raise TypeError(operand)
-    return commands.compare(_encode_text(key), TARGETS[target], OPERATORS[operator], value)
+def _parse_argument(value: object) -> bytes | int | None:
+    if isinstance(value, str):
+        return value.encode("utf-8", "surrogateescape")
+    return value if value is None or type(value) is int else bytes_from_json(value)
 
 
-def _parse_operation(op: str, *arguments: Any) -> Command:
-    argument_count, build = _OPERATIONS[op]
-    if len(arguments) != argument_count:
-        raise ValueError(op)
-    return build(*[_encode_text(argument) for argument in arguments])
+def _parse_compare(key: object, target: str, operator: str, operand: object) -> Command:
+    compare = _parse_argument(key), TARGETS[target], OPERATORS[operator], _parse_argument(operand)
+    if not well_formed_command(commands.txn([compare], ()), WRITES):
+        raise ValueError(compare)
+    return compare
 
 
-_OPERATIONS: dict[str, tuple[int, Callable[..., Command]]] = {
-    "put": (2, commands.put),
-    "append": (2, commands.append),
-    "range": (2, commands.key_range),
-    "get": (1, commands.get),
-    "delete": (1, commands.delete),
+def _parse_operation(name: str, *given: object) -> Command:
+    operation = _OPERATIONS[name]
+    zeros = [0 for argument in operation.arguments.split() if argument in _LEFT_OUT]
+    command = operation.code, *map(_parse_argument, given), *zeros
+    if None in given or not well_formed_command(command, TXN_OPERATIONS):
+        raise ValueError(command)
+    return command
+
+
+_PARSERS: dict[str, Callable[..., Command]] = {
+    "if": _parse_compare,
+    "then": _parse_operation,
+    "else": _parse_operation,
 }
-"""Number of arguments and builder of each operation."""
-_PARSERS = {"if": _parse_compare, "then": _parse_operation, "else": _parse_operation}
 """Parser of the rows in each field of a transaction."""
 
 
-def format_answers(operations: Sequence[Command], answers: Sequence[tuple[Any, ...]]) -> list[Any]:
+def format_answers(operations: Sequence[Command], answers: Sequence[Answer]) -> list[object]:
     """Return the answers to operations in the form that is printed as JSON."""
     pairs = zip(operations, answers, strict=True)
     return [_format_answer(operation[0], answer) for operation, answer in pairs]
 
 
-def _format_answer(op: int, answer: tuple[Any, ...]) -> Any:
+def _format_answer(op: int, answer: Answer) -> dict[str, object] | None:
     code, *rest = answer
     if code == commands.TOO_LARGE:  # null would mean that the key does not exist
         return {"error": f"{RESPONSE_TOO_LARGE.capitalize()}."}
@@ -121,9 +121,7 @@ def _format_answer(op: int, answer: tuple[Any, ...]) -> Any:
         values = {_decode_text(row[0]): _decode_text(row[1]) for row in rest[3]}
         rows = [{"key": bytes_to_json(row[0]), "value": bytes_to_json(row[1])} for row in rest[3]]
         return {"keys": values, "rows": rows, "more": rest[1]}
-    if op == commands.DELETE:
-        return {"deleted": rest[1]}
-    return {"version": rest[1]}
+    return dict(zip(commands.OPERATIONS[op].answer.split()[:1], rest[1:], strict=False))
 
 
 def _decode_text(data: bytes) -> str:

@@ -6,8 +6,8 @@ figures, because replicas of all releases compare them, and a guarded entry has 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from collections.abc import Mapping
+from typing import Protocol
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -15,17 +15,11 @@ from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
 from engine.kv.server.admission import Admission, Frames
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.writes import value_bytes_after
 from engine.kv.validation import write_requests
 
 _TOO_LARGE, _TOO_MANY = bytes((0x92, commands.TOO_LARGE)), bytes((0x92, commands.TOO_MANY))
 """First bytes of a refusal in MessagePack; other data may contain them too."""
-_VALUE_POSITIONS = {
-    commands.PUT: 2,
-    commands.APPEND: 2,
-    commands.PUT_VERSION: 2,
-    commands.CAS_VALUE: 3,
-    commands.CAS_REVISION: 3,
-}
 
 
 class Leader(Protocol):
@@ -63,7 +57,7 @@ def _may_refuse(answer: bytes) -> bool:
 
 
 def _figures(
-    machine: KvStateMachine, what: str, command: Sequence[Any], frame_bytes: int
+    machine: KvStateMachine, what: str, command: commands.Command, frame_bytes: int
 ) -> tuple[int | None, int]:
     """Return size and limit. The size is None if it is only known to be above the limit."""
     limits, table, size = machine.limits, machine.key_table, 0
@@ -77,19 +71,13 @@ def _figures(
         limit = limits.lease_keys
     elif what == "range":
         limit = commands.ROWS_MAX
-        for op, *arguments in _operations(command):
+        for op, *arguments in commands.operations_in(command):
             if op == commands.DELETE_RANGE:
                 first, last = table.positions(*arguments)
                 size = max(size, last - first)
     else:
         limit = limits.key_bytes if what == "key" else limits.value_bytes
-        for write in _operations(command):
-            if (position := _VALUE_POSITIONS.get(write[0])) is not None:
-                before = table.value_bytes(write[1]) if write[0] == commands.APPEND else 0
-                size = max(size, len(write[1]) if what == "key" else before + len(write[position]))
+        for write in commands.operations_in(command):
+            if (value_bytes := value_bytes_after(machine, write)) is not None:
+                size = max(size, len(write[1]) if what == "key" else value_bytes)
     return size if size > limit else None, limit
-
-
-def _operations(command: Sequence[Any]) -> Sequence[Sequence[Any]]:
-    """Return a command, or the operations in both branches of a transaction."""
-    return (*command[2], *command[3]) if command[0] == commands.TXN else (command,)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from engine.kv import commands
-from engine.kv.format_level import FIRST_LEVEL, WRITE_LEVELS, refusal
+from engine.kv.format_level import FIRST_LEVEL, refusal
 from engine.kv.messages import WRITE
 from engine.kv.validation import READS, unpack_frame, well_formed_read, well_formed_write
 from engine.wire.read_only import READ_ONLY_KEY
@@ -41,16 +43,22 @@ def newer_operation_refusal(frame: bytes) -> bytes | None:
     an operation above the first format level, known to this release or not."""
     message = unpack_frame(frame)
     for request in message[1:] if type(message) is tuple else ():
-        op = request[2] if type(request) is tuple and len(request) > 2 else None
-        if type(op) is not int or op < commands.PUT or op in READS:
-            continue
-        if op not in WRITE_LEVELS or WRITE_LEVELS[op] > FIRST_LEVEL:
-            return refusal_frame(frame, refusal(f"operation {op}"))
+        for op in _op_codes(request[2:] if type(request) is tuple else None):
+            row = commands.OPERATIONS.get(op)
+            if op >= commands.PUT and (row is None or row.level > FIRST_LEVEL):
+                return refusal_frame(frame, refusal(f"operation {op}"))
     return None
 
 
+def _op_codes(command: object, *, is_in_txn: bool = False) -> Iterator[int]:
+    """Yield the op code of a command that may be malformed, and those in its branches."""
+    if type(command) is tuple and command and type(command[0]) is int:
+        yield command[0]
+        for branch in command[2:4] if command[0] == commands.TXN and not is_in_txn else ():
+            for operation in branch if type(branch) is tuple else ():
+                yield from _op_codes(operation, is_in_txn=True)
+
+
 def _is_reading_txn(command: commands.Command) -> bool:
-    if command[0] != commands.TXN:
-        return False
-    _, _, then, otherwise = command
-    return all(operation[0] in READS for operation in (*then, *otherwise))
+    operations = commands.operations_in(command)
+    return command[0] == commands.TXN and all(operation[0] in READS for operation in operations)

@@ -12,7 +12,6 @@ from bisect import bisect_left, bisect_right
 from codecs import getincrementaldecoder
 from collections import deque
 from collections.abc import Sequence
-from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -32,28 +31,6 @@ TIME_RESOLUTION: Nanos = SECOND // 10_000
 
 QUEUE, DISK, MAJORITY, APPLYING = "earlier requests", "its disk", "a majority", "applying"
 DONE, NOT_DONE, UNKNOWN = "done", "not done", "unknown"
-VERBS = {
-    commands.PUT: "put",
-    commands.APPEND: "append",
-    commands.DELETE: "delete",
-    commands.DELETE_RANGE: "delete range",
-    commands.CAS_VALUE: "cas",
-    commands.CAS_REVISION: "cas",
-    commands.PUT_VERSION: "put version",
-    commands.TXN: "txn",
-    commands.LEASE_GRANT: "lease grant",
-    commands.LEASE_REVOKE: "lease revoke",
-    commands.LEASE_KEEP_ALIVE: "lease alive",
-    commands.CONFIGURE: "configure",
-    commands.COMPACT: "compact",
-    commands.END_SESSION: "end session",
-    commands.GET: "get",
-    commands.RANGE: "range",
-    commands.LEASE_GET: "lease get",
-    commands.LEASES: "leases",
-    commands.LIMITS: "limits",
-    commands.INFO: "info",
-}
 UNKNOWN_VERB = "?"
 """Verb of a request that cannot be decoded."""
 
@@ -289,11 +266,11 @@ def first_request(frame: bytes) -> tuple[bytes, int, str, bytes]:
         session, sequence, *request = request
         session = session[: commands.SESSION_BYTES]
     op, *arguments = request or (None,)
-    verb = VERBS.get(op, UNKNOWN_VERB) if type(op) is int else UNKNOWN_VERB
-    return session, sequence, verb, _key(arguments)
+    row = commands.OPERATIONS.get(op) if type(op) is int else None
+    return session, sequence, row.name if row else UNKNOWN_VERB, _key(arguments)
 
 
-def _key(arguments: Sequence[Any]) -> bytes:
+def _key(arguments: Sequence[object]) -> bytes:
     """Return the first argument, or the first key in the parts of a transaction."""
     for argument in arguments:
         if type(argument) is bytes:

@@ -8,11 +8,12 @@ from heapq import merge, nsmallest
 from itertools import islice
 
 from engine.kv import commands
+from engine.kv.commands import Answer
 from engine.kv.state.event_history import Compacted
 from engine.kv.state.key_table import unpack_head, unpack_value
 from engine.kv.state.leases import LeaseEntry
 from engine.kv.state.old_revisions import changed_records
-from engine.kv.state.store_state import Answer, Arguments, StoreState
+from engine.kv.state.store_state import Arguments, StoreState
 
 
 class ResponseBudget:

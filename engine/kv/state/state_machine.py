@@ -14,7 +14,7 @@ have applied the same entries have the same digest, unless one of them is corrup
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, TypeGuard, TypeVar
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -24,6 +24,7 @@ from engine.kernels.kv_put import execute_puts
 from engine.kernels.request_frames import decode_entry
 from engine.kv import commands
 from engine.kv.class_data import CLASS_ENTRY, not_a_store
+from engine.kv.commands import Answer
 from engine.kv.format_level import CURRENT_LEVEL, level_after, required_level
 from engine.kv.state import snapshot_codec
 from engine.kv.state.event_history import HistoryEvent
@@ -31,7 +32,7 @@ from engine.kv.state.key_table import SnapshotIterator
 from engine.kv.state.reads import READ_HANDLERS, ResponseBudget
 from engine.kv.state.sessions import EXPIRED, FULL, NEW, REPEATED
 from engine.kv.state.sessions import STALE as LATE_REQUEST
-from engine.kv.state.store_state import Answer, Arguments, StoreState
+from engine.kv.state.store_state import Arguments, StoreState
 from engine.kv.state.txn import txn
 from engine.kv.state.writes import WRITE_HANDLERS
 from engine.kv.validation import unpack_frame, well_formed_read, well_formed_write
@@ -47,6 +48,8 @@ HASH_BYTES = 1 << 17
 HISTORY_SLACK = 4 << 20
 """Bytes by which the history may exceed its limit until the entry is complete."""
 
+T = TypeVar("T")
+
 
 class KvStateMachine(StoreState):
     """State machine of one group. `limits`, `revision`, `time` and `digest` may be read from
@@ -55,7 +58,7 @@ class KvStateMachine(StoreState):
     def __init__(self, group: int = 1) -> None:
         super().__init__(group)
         self._packer = msgpack.Packer()
-        self._pack: Callable[[Any], bytes] = self._packer.pack
+        self._pack: Callable[[object], bytes] = self._packer.pack
         self._snapshot: SnapshotIterator | None = None
 
     # --- entries ----------------------------------------------------------------------------------
@@ -111,14 +114,19 @@ class KvStateMachine(StoreState):
     def _apply_frame(self, frame: bytes) -> bytes:
         """Apply a frame that the kernel did not handle, and return the answer frame."""
         message = unpack_frame(frame)
-        if not well_formed_write(message):
+        if not self._accepts(message):
             return b""
-        if self.level < CURRENT_LEVEL and required_level(message) > self.level:
-            return b""  # as members that do not know the operation answer
         budget = ResponseBudget()
         large = len(frame) > self.limits.request_bytes
         packed = [self._apply_request(request, budget, large) for request in message[1:]]
         return self._join_answers(message, packed)
+
+    def _accepts(self, message: object) -> TypeGuard[tuple[Any, ...]]:
+        """Return whether a frame of writes is well-formed at this format level: members that do not
+        know one of its operations take it for malformed."""
+        return well_formed_write(message) and (
+            self.level >= CURRENT_LEVEL or required_level(message[1:]) <= self.level
+        )
 
     def _join_answers(self, message: tuple[Any, ...], packed: list[bytes]) -> bytes:
         """Return the answer frame made of encoded answers."""
@@ -126,7 +134,7 @@ class KvStateMachine(StoreState):
         return b"".join((header, self._pack(message[0]), *packed))
 
     def _apply_request(
-        self, request: tuple[Any, ...], budget: ResponseBudget, large: bool
+        self, request: commands.Command, budget: ResponseBudget, large: bool
     ) -> bytes:
         """Carry out a request unless its session has seen it before, and return the encoded
         answer."""
@@ -220,7 +228,7 @@ class KvStateMachine(StoreState):
         return _started(_hash_keys(self.key_table.start_snapshot()))
 
 
-def _started(iterator: Iterator[Any]) -> Iterator[Any]:
+def _started(iterator: Iterator[T]) -> Iterator[T]:
     """Advance a generator to its first `yield`: it has captured the state by then, and its
     `finally` block runs when it is closed."""
     next(iterator)

@@ -17,7 +17,6 @@ from engine.kv.state.sessions import SessionTable
 from engine.record import Record
 from engine.sansio import Nanos
 
-Answer = tuple[Any, ...]
 Arguments = tuple[Any, ...]
 
 EXPIRE_KEYS_MAX = 250

@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Sequence
 from itertools import pairwise
 from operator import eq, gt, lt, ne
 from typing import Any
 
 from engine.kv import commands
+from engine.kv.commands import Answer, Command
 from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.state import reads, writes
 from engine.kv.state.reads import ResponseBudget
-from engine.kv.state.store_state import Answer, Arguments, StoreState
+from engine.kv.state.store_state import Arguments, StoreState
+from engine.kv.state.writes import TXN_WRITE_HANDLERS
 
-WRITE_OPERATIONS: dict[int, Callable[[StoreState, int, Arguments], Answer]] = {
-    commands.PUT: writes.apply_put,
-    commands.APPEND: writes.apply_append,
-    commands.DELETE: writes.apply_delete,
-    commands.DELETE_RANGE: writes.apply_delete_range,
-}
-READ_OPERATIONS = {commands.GET: reads.get, commands.RANGE: reads.key_range}
+READ_OPERATIONS = reads.READ_HANDLERS | {commands.RANGE: reads.key_range}
+"""Handlers of reads; a transaction cannot read at an earlier revision."""
+_RANGE_OPERATIONS = commands.operations_with("start")
+_LEASE_POSITIONS = commands.operations_with("lease")
 COMPARISONS = {commands.EQUAL: eq, commands.NOT_EQUAL: ne, commands.LESS: lt, commands.GREATER: gt}
 
 
@@ -37,28 +36,30 @@ def txn(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answ
         return rejection
     revision = state.revision + 1
     answers: list[Answer] = []
-    for op, *rest in branch:
-        if op in WRITE_OPERATIONS:
-            answers.append(WRITE_OPERATIONS[op](state, revision, tuple(rest)))
+    for command in branch:
+        if (op := command[0]) in TXN_WRITE_HANDLERS:
+            answers.append(TXN_WRITE_HANDLERS[op](state, revision, command[1:]))
         else:
-            answers.append(READ_OPERATIONS[op](state, budget, tuple(rest)))
+            answers.append(READ_OPERATIONS[op](state, budget, command[1:]))
     return commands.OK, state.revision, succeeded, answers
 
 
-def writes_keys_once(branch: Arguments) -> bool:
+def writes_keys_once(branch: Sequence[Command]) -> bool:
     """Return whether no key is written twice, so that every operation sees the state before the
     transaction."""
     ranges: list[tuple[bytes, bytes]] = []
     unbounded: list[bytes] = []
-    for op, *rest in branch:
-        if op == commands.DELETE_RANGE and rest[1] is not None:
-            start, end = rest
-            if not end:
-                unbounded.append(start)
-            elif start < end:
-                ranges.append((start, end))
-        elif op in WRITE_OPERATIONS:
-            ranges.append((rest[0], commands.next_key(rest[0])))
+    for command in branch:
+        if command[0] not in TXN_WRITE_HANDLERS:
+            continue
+        start = command[1]
+        end = command[2] if command[0] in _RANGE_OPERATIONS else None
+        if end is None:
+            ranges.append((start, commands.next_key(start)))
+        elif not end:
+            unbounded.append(start)
+        elif start < end:
+            ranges.append((start, end))
     ranges.sort()
     disjoint = all(first[1] <= second[0] for first, second in pairwise(ranges))
     if unbounded:
@@ -66,7 +67,7 @@ def writes_keys_once(branch: Arguments) -> bool:
     return disjoint
 
 
-def compare_holds(state: StoreState, compare: Arguments) -> bool:
+def compare_holds(state: StoreState, compare: Command) -> bool:
     key, target, operator, operand = compare
     if target == commands.VALUE:
         current: Any = state.key_table.value(key)
@@ -83,20 +84,19 @@ def compare_holds(state: StoreState, compare: Arguments) -> bool:
     return bool(COMPARISONS[operator](current, operand))
 
 
-def reject_reason(state: StoreState, branch: Arguments) -> Answer | None:
+def reject_reason(state: StoreState, branch: Sequence[Command]) -> Answer | None:
     """Return the answer of the first operation that is rejected, or None. Space that the
     transaction frees is not taken into account."""
     reserved = 0
     new_keys: Counter[int] = Counter()
-    for op, *rest in branch:
+    for command in branch:
+        op, key = command[0], command[1]
         rejection: Answer | None = None
-        if op == commands.DELETE_RANGE:
-            rejection = writes.range_reject_reason(state, tuple(rest))
-        elif op in (commands.PUT, commands.APPEND):
-            key, value = rest[:2]
+        if op in _RANGE_OPERATIONS and op in TXN_WRITE_HANDLERS:
+            rejection = writes.range_reject_reason(state, command[1:3])
+        elif (size := writes.value_bytes_after(state, command)) is not None:
             current_lease = state.key_table.head(key).lease
-            lease = rest[2] if op == commands.PUT else commands.KEEP_LEASE
-            size = len(value) + (state.key_table.value_bytes(key) if op == commands.APPEND else 0)
+            lease = command[_LEASE_POSITIONS[op]] if op in _LEASE_POSITIONS else commands.KEEP_LEASE
             rejection = writes.reject_reason(state, key, size, lease, reserved, new_keys[lease])
             new_keys[lease] += current_lease != lease
             new_lease = current_lease if lease == commands.KEEP_LEASE else lease

@@ -9,9 +9,22 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from engine.kv import commands
+from engine.kv.commands import Answer, Command
 from engine.kv.state.leases import CLIENT_LEASE_ID_MAX, TTL_MS_MAX
 from engine.kv.state.limits import with_changes
-from engine.kv.state.store_state import EXPIRE_KEYS_MAX, Answer, Arguments, StoreState
+from engine.kv.state.store_state import EXPIRE_KEYS_MAX, Arguments, StoreState
+
+_VALUE_POSITIONS = commands.operations_with("value")
+_ADDITION_POSITIONS = commands.operations_with("addition")
+
+
+def value_bytes_after(state: StoreState, command: Command) -> int | None:
+    """Return the size of the value that a command would store, or None if it stores none."""
+    if position := _VALUE_POSITIONS.get(command[0]):
+        return len(command[position])
+    if position := _ADDITION_POSITIONS.get(command[0]):
+        return state.key_table.value_bytes(command[1]) + len(command[position])
+    return None
 
 
 def reject_reason(
@@ -213,3 +226,10 @@ WRITE_HANDLERS: dict[int, Callable[[StoreState, Arguments], Answer]] = {
     commands.END_SESSION: end_session,
 }
 """Handlers of all write commands except transactions (`txn`)."""
+TXN_WRITE_HANDLERS: dict[int, Callable[[StoreState, int, Arguments], Answer]] = {
+    commands.PUT: apply_put,
+    commands.APPEND: apply_append,
+    commands.DELETE: apply_delete,
+    commands.DELETE_RANGE: apply_delete_range,
+}
+"""Handlers of the writes in a transaction that was not rejected; they take its revision."""

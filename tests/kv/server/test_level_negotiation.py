@@ -8,9 +8,11 @@ from types import SimpleNamespace
 import pytest
 
 from engine.errors import RefusedError
-from engine.kv import commands, validation
-from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL, WRITE_LEVELS, encode_level
+from engine.kv import commands
+from engine.kv.commands import OPERATIONS
+from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL, encode_level
 from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
+from engine.kv.server.read_only import newer_operation_refusal
 from engine.kv.sharding import number_for
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.membership import JOINING, VOTER, Configuration, Member, Membership
@@ -21,22 +23,28 @@ from engine.shards.group.log_commands import EnableSharding
 from engine.storage.member_dir import VERSION_MAX
 
 
-def test_every_write_has_a_level_and_released_levels_have_no_new_one():
-    assert WRITE_LEVELS.keys() == validation.WRITES.keys()
-    assert [op for op, level in WRITE_LEVELS.items() if level == FIRST_LEVEL] == [*range(2, 16)]
-    assert max(WRITE_LEVELS.values()) <= CURRENT_LEVEL == VERSION_MAX
+def test_released_levels_have_no_new_operation():
+    released = [row.code for row in OPERATIONS.values() if row.level == FIRST_LEVEL]
+    assert released == [*range(2, 16), *range(32, 38)]
+    assert max(row.level for row in OPERATIONS.values()) <= CURRENT_LEVEL == VERSION_MAX
+
+
+APPEND = commands.append(b"b", b"2")
 
 
 @pytest.mark.parametrize("is_sharded", [False, True])
-def test_operation_has_no_effect_below_its_level(monkeypatch, is_sharded):
-    monkeypatch.setitem(WRITE_LEVELS, commands.APPEND, CURRENT_LEVEL)
+@pytest.mark.parametrize("write", [APPEND, commands.txn((), [APPEND])], ids=["alone", "txn"])
+def test_operation_has_no_effect_below_its_level(monkeypatch, is_sharded, write):
+    newer = OPERATIONS[commands.APPEND]._replace(level=CURRENT_LEVEL)
+    monkeypatch.setitem(OPERATIONS, newer.code, newer)
     store, number = KvStateMachine(), 7
     if is_sharded:
         store, number = split_store(store, EnableSharding(0, 1, 1, (), True)), number_for(7, 0)
-    writes = commands.put(b"a", b"1"), commands.append(b"b", b"2")
+    writes = commands.put(b"a", b"1"), write
     frame = commands.pack_frame(number, *[commands.request(b"", 1, one) for one in writes])
     entry = commands.pack_entry(1, 5, [(0, frame)])
     assert (store.apply(entry), store.revision) == ([b""], 0)
+    assert b"operation 3 needs a newer release" in newer_operation_refusal(frame)
 
     store.apply(encode_level(CURRENT_LEVEL))
     store.apply(encode_level(FIRST_LEVEL))
@@ -44,6 +52,21 @@ def test_operation_has_no_effect_below_its_level(monkeypatch, is_sharded):
     for state in (read_snapshot(1, filter(None, chunks)), store):
         state.apply(entry)
         assert (state.format_level, state.revision) == (CURRENT_LEVEL, 2)
+
+
+@pytest.mark.parametrize(
+    ("command", "is_refused"),
+    [
+        ((30, b"k"), True),
+        (commands.txn((), (), [(30, b"k")]), True),
+        (commands.txn((), [(), 5, ("put",), (commands.PUT,)]), False),
+        ((commands.TXN, (), 5), False),
+        ((), False),
+    ],
+)
+def test_unknown_operation_is_refused_and_other_malformed_frames_are_not(command, is_refused):
+    frame = commands.pack_frame(1, commands.request(b"", 1, command))
+    assert (newer_operation_refusal(frame) is not None) == is_refused
 
 
 @pytest.mark.parametrize("state", [KvStateMachine(), GroupState(1, 1, 4)])

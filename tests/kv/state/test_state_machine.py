@@ -24,9 +24,10 @@ from engine.kv import commands as c
 from engine.kv.server.request_handler import ANSWER_BYTES_MAX
 from engine.kv.state.key_table import STEP_KEYS, KeyTable, SnapshotIterator, pack_record
 from engine.kv.state.limits import LIMITS_MAX
+from engine.kv.state.reads import READ_HANDLERS
 from engine.kv.state.state_machine import KvStateMachine
-from engine.kv.state.writes import WRITE_HANDLERS
-from engine.kv.validation import WRITES, well_formed_write
+from engine.kv.state.writes import TXN_WRITE_HANDLERS, WRITE_HANDLERS
+from engine.kv.validation import READS, TXN_OPERATIONS, WRITES, well_formed_write
 
 SESSION = c.new_session(0, b"a client")
 
@@ -97,8 +98,12 @@ def test_prefixes() -> None:
     assert c.prefix_end(b"") == b""
 
 
-def test_every_write_op_has_a_handler() -> None:
+def test_every_operation_has_a_handler() -> None:
     assert {*WRITES} == {*WRITE_HANDLERS, c.TXN}
+    assert {*READS} == {*READ_HANDLERS}
+    assert {*TXN_OPERATIONS} - {*READS} == {*TXN_WRITE_HANDLERS}
+    assert {*TXN_OPERATIONS} <= {*c.operations_with("key"), *c.operations_with("start")}
+    assert {*c.operations_with("key").values(), *c.operations_with("start").values()} == {1}
     assert not {*WRITES} & {True, False}
 
 
