@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import sys
-from argparse import Namespace
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, UsageError
-from engine_cmd.flags import connection_options, kv_parser, print_result, require_cluster
-from engine_cmd.kv.client_flags import count_keys, parse_flags
+from engine_cmd.flags import kv_parser, print_result
+from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
 from engine_cmd.kv.values import text_bytes, write_chunks
-
-if TYPE_CHECKING:
-    from engine.kv.client.pipelined_store import PipelinedStore
 
 EXPORT_HELP = """\
 Write keys and values as JSON lines, with the remaining time of their leases. The keys are those of
@@ -45,7 +40,7 @@ def export(argv: list[str]) -> int:
     from engine.kv.locks.signals import SignalQueue
 
     sys.set_int_max_str_digits(0)  # the revisions of thousands of shards are one long number
-    with SignalQueue(), _connect(flags) as store:  # after SIGTERM, the unfinished file is removed
+    with SignalQueue(), connect(flags) as store:  # after SIGTERM, the unfinished file is removed
         keys = KeyExport(store, text_bytes(flags.prefix))
         chunks = keys.chunks()
         if flags.file == "-":
@@ -93,7 +88,7 @@ def import_(argv: list[str]) -> int:
     from engine.kv.client.key_records import parse_records
     from engine_cmd.text_file import TextFile
 
-    with _connect(flags) as store, TextFile(flags.file) as file:
+    with connect(flags) as store, TextFile(flags.file) as file:
         keys = KeyImport(store, file.name)
         count = keys.check(parse_records(file.lines(), file.name))
         try:
@@ -107,13 +102,6 @@ def import_(argv: list[str]) -> int:
         line += f"; {keys.expired} more expired before they were written"
     print_result(flags, {"keys": count - keys.expired, "expired": keys.expired}, line)
     return 0
-
-
-def _connect(flags: Namespace) -> PipelinedStore:
-    from engine.kv.client.pipelined_store import PipelinedStore
-
-    cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
-    return PipelinedStore(cluster, **connection_options(flags))
 
 
 VERBS = (export, import_)

@@ -85,7 +85,7 @@ class AsyncStore:
         try:
             requests = next(steps)
             while True:
-                requests = steps.send(await asyncio.gather(*map(self.run, requests)))
+                requests = steps.send(await self.run_all(requests))
         except StopIteration as stop:
             return list(stop.value)
 
@@ -283,6 +283,10 @@ class AsyncStore:
         if request.error is not None:
             raise request.error
         return plan.decode(request.answer, request.send_count)
+
+    async def run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
+        """Send all requests at once, and return their results: see `Store.run_all`."""
+        return await asyncio.gather(*map(self.run, plans))
 
 
 class AsyncLease:

@@ -23,7 +23,7 @@ from engine.errors import ConnectionFailed
 from engine.kv.client import key_import, operations
 from engine.kv.client.key_export import KeyExport
 from engine.kv.client.key_records import KeyRecord, format_records, parse_records
-from engine.kv.client.pipelined_store import PipelinedStore
+from engine.kv.client.store import Store
 from engine.kv.locks.fenced import FencedLock
 from engine_cmd import main as program
 
@@ -56,10 +56,10 @@ both_kinds = pytest.mark.parametrize("kind", ["plain", "sharded"])
 @pytest.fixture(autouse=True)
 def store(
     folders: dict[str, str], kind: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> Iterator[PipelinedStore]:
+) -> Iterator[Store]:
     monkeypatch.setenv("ENGINE_CLUSTER", folders[kind])
     monkeypatch.chdir(tmp_path)
-    with PipelinedStore(folders[kind], timeout=scaled_timeout(30)) as made:
+    with Store(folders[kind], timeout=scaled_timeout(30)) as made:
         made.delete_prefix("")
         for lease in list(made.leases()):
             made.run(operations.lease_revoke(lease.id))
@@ -76,7 +76,7 @@ def kv(capsys: pytest.CaptureFixture[str]) -> Kv:
     return run_verb
 
 
-def values(store: PipelinedStore) -> dict[bytes, bytes]:
+def values(store: Store) -> dict[bytes, bytes]:
     return {row.key: row.value for row in store.range()}
 
 
@@ -90,7 +90,7 @@ def records_of(chunks: Iterator[bytes]) -> list[KeyRecord]:
 
 @both_kinds
 def test_keys_and_leases_arrive_in_the_other_kind_of_store(
-    kv: Kv, store: PipelinedStore, folders: dict[str, str], kind: str
+    kv: Kv, store: Store, folders: dict[str, str], kind: str
 ) -> None:
     shared = store.lease(5000)
     for key in (b"", b"\xff\0\n", "é\u2028\r".encode()):
@@ -102,7 +102,7 @@ def test_keys_and_leases_arrive_in_the_other_kind_of_store(
     FencedLock(store, "job", ttl=1000).acquire()
     assert kv("export", "all.gz").out.startswith("exported 21 keys of revision ")
     other = folders["sharded" if kind == "plain" else "plain"]
-    with PipelinedStore(other, timeout=scaled_timeout(30)) as target:
+    with Store(other, timeout=scaled_timeout(30)) as target:
         target.delete_prefix("")
         assert kv("import", "all.gz", "--cluster", other) == (0, "imported 21 keys\n", "")
         assert values(target) == values(store)
@@ -113,7 +113,7 @@ def test_keys_and_leases_arrive_in_the_other_kind_of_store(
 
 
 @both_kinds
-def test_export_is_of_one_revision_until_that_is_compacted(store: PipelinedStore) -> None:
+def test_export_is_of_one_revision_until_that_is_compacted(store: Store) -> None:
     """The keys share a shard, so that each has a page of its own."""
     old = b"x" * HALF_PAGE
     for name in "abc":
@@ -127,7 +127,7 @@ def test_export_is_of_one_revision_until_that_is_compacted(store: PipelinedStore
     assert (first.is_consistent, second.is_consistent) == (True, False)
 
 
-def test_key_is_exported_only_if_it_outlives_its_lease(store: PipelinedStore) -> None:
+def test_key_is_exported_only_if_it_outlives_its_lease(store: Store) -> None:
     with store.lease(1000) as lease:
         store.put("ends", "v", lease=lease.id)
         store.put("stays", "old", lease=lease.id)
@@ -137,7 +137,7 @@ def test_key_is_exported_only_if_it_outlives_its_lease(store: PipelinedStore) ->
 
 
 def test_failed_export_keeps_the_old_file(
-    kv: Kv, store: PipelinedStore, monkeypatch: pytest.MonkeyPatch
+    kv: Kv, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise ConnectionFailed("No leader.")
@@ -153,7 +153,7 @@ def test_failed_export_keeps_the_old_file(
 
 @both_kinds
 def test_repeated_import_completes_the_keys_without_more_leases(
-    kv: Kv, store: PipelinedStore, monkeypatch: pytest.MonkeyPatch
+    kv: Kv, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_import, "BATCH_KEYS", 4)
     write_records(
@@ -176,7 +176,7 @@ def test_repeated_import_completes_the_keys_without_more_leases(
     assert sorted(lease.keys for lease in store.leases()) == [1] * 6 + [6]
 
 
-def test_keys_of_a_lease_that_ends_during_the_import_are_left_out(store: PipelinedStore) -> None:
+def test_keys_of_a_lease_that_ends_during_the_import_are_left_out(store: Store) -> None:
     records = [(n, KeyRecord(b"%d" % n, b"", 7, 1000)) for n in range(key_import.BATCH_KEYS + 3)]
 
     def revoked_after_first_batch() -> key_import.NumberedRecords:
@@ -192,7 +192,7 @@ def test_keys_of_a_lease_that_ends_during_the_import_are_left_out(store: Pipelin
 
 
 @both_kinds
-def test_import_leaves_a_held_lock_with_its_holder(kv: Kv, store: PipelinedStore) -> None:
+def test_import_leaves_a_held_lock_with_its_holder(kv: Kv, store: Store) -> None:
     lock = FencedLock(store, "job", ttl=1000)
     with lock:
         held = lock.holder()
@@ -221,7 +221,7 @@ def test_import_leaves_a_held_lock_with_its_holder(kv: Kv, store: PipelinedStore
     ids=lambda value: str(value)[:20],
 )
 def test_bad_record_is_named_and_nothing_is_written(
-    kv: Kv, store: PipelinedStore, line: str, code: int, message: str
+    kv: Kv, store: Store, line: str, code: int, message: str
 ) -> None:
     good = "".join(f'{{"key": "{n}", "value": ""}}\n' for n in range(key_import.BATCH_KEYS))
     Path("in").write_text(f"{good}\n{line}\n")
@@ -243,7 +243,7 @@ def test_bad_record_is_named_and_nothing_is_written(
     ids=["bom-crlf", "utf-16", "utf-16-be", "gzip", "bz2"],
 )
 def test_files_are_read_as_people_save_them(
-    kv: Kv, store: PipelinedStore, save: Callable[[str], bytes]
+    kv: Kv, store: Store, save: Callable[[str], bytes]
 ) -> None:
     Path("in").write_bytes(save(TEXT))
     assert kv("import", "in").code == 0
@@ -271,7 +271,7 @@ def test_unreadable_file_names_the_cause(kv: Kv, verb: str, data: bytes, message
 
 
 @pytest.mark.parametrize("pack", ["gzip", "zip", "none"])
-def test_long_pipe_is_read_twice(kv: Kv, store: PipelinedStore, pack: str) -> None:
+def test_long_pipe_is_read_twice(kv: Kv, store: Store, pack: str) -> None:
     rows = {f"{n}".encode(): os.urandom(40_000).hex().encode() for n in range(40)}
     data = format_records(KeyRecord(*row) for row in rows.items())
     if pack == "zip":
@@ -284,7 +284,7 @@ def test_long_pipe_is_read_twice(kv: Kv, store: PipelinedStore, pack: str) -> No
 
 
 def test_copy_of_an_endless_pipe_leaves_free_space(
-    kv: Kv, store: PipelinedStore, monkeypatch: pytest.MonkeyPatch
+    kv: Kv, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     free = itertools.count(2_000_000, -300_000)
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=next(free), f_frsize=1))
@@ -297,9 +297,7 @@ def test_copy_of_an_endless_pipe_leaves_free_space(
 
 @pytest.mark.parametrize("name", ["-", "/dev/stdout", "/dev/fd/1"])
 @pytest.mark.parametrize("redirection", [">>", "| cat >>"])
-def test_export_to_stdout_has_only_the_keys(
-    store: PipelinedStore, name: str, redirection: str
-) -> None:
+def test_export_to_stdout_has_only_the_keys(store: Store, name: str, redirection: str) -> None:
     store.put("k", "v")
     Path("out").write_text("before\n")
     script = f'"$0" -m engine_cmd.main kv export {name} {redirection} out'
@@ -308,7 +306,7 @@ def test_export_to_stdout_has_only_the_keys(
 
 
 @pytest.mark.parametrize("words", ["get k", "range", "export"])
-def test_results_are_discarded_if_stdout_is_closed(store: PipelinedStore, words: str) -> None:
+def test_results_are_discarded_if_stdout_is_closed(store: Store, words: str) -> None:
     store.put("k", "v")
     script = f'exec "$0" -m engine_cmd.main kv {words} >&-'
     ran = run(["sh", "-c", script, sys.executable])
@@ -316,7 +314,7 @@ def test_results_are_discarded_if_stdout_is_closed(store: PipelinedStore, words:
 
 
 def test_output_of_range_is_imported_through_a_pipe_in_an_ascii_locale(
-    store: PipelinedStore, folders: dict[str, str]
+    store: Store, folders: dict[str, str]
 ) -> None:
     store.put("pipe/é", b"\xff")
     kv = '"$0" -m engine_cmd.main kv'
@@ -324,5 +322,5 @@ def test_output_of_range_is_imported_through_a_pipe_in_an_ascii_locale(
     environment = {**os.environ, "PYTHONIOENCODING": "ascii"}
     ran = run(["sh", "-c", script, sys.executable, folders["sharded"]], env=environment)
     assert ran == (0, "imported 1 key\n", "")
-    with PipelinedStore(folders["sharded"], timeout=scaled_timeout(30)) as target:
+    with Store(folders["sharded"], timeout=scaled_timeout(30)) as target:
         assert target.get("pipe/é").value == b"\xff"

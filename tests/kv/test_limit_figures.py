@@ -12,22 +12,22 @@ from support import scaled_timeout
 from engine.errors import RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.pipelined_store import PipelinedStore
 from engine.kv.client.response_errors import unwrap
+from engine.kv.client.store import Store
 from engine.redis.replies import store_error
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[PipelinedStore]:
+def store(tmp_path: Path) -> Iterator[Store]:
     with (
         cluster(tmp_path, "--replicas", "1") as running,
-        PipelinedStore(running.dir, timeout=scaled_timeout(30)) as client,
+        Store(running.dir, timeout=scaled_timeout(30)) as client,
     ):
         yield client
 
 
 @pytest.mark.processes
-def test_refusals_name_counts_and_configured_limits(store: PipelinedStore) -> None:
+def test_refusals_name_counts_and_configured_limits(store: Store) -> None:
     puts = [commands.put(b"r/%d" % number, b"") for number in range(commands.ROWS_MAX + 2)]
     store.run_all([operations.txn((), puts[at : at + 128]) for at in range(0, len(puts), 128)])
     store.run(operations.configure({"leases": 1, "lease_keys": 1, "value_bytes": 3}))

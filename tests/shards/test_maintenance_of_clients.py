@@ -23,7 +23,6 @@ from engine.errors import ConnectionFailed
 from engine.kv.admin.cluster_control import get_statuses, stop_cluster
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
-from engine.kv.client.pipelined_store import PipelinedStore
 from engine.kv.cluster_config import load_cluster
 from engine.kv.locks.fenced import FencedLock, NotAcquired, tagged_prefix
 from engine.kv.locks.fenced_aio import AsyncFencedLock
@@ -51,7 +50,7 @@ def heavy_writes(folder: str) -> Iterator[None]:
         while not has_ended.wait(0.01):
             store.run_all(batch)
 
-    with PipelinedStore(folder, timeout=SECONDS) as store, ThreadPoolExecutor() as pool:
+    with Store(folder, timeout=SECONDS) as store, ThreadPoolExecutor() as pool:
         store.run(operations.configure(limits))
         store.run_all(2 * batch)
         writing = pool.submit(write)

@@ -10,8 +10,8 @@ requests. `core.py` is the I/O-free core: batching, retries, leader redirects an
 duplicate requests; `pending_requests.py` has its records. `watches` has the watches.
 `txn_json.py` reads the transactions of the command line.
 
-`key_export.py` and `key_import.py` transfer keys in the format of `key_records.py`, with the client
-of `pipelined_store.py`. `json_bytes.py` converts keys and values for JSON.
+`key_export.py` and `key_import.py` transfer keys in the format of `key_records.py`.
+`json_bytes.py` converts keys and values for JSON.
 
 The public names are imported on first use, since the core does not need ZeroMQ.
 """

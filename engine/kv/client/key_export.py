@@ -9,8 +9,8 @@ from engine.errors import RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.key_records import KeyRecord, format_records
-from engine.kv.client.operations import KeyValue, LeaseInfo, Page
-from engine.kv.client.pipelined_store import PipelinedStore, or_none
+from engine.kv.client.operations import KeyValue, LeaseInfo, Page, or_none
+from engine.kv.client.store import Store
 from engine.kv.state.event_history import Compacted
 
 LOOKUPS_MAX = 1024
@@ -24,7 +24,7 @@ class KeyExport:
     a replica of an older release responds, the export continues with the current keys.
     """
 
-    def __init__(self, store: PipelinedStore, prefix: bytes) -> None:
+    def __init__(self, store: Store, prefix: bytes) -> None:
         self._store = store
         self._end = commands.prefix_end(prefix)
         self._page = store.page(prefix, self._end)
@@ -68,7 +68,7 @@ class KeyExport:
                     yield from self._records([current])
 
 
-def look_up_leases(store: PipelinedStore, keys: dict[int, bytes]) -> dict[int, LeaseInfo]:
+def look_up_leases(store: Store, keys: dict[int, bytes]) -> dict[int, LeaseInfo]:
     """Return the leases that have not ended, by id. `keys` has a key of each, for its shard."""
     lookups = [
         operations.in_shard_of(key, operations.lease_time_to_live(lease))

@@ -9,7 +9,8 @@ from engine.kernels.request_frames import slot_of
 from engine.kv.client import operations
 from engine.kv.client.key_export import look_up_leases
 from engine.kv.client.key_records import KeyRecord
-from engine.kv.client.pipelined_store import PipelinedStore, or_none
+from engine.kv.client.operations import or_none
+from engine.kv.client.store import Store
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.limits import Limits
 
@@ -39,7 +40,7 @@ class _NewLease:
 class KeyImport:
     """Import of the file `name`. Of several records with the same key, the last one counts."""
 
-    def __init__(self, store: PipelinedStore, name: str) -> None:
+    def __init__(self, store: Store, name: str) -> None:
         self._store, self._name = store, name
         self._limits = Limits(*store.run(operations.limits())[: len(Limits._fields)])
         self._shared: dict[int, _NewLease] = {}

@@ -339,6 +339,15 @@ def in_shard_of(key: Text | None, request: PreparedRequest) -> PreparedRequest:
     return request._replace(key=as_optional_bytes(key))
 
 
+def or_none(request: PreparedRequest) -> PreparedRequest:
+    """Return a request whose result is None if its lease has ended, instead of NotFoundError."""
+
+    def decode(answer: Answer, attempts: int) -> object:
+        return None if answer[0] == commands.NOT_FOUND else request.decode(answer, attempts)
+
+    return request._replace(decode=decode)
+
+
 def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
     """Grant a lease of `ttl` seconds; the result is (id, ttl in seconds)."""
     if not 0 < ttl <= LEASE_SECONDS_MAX:

@@ -113,7 +113,7 @@ class Store(Closeable):
         try:
             requests = next(steps)
             while True:
-                requests = steps.send(self._run_all(requests))
+                requests = steps.send(self.run_all(requests))
         except StopIteration as stop:
             return list(stop.value)
 
@@ -333,8 +333,11 @@ class Store(Closeable):
         (request,) = self._connections().exchange((plan,), timeout_ns)
         return plan.decode(request.answer, request.send_count)
 
-    def _run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
-        """Send all requests at once, and return their results. Raises the first error."""
+    def run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
+        """Send all requests at once, and return their results. Raises the first error.
+
+        They are carried out in any order. Each write with `deduplicate` takes a session.
+        """
         requests = self._connections().exchange(plans, self._timeout_ns)
         return [
             plan.decode(request.answer, request.send_count)

@@ -20,7 +20,6 @@ from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.operations import PreparedRequest
-from engine.kv.client.pipelined_store import PipelinedStore
 from engine.kv.client.store import Store
 from engine.kv.state.limits import Limits
 from engine.mapreduce.manifest import inputs_digest
@@ -86,7 +85,7 @@ class StoreSink:
         """Check all pairs, then make them the only keys with the prefix."""
         url = self._url
         with (
-            PipelinedStore(url.cluster, timeout=TIMEOUT_SECONDS, token=url.keys) as store,
+            Store(url.cluster, timeout=TIMEOUT_SECONDS, token=url.keys) as store,
             _key_set(f"{folder}.keys") as keys,
         ):
             limits = Limits(*store.run(operations.limits())[: len(Limits._fields)])
@@ -156,7 +155,7 @@ class StoreSink:
             if keys.execute("SELECT 1 FROM keys WHERE key = ?", (key,)).fetchone() is None:
                 yield key
 
-    def _write_all(self, store: PipelinedStore, writes: Iterable[PreparedRequest]) -> None:
+    def _write_all(self, store: Store, writes: Iterable[PreparedRequest]) -> None:
         # The writes need no sessions: one that is carried out twice has the same result.
         for batch in _batches(write._replace(deduplicate=False) for write in writes):
             found = store.run_all([*batch, operations.get(self._manifest_key)])[-1]

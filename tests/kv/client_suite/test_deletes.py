@@ -18,7 +18,7 @@ MANY = commands.ROWS_MAX + 1
 def fill(store: Store, tag: str, count: int, lease: int = 0) -> None:
     puts = [commands.put(f"{tag}{n}".encode(), b"", lease) for n in range(count)]
     size = commands.TXN_OPS_MAX
-    store._run_all([txn([], puts[first : first + size]) for first in range(0, count, size)])
+    store.run_all([txn([], puts[first : first + size]) for first in range(0, count, size)])
 
 
 def count(store: Store, prefix: str) -> int:

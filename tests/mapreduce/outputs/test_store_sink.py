@@ -24,7 +24,6 @@ from engine.kv.commands import ROWS_MAX
 from engine.mapreduce import Job, Pipeline, client
 from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.sinks import store_sink
-from engine.mapreduce.sinks.store_sink import PipelinedStore
 from engine.mapreduce.store_url import StoreUrl, parse_store_url
 from engine.mapreduce.top_k import top_k
 
@@ -79,14 +78,14 @@ def emitting(pairs):
 
 def before_batch(patch, number, action):
     """Call `action` before the load sends its batch with this number."""
-    run_all, numbers = PipelinedStore.run_all, count(1)
+    run_all, numbers = Store.run_all, count(1)
 
     def run_all_after_action(self, plans):
         if next(numbers) == number:
             action()
         return run_all(self, plans)
 
-    patch.setattr(PipelinedStore, "run_all", run_all_after_action)
+    patch.setattr(Store, "run_all", run_all_after_action)
 
 
 def interrupt():
@@ -224,11 +223,11 @@ import os, signal, sys
 from engine.mapreduce.sinks import store_sink
 from engine_cmd.main import run
 
-run_all = store_sink.PipelinedStore.run_all
+run_all = store_sink.Store.run_all
 def run_all_and_die(self, plans):
     run_all(self, plans)
     os.kill(os.getpid(), signal.SIGKILL)
-store_sink.PipelinedStore.run_all, store_sink.BATCH_WRITES = run_all_and_die, 2
+store_sink.Store.run_all, store_sink.BATCH_WRITES = run_all_and_die, 2
 run(sys.argv[1:])
 """
 
