@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from collections.abc import Callable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, UsageError
-from engine.kv.store_parts import CONTROLLER, part_label
+from engine.kv.store_parts import CONTROLLER
 from engine_cmd.flags import (
     Parser,
     connection_flags,
@@ -22,6 +20,7 @@ from engine_cmd.kv.quota import quota_flag
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 
 if TYPE_CHECKING:
+    from engine.kv.server.main import ServeOptions
     from engine.replica.config import ReplicaConfig
 
 
@@ -48,7 +47,8 @@ def serve(argv: list[str]) -> int:
     help_text = "with --class: accept a replay of the log that gives other results than before"
     parser.flag("--accept-replay", help_text)
     parent_flag(parser)
-    restart.check_flag(parser)
+    help_text = "only check that the code loads and that flags and keys are valid, then exit"
+    parser.flag("--check", help_text)
     parser.flag("--json", "one JSON object when it serves")
     connection_flags(parser, "; created if missing")
     redis_flags.serve_flags(parser)
@@ -80,7 +80,9 @@ def serve(argv: list[str]) -> int:
             from engine.storage.member_dir import read_member_id
 
             read_member_id(flags.dir)
-        restart.serve_restartable(flags, argv, config, redis_flags.gateway_factory(flags))
+        from engine.kv.server.main import serve_replica
+
+        serve_replica(config, _options(flags, argv, config, allows_redis=True))
     return 0
 
 
@@ -109,19 +111,22 @@ def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None
     replica = host.host_replica(cluster, flags.replica)
     config = host.host_config(cluster, replica, given)
     flags.token = config.token  # the Redis gateway uses the same keys, and the users beside them
-    gateway_factory = None if replica.group == CONTROLLER else redis_flags.gateway_factory(flags)
-    current_file = (lambda: cluster) if flags.check else host.follow_cluster_file(cluster)
-    witness = None
-    controllers: Callable[[], Sequence[str]] = tuple
-    if replica.group is not None:
-        from engine.runtime.stderr_log import set_log_name
-        from engine.shards.deployments.host_replica import find_witness, listed_controllers
+    from engine.kv.server.main import serve_host_replica
 
-        set_log_name(part_label(replica.group))
-        witness = find_witness(current_file, replica)
-        controllers = partial(listed_controllers, current_file)
-    if flags.check or host.prepare_start(current_file, replica, config, witness):
-        restart.serve_restartable(flags, argv, config, gateway_factory, controllers)
+    options = _options(flags, argv, config, allows_redis=replica.group != CONTROLLER)
+    serve_host_replica(cluster, replica, config, options)
+
+
+def _options(
+    flags: Namespace, argv: list[str], config: ReplicaConfig, *, allows_redis: bool
+) -> ServeOptions:
+    from engine.kv.server.main import ServeOptions
+
+    gateway = redis_flags.gateway_factory(flags) if allows_redis else None
+    commands = restart.restart_commands(flags, argv, config.folder)
+    return ServeOptions(
+        flags.quota, flags.class_name, flags.accept_replay, flags.check, gateway, commands
+    )
 
 
 def store_flags(parser: Parser) -> None:

@@ -38,10 +38,7 @@ REPLICA_MODULES = (
     "engine_cmd.kv",
     "engine_cmd.kv.serve",
     "engine.kv.cluster_config",
-    "engine.kv.server.process",
-    "engine.kv.server.restart",
-    "engine.runtime.self_restart",
-    "engine.shards.group.request_handler",
+    "engine.kv.server.main",
     "engine.wire.listening_socket",
 )
 """Modules that the keeper imports once for all replicas."""

@@ -33,7 +33,7 @@ LAYERS = (
     ("engine.kv",),
     ("engine.shards", "engine.replicated"),
     ("engine.mapreduce", "engine.redis", "engine.corpora"),
-    ("engine.web",),
+    ("engine.web", "engine.kv.server.main"),
     ("engine.labs",),
     ("engine.testing",),
     ("engine.bench", "engine.playground"),
@@ -41,7 +41,7 @@ LAYERS = (
     ("engine.__main__",),
 )
 """Modules and packages from the lowest layer to the highest. A module imports from lower layers and
-from its own package; the longest name that fits counts."""
+from its own package in the same layer; the longest name that fits counts."""
 LEVEL = {name: level for level, names in enumerate(LAYERS) for name in names}
 
 UPWARD = {
@@ -108,7 +108,7 @@ def upward_imports(files: dict[str, Source]) -> Iterator[str]:
         level = LEVEL[placed(module)]
         for target in targets:
             theirs = LEVEL[placed(target)]
-            allowed = theirs < level or package(target) == package(module)
+            allowed = theirs < level or (theirs == level and package(target) == package(module))
             if not allowed and (module, target) not in UPWARD:
                 yield f"{module} (layer {level}) imports {target} (layer {theirs})"
 

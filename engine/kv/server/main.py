@@ -1,0 +1,116 @@
+"""Assembly of the replica that `engine kv serve` runs.
+
+Its request handler is a `ShardRequestHandler`, since any store may be sharded later, or with
+`--class` a `ClassRequestHandler`. This module is therefore a layer of its own, above the rest of
+`engine.kv`, which does not import it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from engine.kv.server.process import Quarantine, serve
+from engine.kv.server.restart import RestartHandler
+from engine.record import Record
+from engine.runtime.self_restart import RestartRequested, replace_process
+from engine.shards.group.request_handler import ShardRequestHandler
+from engine.storage.member_dir import relative_to_cwd
+
+if TYPE_CHECKING:
+    from engine.kv.cluster_file import ClusterFile, HostReplica
+    from engine.kv.server.request_handler import KvRequestHandler
+    from engine.kv.state.state_machine import KvStateMachine
+    from engine.replica.config import ReplicaConfig
+    from engine.replica.process import Gateway
+
+
+class RestartCommands(Record):
+    """Command lines for an upgrade: one that checks the installed code, and one that starts it at
+    the addresses that the replica has announced."""
+
+    check: Callable[[], Sequence[str]]
+    start: Callable[[Mapping[str, object]], Sequence[str]]
+
+
+class ServeOptions(Record):
+    """Parameters of a store replica besides its `ReplicaConfig`, as `engine kv serve` describes
+    them. `restart` is None if the process cannot start itself again."""
+
+    quota: int
+    class_name: str
+    accepts_replay: bool
+    only_checks: bool
+    gateway_factory: Callable[[], Gateway] | None
+    restart: RestartCommands | None
+
+
+def serve_replica(
+    config: ReplicaConfig, options: ServeOptions, controllers: Callable[[], Sequence[str]] = tuple
+) -> None:
+    """Run a replica until it is stopped, and replace this process when an operator requests a
+    restart. With `only_checks`, load the code and the keys, and return. Raises EngineError."""
+    served_class, restart = None, options.restart
+    if options.class_name:
+        from engine.replicated.definition import load_class
+        from engine.replicated.request_handler import ServedClass
+
+        served_class = ServedClass(load_class(options.class_name), relative_to_cwd(config.folder))
+    if options.only_checks:
+        _load_remaining_parts(config, has_gateway=options.gateway_factory is not None)
+        return
+
+    def create_handler(state: KvStateMachine, quarantine: Quarantine) -> KvRequestHandler:
+        handler: KvRequestHandler
+        if served_class is not None:
+            handler = served_class.create_handler(state.group, quarantine, options.accepts_replay)
+        else:
+            handler = ShardRequestHandler(state, quarantine)
+            handler.listed_controllers = controllers
+        if restart is not None:
+            handler.maintenance.restarts = RestartHandler(restart.check)
+        return handler
+
+    try:
+        serve(config, options.gateway_factory, create_handler, options.quota)
+    except RestartRequested as request:
+        assert restart is not None
+        replace_process(restart.start(request.addresses))
+
+
+def serve_host_replica(
+    cluster: ClusterFile, replica: HostReplica, config: ReplicaConfig, options: ServeOptions
+) -> None:
+    """Run a replica of a cluster file as `serve_replica` does; at its first start, wait for the
+    other replicas before."""
+    from engine.kv.hosts.replica import follow_cluster_file, prepare_start
+
+    current_file = (lambda: cluster) if options.only_checks else follow_cluster_file(cluster)
+    witness = None
+    controllers: Callable[[], Sequence[str]] = tuple
+    if replica.group is not None:
+        from engine.kv.store_parts import part_label
+        from engine.runtime.stderr_log import set_log_name
+        from engine.shards.deployments.host_replica import find_witness, listed_controllers
+
+        set_log_name(part_label(replica.group))
+        witness = find_witness(current_file, replica)
+        controllers = partial(listed_controllers, current_file)
+    if options.only_checks or prepare_start(current_file, replica, config, witness):
+        serve_replica(config, options, controllers)
+
+
+def _load_remaining_parts(config: ReplicaConfig, *, has_gateway: bool) -> None:
+    """Load the modules and keys that a replica loads while it opens its sockets."""
+    from engine.wire.keyring import Keyring
+    from engine.wire.token_auth import is_keyring_path
+
+    import_module("engine.wire.listening_socket")
+    if has_gateway:
+        import_module("engine.redis.gateway")
+    uses_tcp = any(one.startswith("tcp://") for one in (config.peers, config.clients, config.admin))
+    if uses_tcp and config.token and is_keyring_path(config.token):
+        import_module("engine.wire.curve_server")
+        Keyring(config.token)
