@@ -1,4 +1,4 @@
-"""Prometheus text of replica status (exposition format 0.0.4).
+"""Prometheus text of replica status.
 
 A separate process serves it, and polls the admin endpoints of the replicas on every request
 (`engine.web.http_server`): a replica's event loop should not be blocked by HTTP.
@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from engine.replica.client_messages import Status
-from engine.runtime.histogram import FSYNC_DURATION, DurationHistogram
+from engine.runtime.histogram import FSYNC_DURATION
+from engine.runtime.metrics_text import MetricsText
 
 GAUGES = {
     "term": "The member's term.",
@@ -38,52 +39,26 @@ series with `_total` stay, since dashboards depend on them. A gauge does not hav
 
 def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> str:
     """Return the metrics of the replicas at these addresses; some may be unreachable."""
-    lines = [*_header("up", "gauge", "1 if the replica answers.")]
-    lines += [
-        f'engine_raft_up{{admin="{_escape(address)}"}} {int(address in statuses)}'
-        for address in addresses
-    ]
+    text = MetricsText("engine_raft_", lists_empty=True)
+    up = [({"admin": address}, address in statuses) for address in addresses]
+    text.add("up", "1 if the replica answers.", up)
     reachable = [statuses[address] for address in addresses if address in statuses]
+    known = [({"group": status.group, "member": status.member}, status) for status in reachable]
     for name, description in GAUGES.items():
-        lines += _header(name, "gauge", description)
-        lines += [f"{_series(name, status)} {int(getattr(status, name))}" for status in reachable]
-    lines += _header("leads", "gauge", "1 if the member leads its term.")
-    lines += [f"{_series('leads', status)} {int(status.role == 'leader')}" for status in reachable]
-    lines += _header("up_seconds", "gauge", "Age of the process.")
-    lines += [f"{_series('up_seconds', status)} {status.up_ms / 1000:.3f}" for status in reachable]
-    for name in sorted({name for status in reachable for name, _ in status.counters}):
-        metrics = [(f"{name}_total", "counter", "Since the process was started.")]
+        text.add(name, description, [(labels, getattr(status, name)) for labels, status in known])
+    leads = [(labels, status.role == "leader") for labels, status in known]
+    text.add("leads", "1 if the member leads its term.", leads)
+    ages = [(labels, f"{status.up_ms / 1000:.3f}") for labels, status in known]
+    text.add("up_seconds", "Age of the process.", ages)
+    counters = [(labels, dict(status.counters)) for labels, status in known]
+    for name in sorted({name for _, values in counters for name in values}):
+        rows = [(labels, values[name]) for labels, values in counters if name in values]
         if name in COUNTERS_AS_GAUGES:
             gauge, description = COUNTERS_AS_GAUGES[name]
-            metrics = [
-                (f"{name}_total", "counter", f"Not a counter: use engine_raft_{gauge}."),
-                (gauge, "gauge", description),
-            ]
-        for metric, kind, description in metrics:
-            lines += _header(metric, kind, description)
-            for status in reachable:
-                counters = dict(status.counters)
-                if name in counters:
-                    lines.append(f"{_series(metric, status)} {counters[name]}")
-    metric = f"{FSYNC_DURATION}_seconds"
-    lines += _header(metric, "histogram", FSYNC_DESCRIPTION)
-    for status in reachable:
-        if histogram := DurationHistogram.from_figures(FSYNC_DURATION, dict(status.figures)):
-            lines += histogram.prometheus_lines(f"engine_raft_{metric}", _labels(status))
-    return "\n".join(lines) + "\n"
-
-
-def _header(name: str, kind: str, description: str) -> list[str]:
-    return [f"# HELP engine_raft_{name} {description}", f"# TYPE engine_raft_{name} {kind}"]
-
-
-def _series(name: str, status: Status) -> str:
-    return f"engine_raft_{name}{{{_labels(status)}}}"
-
-
-def _labels(status: Status) -> str:
-    return f'group="{status.group}",member="{status.member}"'
-
-
-def _escape(value: str) -> str:
-    return value.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n")
+            text.add(f"{name}_total", f"Not a counter: use engine_raft_{gauge}.", rows)
+            text.add(gauge, description, rows)
+        else:
+            text.add(f"{name}_total", "Since the process was started.", rows)
+    figures = [(labels, dict(status.figures)) for labels, status in known]
+    text.add_histograms(FSYNC_DURATION, FSYNC_DESCRIPTION, figures)
+    return text.render()

@@ -7,7 +7,7 @@ names contain the bounds, which therefore never change.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from itertools import accumulate
 
 from engine.sansio import SECOND, Nanos
@@ -21,7 +21,6 @@ WRITE_DURATION, READ_DURATION, FSYNC_DURATION = "write_duration", "read_duration
 """Names of the histograms of a replica."""
 
 _BUCKET_NAMES = (*[f"to_{bound // 1000}us" for bound in BOUNDS], "longer")
-_BUCKET_LABELS = (*[f"{bound / SECOND:g}" for bound in BOUNDS], "+Inf")
 
 
 class DurationHistogram:
@@ -71,10 +70,3 @@ class DurationHistogram:
         histogram.counts = [figures.get(f"{name}_{bucket}", 0) for bucket in _BUCKET_NAMES]
         histogram.total = figures[f"{name}_sum_us"] * 1000
         return histogram
-
-    def prometheus_lines(self, metric: str, labels: str) -> Iterator[str]:
-        """Yield the series for Prometheus; `labels` is the text between their braces."""
-        for bound, count in zip(_BUCKET_LABELS, accumulate(self.counts), strict=True):
-            yield f'{metric}_bucket{{{labels},le="{bound}"}} {count}'
-        yield f"{metric}_sum{{{labels}}} {self.total / SECOND:.6f}"
-        yield f"{metric}_count{{{labels}}} {sum(self.counts)}"

@@ -1,4 +1,4 @@
-"""Metrics of the store's replicas in the text format of Prometheus (exposition format 0.0.4).
+"""Metrics of the store's replicas in the text format of Prometheus.
 
 Metric names are stable, since dashboards and alerts depend on them. Each begins with `engine_kv_`
 and contains its unit. Counters end with `_total`; they and histograms start at 0 with the process
@@ -9,18 +9,14 @@ series also has the label `group`, which is the number of a group, or `controlle
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from engine.kv.admin.cluster_control import current_leader
 from engine.record import Record
 from engine.replica.metrics import COUNTERS_AS_GAUGES, FSYNC_DESCRIPTION
-from engine.runtime.histogram import (
-    FSYNC_DURATION,
-    READ_DURATION,
-    WRITE_DURATION,
-    DurationHistogram,
-)
+from engine.runtime.histogram import FSYNC_DURATION, READ_DURATION, WRITE_DURATION
+from engine.runtime.metrics_text import MetricsText, Series
 from engine.wire.addresses import tcp_host
 
 if TYPE_CHECKING:
@@ -132,10 +128,6 @@ PROCESS_METRICS: dict[str, tuple[str, str]] = {
 }
 
 
-Series = tuple[Mapping[str, Any], float]
-"""Labels and current value of a series."""
-
-
 class PolledReplica(Record):
     """Replica as a monitor knows it. `member` is 0 if it was given by its `admin` endpoint only and
     has not answered yet."""
@@ -159,42 +151,6 @@ class ClusterSample(Record):
     processes: Mapping[int, Any]
 
 
-class MetricsText:
-    """Metrics text. All series of one metric follow its help and type lines."""
-
-    def __init__(self) -> None:
-        self.labels: Mapping[str, Any] = {}
-        """Labels of all series that are added."""
-        self._metrics: dict[str, list[str]] = {}
-
-    def add(self, name: str, description: str, rows: Iterable[Series]) -> None:
-        """Add series to a metric; without series nothing is added."""
-        series = [
-            f"{PREFIX}{name}{{{self._label_text(labels)}}} {_format_number(value)}"
-            for labels, value in rows
-        ]
-        self._extend(name, "counter" if name.endswith("_total") else "gauge", description, series)
-
-    def add_histogram(
-        self, name: str, description: str, labels: Mapping[str, Any], histogram: DurationHistogram
-    ) -> None:
-        """Add the series of one histogram to a metric."""
-        series = histogram.prometheus_lines(PREFIX + name, self._label_text(labels))
-        self._extend(name, "histogram", description, list(series))
-
-    def _label_text(self, labels: Mapping[str, Any]) -> str:
-        return ",".join(f'{label}="{text}"' for label, text in {**self.labels, **labels}.items())
-
-    def _extend(self, name: str, kind: str, description: str, series: list[str]) -> None:
-        if series:
-            head = [f"# HELP {PREFIX}{name} {description}", f"# TYPE {PREFIX}{name} {kind}"]
-            self._metrics.setdefault(name, head).extend(series)
-
-    def render(self) -> str:
-        """Return the text."""
-        return "\n".join([line for lines in self._metrics.values() for line in lines]) + "\n"
-
-
 def format_metrics(
     replicas: Sequence[PolledReplica], statuses: Mapping[int, Status], processes: Mapping[int, Any]
 ) -> str:
@@ -205,7 +161,7 @@ def format_metrics(
 def format_group_metrics(groups: Mapping[str, ClusterSample]) -> str:
     """Return the metrics text of the groups of a sharded store by name; the name "" is that of a
     store that is not sharded."""
-    text = MetricsText()
+    text = MetricsText(PREFIX)
     for name, sample in groups.items():
         text.labels = {"group": name} if name else {}
         _add_cluster(text, sample)
@@ -245,10 +201,9 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
     of_process = {name: REDIS_COUNTERS.get(name, default) for name in sorted(others)}
     for name, description in {**COUNTERS, **of_process}.items():
         text.add(f"{name}_total", description, _rows(known, "counters", name))
+    figures = [({"replica": number}, dict(status.figures)) for number, status in known]
     for name, description in HISTOGRAMS.items():
-        for number, status in known:
-            if histogram := DurationHistogram.from_figures(name, dict(status.figures)):
-                text.add_histogram(f"{name}_seconds", description, {"replica": number}, histogram)
+        text.add_histograms(name, description, figures)
     for name, (field, description) in PROCESS_METRICS.items():
         rows = [({"replica": n}, getattr(usage, field)) for n, usage in sorted(processes.items())]
         text.add(name, description, rows)
@@ -284,10 +239,6 @@ def _add_followers(
     text.add("follower_silent_seconds", description, silences)
     votes = [(labels, int(seat.role in ("voter", "leaving"))) for labels, seat in seats]
     text.add("votes", "1 for voters, 0 for learners.", votes)
-
-
-def _format_number(value: float) -> str:
-    return str(int(value)) if value == int(value) else f"{value:.3f}"
 
 
 def metric_names() -> set[str]:
