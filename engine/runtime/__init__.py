@@ -5,7 +5,8 @@
 * `server_loop`: runs a server until SIGTERM, with the garbage collection of `gc_control`;
   `blocking_client`: runs one client call at a time
 * `workers`: starts and supervises worker processes; `interpreter` starts fresh interpreters and
-  sets hash seeds, `child_setup` runs first in each process
+  sets hash seeds, `child_setup` runs first in each process; `supervised_fork` runs one function
+  in a child
 * `limits`: cores, memory and descriptors; `stderr_log`, `termination`: log lines, SIGTERM; `forks`:
   detects a fork
 * `health`: whether a process works and can serve; `probe_server` reports it over HTTP, at one of

@@ -13,10 +13,8 @@ import errno
 import mmap
 import os
 import select
-import signal
 import struct
 import sys
-import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
@@ -32,13 +30,13 @@ from engine.mapreduce.execution.task_runner import (
     start_heartbeat,
     tune_gc,
 )
-from engine.runtime import child_setup
 from engine.runtime.forks import fork_safe_threads
-from engine.runtime.interpreter import has_pidfd, pidfd_open
+from engine.runtime.interpreter import has_exited, has_pidfd, pidfd_open
 from engine.runtime.limits import peak_memory_of
+from engine.runtime.supervised_fork import SupervisedFork
 from engine.runtime.termination import flush_streams
 from engine.sansio import Event, Link, Nanos, ProcessExited, ProgressChanged, Received, Send
-from engine.static_typing import Any, NoReturn
+from engine.static_typing import Any
 from engine.storage.files import write_all
 from engine.wire.codec import decode, encode
 
@@ -67,13 +65,15 @@ def can_fork() -> bool:
 class _Child:
     """A child process, as the parent sees it."""
 
-    def __init__(self, node: int, pid: int, tasks: int, reports: int, page: memoryview) -> None:
-        self.link, self.pid, self.page = Link("worker", node), pid, page
+    def __init__(
+        self, node: int, fork: SupervisedFork, tasks: int, reports: int, page: memoryview
+    ) -> None:
+        self.link, self.fork, self.page = Link("worker", node), fork, page
         self.tasks, self.reports = tasks, reports
         os.set_blocking(reports, False)
         os.set_blocking(tasks, False)  # or a suspended child would stop the parent
         self.unsent = bytearray()
-        self.pidfd = pidfd_open(pid)
+        self.pidfd = pidfd_open(fork.pid)
         self.buffer = bytearray()
         self.position: tuple[int, ...] = ()
 
@@ -109,31 +109,11 @@ class _Child:
             os.close(self.tasks)
             self.tasks = -1
 
-    def has_exited(self) -> bool:
-        """Return whether the process has ended."""
-        return _readable(0, self.pidfd) != []
-
-    def reap(self) -> int:
-        """Wait for the process to exit; return its exit code, or minus the signal."""
-        try:
-            code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
-        except ChildProcessError:  # the program itself has waited for the child
-            code = -signal.SIGKILL
-        self.close()
-        return code
-
     def close(self) -> None:
         """Close the descriptors."""
         for descriptor in (self.reports, self.pidfd):
             os.close(descriptor)
         self.close_tasks()
-
-
-def _readable(timeout_ms: int, *sources: int) -> list[int]:
-    poll = select.poll()
-    for source in sources:
-        poll.register(source, select.POLLIN)
-    return [source for source, _ in poll.poll(timeout_ms)]
 
 
 def _frame(message: Any) -> bytes:
@@ -153,7 +133,7 @@ class ForkedEnvironment(JobEnvironment):
         due = self._is_sample_due(False)
         for process in list(self._children.values()):
             process.send_unsent()
-            ended = process.has_exited()
+            ended = has_exited(process.pidfd)
             received = [Received(process.link, message) for message in process.receive()]
             self._events.extend(received)
             if due or ended or received:
@@ -174,7 +154,9 @@ class ForkedEnvironment(JobEnvironment):
     def _reap(self, process: _Child) -> int:
         self._bytes_of_exited += process.page[progress.BYTES]
         del self._children[process.link.node]
-        return process.reap()
+        code = process.fork.reap()
+        process.close()
+        return code
 
     def bytes_read(self) -> int:
         """Return the input bytes that all children have read so far."""
@@ -209,79 +191,60 @@ class ForkedEnvironment(JobEnvironment):
         tasks_read, tasks = os.pipe()
         reports, reports_write = os.pipe()
         page = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("Q")
-        flush_streams()  # or the child would write buffered output a second time
-        parent = os.getpid()
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM})
-        try:
-            with warnings.catch_warnings():
-                warnings.simplefilter("ignore", DeprecationWarning)  # threads of C libraries
-                pid = os.fork()
-            if not pid:
-                os.close(tasks)
-                os.close(reports)
-                for sibling in self._children.values():
-                    sibling.close()
-                _run_child(tasks_read, reports_write, page, self.plan.job, node, parent)
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+        def run() -> None:
+            os.close(tasks)
+            os.close(reports)
+            for sibling in self._children.values():
+                sibling.close()
+            _run_tasks(tasks_read, reports_write, page, self.plan.job)
+
+        fork = SupervisedFork(f"engine: worker {node}", run)
         os.close(tasks_read)
         os.close(reports_write)
-        process = self._children[node] = _Child(node, pid, tasks, reports, page)
-        self._events.append(Received(process.link, messages.Join(pid)))
+        process = self._children[node] = _Child(node, fork, tasks, reports, page)
+        self._events.append(Received(process.link, messages.Join(fork.pid)))
 
     def kill(self, node: int) -> None:
         """Send SIGKILL; the exit follows as an event."""
         if process := self._children.get(node):
-            os.kill(process.pid, signal.SIGKILL)
+            process.fork.kill()
 
     def close(self) -> None:
         """End all children."""
         for process in self._children.values():
-            self.peak_memory = max(self.peak_memory, peak_memory_of(process.pid))
+            self.peak_memory = max(self.peak_memory, peak_memory_of(process.fork.pid))
             process.close_tasks()
         for process in list(self._children.values()):
             idle = process.page[progress.PHASE] == progress.IDLE
-            if not idle or not _readable(EXIT_TIMEOUT_MS, process.pidfd):
-                os.kill(process.pid, signal.SIGKILL)
+            if not idle or not has_exited(process.pidfd, EXIT_TIMEOUT_MS):
+                process.fork.kill()
             self._reap(process)
 
 
-def _run_child(
-    tasks: int, reports: int, page: memoryview, job: Any, node: int, parent: int
-) -> NoReturn:
-    """Run tasks in the child until its pipe closes, then exit."""
-    code = 1
-    try:
-        child_setup.become_child(f"engine: worker {node}", parent, None)
-        start_heartbeat(page)
-        tune_gc()
-        received = os.fdopen(tasks, "rb")
+def _run_tasks(tasks: int, reports: int, page: memoryview, job: Any) -> None:
+    """Run tasks in the child until its pipe closes."""
+    start_heartbeat(page)
+    tune_gc()
+    received = os.fdopen(tasks, "rb")
 
-        def receive() -> Any:
-            with _exit_if_pipe_closed(page):
-                head = received.read(_HEADER.size)
-                if len(head) < _HEADER.size:
-                    return messages.Stop("over")
-                size, kind = _HEADER.unpack(head)
-                return decode(kind, received.read(size))
+    def receive() -> Any:
+        with _exit_if_pipe_closed(page):
+            head = received.read(_HEADER.size)
+            if len(head) < _HEADER.size:
+                return messages.Stop("over")
+            size, kind = _HEADER.unpack(head)
+            return decode(kind, received.read(size))
 
-        def send(report: Any) -> None:
-            flush_streams()  # after the last report the child may be killed
-            with _exit_if_pipe_closed(page):
-                write_all(reports, _frame(report))
+    def send(report: Any) -> None:
+        flush_streams()  # after the last report the child may be killed
+        with _exit_if_pipe_closed(page):
+            write_all(reports, _frame(report))
 
-        first = receive()
-        if isinstance(first, messages.JobConfig):
-            executor = make_executor(first, page[: progress.PAGE_WORDS], job)
-            TaskRunner(executor, send).run(receive)
-        code = 0
-    except BaseException:
-        import traceback
-
-        traceback.print_exc()
-    finally:
-        flush_streams()
-        os._exit(code)
+    first = receive()
+    if isinstance(first, messages.JobConfig):
+        executor = make_executor(first, page[: progress.PAGE_WORDS], job)
+        TaskRunner(executor, send).run(receive)
 
 
 @contextmanager

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import os
 import select
-import signal
-import warnings
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice, pairwise
-from typing import Any, NoReturn
+from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -205,16 +203,16 @@ def _spread(blocks: Iterable[Block], places: int) -> list[Block]:
 def _sample_in_child(places: _Sampling, timeout: float | None) -> tuple[list[Sample], bool]:
     """Return the samples that a child process has sent, and whether it was killed from outside."""
     from engine.mapreduce.scheduling.failure_tracker import was_killed
-    from engine.runtime.termination import flush_streams
+    from engine.runtime.supervised_fork import SupervisedFork
 
     reader, writer = os.pipe()
-    flush_streams()
-    parent = os.getpid()
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # threads of C libraries
-        pid = os.fork()
-    if not pid:
-        _send_samples(places, writer, parent)
+
+    def send_samples() -> None:
+        for keys in places(lambda: write_all(writer, msgpack.packb(None))):
+            write_all(writer, msgpack.packb(keys))
+
+    # The output of `map` appears when its task runs.
+    child = SupervisedFork("engine: sampler", send_samples, silent=True)
     os.close(writer)
     unpacker = msgpack.Unpacker()
     found: list[Sample] = []
@@ -231,22 +229,6 @@ def _sample_in_child(places: _Sampling, timeout: float | None) -> tuple[list[Sam
     finally:
         os.close(reader)
         if not ended:
-            os.kill(pid, signal.SIGKILL)
-        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+            child.kill()
+        code = child.reap()
     return found, ended and was_killed(code)
-
-
-def _send_samples(places: _Sampling, pipe: int, parent: int) -> NoReturn:
-    code = 1
-    try:
-        from engine.runtime.child_setup import become_child
-
-        become_child("engine: sampler", parent, None)
-        silent = os.open(os.devnull, os.O_WRONLY)
-        for stream in (1, 2):  # what `map` prints appears when its task runs
-            os.dup2(silent, stream)
-        for keys in places(lambda: write_all(pipe, msgpack.packb(None))):
-            write_all(pipe, msgpack.packb(keys))
-        code = 0
-    finally:
-        os._exit(code)

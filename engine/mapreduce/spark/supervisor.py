@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import mmap
 import os
-import signal
-import warnings
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
 from time import monotonic
-from typing import Any, NoReturn
+from typing import Any
 
 from engine.errors import EngineError
 from engine.mapreduce import progress
@@ -27,9 +26,8 @@ from engine.mapreduce.scheduling.failure_tracker import (
     was_killed,
 )
 from engine.mapreduce.spark.messages import REDUCE, pack, unpack
-from engine.runtime.child_setup import become_child
 from engine.runtime.limits import peak_memory_of, raise_descriptor_limit
-from engine.runtime.termination import flush_streams
+from engine.runtime.supervised_fork import SupervisedFork
 from engine.runtime.workers.progress_pages import PAGE_BYTES
 
 PAGE_SAMPLE_SECONDS = 0.05
@@ -57,8 +55,9 @@ class TaskSupervisor:
         path = os.path.join(folder, "result")
         while True:
             page = memoryview(mmap.mmap(-1, PAGE_BYTES)).cast("Q")
-            code, hung = self._run_child(work, page, path)
-            if code == 0 and os.path.exists(path):
+            child = SupervisedFork("engine: spark task", partial(_save_result, work, page, path))
+            hung = self._timeout is not None and _kill_if_hung(child, page, self._timeout)
+            if (code := child.reap()) == 0 and os.path.exists(path):
                 break
             self.deaths += 1
             self._on_death(tuple(page), code, hung)
@@ -67,18 +66,6 @@ class TaskSupervisor:
         if error:
             raise AttemptFailed(*error)
         return tuple(fields)
-
-    def _run_child(self, work: Work, page: memoryview, path: str) -> tuple[int, bool]:
-        """Return the child's exit code, and whether it was killed for the record timeout."""
-        flush_streams()
-        parent = os.getpid()
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # threads of Arrow
-            pid = os.fork()
-        if not pid:
-            _work_and_exit(work, page, path, parent)
-        hung = self._timeout is not None and _kill_if_hung(pid, page, self._timeout)
-        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), hung
 
     def _on_death(self, page: tuple[int, ...], code: int, hung: bool) -> None:
         """Count a death against the current record or the task. Raises AttemptFailed at a limit."""
@@ -121,10 +108,10 @@ def _in_user_code(page: tuple[int, ...]) -> bool:
     return in_method and page[progress.RECORD] > 0
 
 
-def _kill_if_hung(pid: int, page: memoryview, timeout: float) -> bool:
+def _kill_if_hung(child: SupervisedFork, page: memoryview, timeout: float) -> bool:
     """Wait until the child has ended, without reaping it; return whether it had to be killed."""
     with ThreadPoolExecutor(1) as pool:
-        ended = pool.submit(os.waitid, os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        ended = pool.submit(os.waitid, os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         position, since = (0, 0), monotonic()
         while not wait([ended], PAGE_SAMPLE_SECONDS).done:
             words = tuple(page)
@@ -132,30 +119,23 @@ def _kill_if_hung(pid: int, page: memoryview, timeout: float) -> bool:
             if current != position or not _in_user_code(words):
                 position, since = current, monotonic()
             elif monotonic() - since >= timeout:
-                os.kill(pid, signal.SIGKILL)
+                child.kill()
                 return True
     return False
 
 
-def _work_and_exit(work: Work, page: memoryview, path: str, parent: int) -> NoReturn:
-    code = 1
+def _save_result(work: Work, page: memoryview, path: str) -> None:
+    raise_descriptor_limit()
+    fields: tuple[Any, ...] = ()
+    failure: tuple[Any, ...] = ()
     try:
-        become_child("engine: spark task", parent, None)
-        raise_descriptor_limit()
-        fields: tuple[Any, ...] = ()
-        failure: tuple[Any, ...] = ()
-        try:
-            fields = work(page)
-        except AttemptFailed as error:
-            failure = (error.reason, error.text, error.run, error.detail)
-        except EngineError as error:
-            failure = ("user", str(error), 0, "\n".join(getattr(error, "__notes__", ())))
-        except (Exception, SystemExit) as error:
-            text = f"a worker failed with {type(error).__name__}: {error}"
-            failure = ("user", text, 0, format_traceback(error))
-        with open(path, "wb") as file:
-            file.write(pack((fields, failure, peak_memory_of(os.getpid()))))
-        code = 0
-    finally:
-        flush_streams()
-        os._exit(code)
+        fields = work(page)
+    except AttemptFailed as error:
+        failure = (error.reason, error.text, error.run, error.detail)
+    except EngineError as error:
+        failure = ("user", str(error), 0, "\n".join(getattr(error, "__notes__", ())))
+    except (Exception, SystemExit) as error:
+        text = f"a worker failed with {type(error).__name__}: {error}"
+        failure = ("user", text, 0, format_traceback(error))
+    with open(path, "wb") as file:
+        file.write(pack((fields, failure, peak_memory_of(os.getpid()))))

@@ -1,0 +1,68 @@
+"""Function that runs in a forked child process, which ends when its parent does."""
+
+from __future__ import annotations
+
+import os
+import signal
+import warnings
+from collections.abc import Callable
+
+from engine.runtime.child_setup import become_child
+from engine.runtime.termination import flush_streams
+from engine.static_typing import NoReturn
+
+
+class SupervisedFork:
+    """Child that calls `run` and exits: with code 0, or after an exception with 1 and a traceback.
+
+    It ignores Ctrl-C, has none of the parent's signal handlers, and is killed when the thread that
+    created it ends. It inherits all descriptors; a `silent` one discards its output.
+    """
+
+    def __init__(self, title: str, run: Callable[[], None], *, silent: bool = False) -> None:
+        flush_streams()  # or the child would write buffered output a second time
+        parent = os.getpid()
+        # The parent's handlers must not run in the child.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM})
+        try:
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore", DeprecationWarning)  # threads of C libraries
+                self.pid = os.fork()
+            if not self.pid:
+                _run_and_exit(title, run, parent, silent)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def kill(self) -> None:
+        """Send SIGKILL; the child must not be reaped yet."""
+        os.kill(self.pid, signal.SIGKILL)
+
+    def reap(self) -> int:
+        """Wait for the child to exit; return its exit code, or minus the signal."""
+        try:
+            return os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        except ChildProcessError:  # the program itself has waited for the child
+            return -signal.SIGKILL
+
+
+def _run_and_exit(title: str, run: Callable[[], None], parent: int, silent: bool) -> NoReturn:
+    code = 1
+    try:
+        become_child(title, parent, None)
+        if silent:
+            null = os.open(os.devnull, os.O_WRONLY)
+            for stream in (1, 2):
+                os.dup2(null, stream)
+        run()
+        code = 0
+    except BaseException:
+        if not silent:
+            import traceback
+
+            traceback.print_exc()
+    finally:
+        try:
+            if not silent:  # the program may have replaced its streams by other files
+                flush_streams()
+        finally:
+            os._exit(code)
