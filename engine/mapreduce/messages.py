@@ -19,7 +19,7 @@ from engine.record import Record
 from engine.static_typing import Any
 from engine.wire.codec import register_message
 
-# --- from a worker (kinds 16-31) -----------------------------------------------------------------
+# --- from a worker -------------------------------------------------------------------------------
 
 
 @register_message(16)
@@ -139,7 +139,7 @@ class Failed(Record):
     """A traceback, or ""."""
 
 
-# --- to a worker (kinds 32-47) -------------------------------------------------------------------
+# --- to a worker ---------------------------------------------------------------------------------
 
 
 @register_message(32)
@@ -284,7 +284,7 @@ class Stop(Record):
     outcome: str
 
 
-# --- the journal (kinds 64-79) -------------------------------------------------------------------
+# --- the journal ---------------------------------------------------------------------------------
 
 
 @register_message(64)

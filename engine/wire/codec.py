@@ -1,8 +1,8 @@
 """Message codec: registered messages to msgpack and back, with strict types and no extension types.
 
-A message class is a `Record` registered under a kind (0-255). Its body is the msgpack array of its
-fields, in order. Decoding trusts nothing: the array must have exactly the class's fields, each of
-the annotated type, and any error is raised as `DecodeError`. Encoding checks the same types and
+A message class is a `Record` registered under a kind of `KINDS`. Its body is the msgpack array of
+its fields, in order. Decoding trusts nothing: the array must have exactly the class's fields, each
+of the annotated type, and any error is raised as `DecodeError`. Encoding checks the same types and
 raises TypeError, so that no value is left out or sent as another type. Decoded values are new
 objects in all their parts.
 
@@ -45,12 +45,6 @@ is 250 and::
     91  92 a1 61 c0         steps: an array of one; a Step: "a", nil
     81  a1 62 02            seen: a map of one entry
     92 04  92 03 04         last: kind 4; its fields
-
-Kinds: 1-15 `engine.wire.endpoint`; 16-79 `engine.mapreduce`; 80-95 `engine.labs.locks`; 96-111
-`engine.labs.views`; 112-127 `engine.labs.primary_backup`; 128-143 `engine.raft`; 144-159
-`engine.replica`; 160-183 `engine.kv`; 184-203 and 220-228 sharded stores; 204-209 restarts; 210-215
-moved members; 216-219 the first start of a replica; 229 `engine.replicated`. Tests use those from
-230 on.
 """
 
 from __future__ import annotations
@@ -86,6 +80,22 @@ if TYPE_CHECKING:
 
     T = TypeVar("T", bound=type)
 
+KINDS = {
+    # package: (kinds in use, free kinds)
+    "engine.wire": ("1-7", "8-15"),
+    "engine.mapreduce": ("16-21 32-37 64-74", "22-31 38-63 75-79"),
+    "engine.labs.locks": ("80-85", "86-95"),
+    "engine.labs.views": ("96-98", "99-111"),
+    "engine.labs.primary_backup": ("112-117", "118-127"),
+    "engine.raft": ("128-134 140", "135-139 141-143"),
+    "engine.replica": ("144-158 204-205 210-212", "208-209 213-215"),
+    "engine.kv": ("159-181 183 201-202 216-217", "182 218-219"),
+    "engine.shards": ("184-200 203 206-207 220-223 225-226", "224 227-228"),
+    "engine.replicated": ("229", ""),
+}
+"""Kinds of messages, by the package that defines them. A released kind keeps its meaning. A package
+may take free kinds from another, except those of the handshake (1-15)."""
+TEST_KINDS = range(230, 256)
 
 _packer = msgpack.Packer(unicode_errors="surrogateescape")
 """One packer for all threads: packing holds the GIL, or the packer's lock in free-threaded Python,
@@ -96,14 +106,24 @@ class DecodeError(ValueError):
     """Bytes from a peer or a file are not exactly one message of a known kind."""
 
 
+def parse_kinds(text: str) -> list[int]:
+    """Return the kinds in a cell of `KINDS`."""
+    spans = [span.partition("-") for span in text.split()]
+    return [kind for first, _, last in spans for kind in range(int(first), int(last or first) + 1)]
+
+
+_PACKAGES = {kind: package for package, (used, _) in KINDS.items() for kind in parse_kinds(used)}
+
+
 def register_message(kind: int) -> Callable[[T], T]:
-    """Register a `Record` class as the message of this kind (0-255), once per program.
+    """Register a `Record` class as the message of this kind, once per program.
 
     Raises TypeError for a class with a private field, or with data that is not annotated.
     """
 
     def register(cls: T) -> T:
-        assert 0 <= kind < 256, kind
+        is_listed = kind in _PACKAGES and cls.__module__.startswith(f"{_PACKAGES[kind]}.")
+        assert is_listed or kind in TEST_KINDS, f"KINDS has no kind {kind} for {cls.__module__}"
         assert kind not in class_by_kind, f"kind {kind} is {class_by_kind[kind].__name__} already"
         check_fields(cls)
         class_by_kind[kind] = cls
@@ -118,7 +138,7 @@ def registered_messages() -> dict[int, type]:
     return dict(class_by_kind)
 
 
-def encode(value: Any) -> tuple[int, bytes]:
+def encode(value: object) -> tuple[int, bytes]:
     """Return (kind, body) of a registered message; TypeError if a value does not match its
     annotation.
 

@@ -17,6 +17,7 @@ from typing import Any, ClassVar, NamedTuple
 
 import msgpack
 import pytest
+from fuzz.sample_messages import sample_messages
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import ci_or_full
@@ -684,6 +685,23 @@ def test_encode_rejects_reference_cycle() -> None:
 def test_kind_can_be_registered_only_once() -> None:
     with pytest.raises(AssertionError, match="Every already"):
         codec.register_message(KIND)(Every)
+
+
+@pytest.mark.parametrize(
+    ("module", "kind"),
+    [("engine.wire.handshake", 8), ("engine.kv.messages", 229), ("engine.replicated.calls", 144)],
+)
+def test_kind_must_be_listed_for_the_package(module: str, kind: int) -> None:
+    with pytest.raises(AssertionError, match=f"KINDS has no kind {kind} for {module}"):
+        codec.register_message(kind)(type("New", (Record,), {"__module__": module}))
+
+
+def test_table_has_each_kind_once_and_those_in_use_are_registered() -> None:
+    used, free = (
+        codec.parse_kinds(" ".join(column)) for column in zip(*codec.KINDS.values(), strict=True)
+    )
+    assert sorted([*used, *free, *codec.TEST_KINDS]) == [*range(1, 256)]
+    assert sorted(used) == [encode(message)[0] for message in sample_messages()]
 
 
 class Base(Record):

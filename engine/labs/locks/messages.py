@@ -1,4 +1,4 @@
-"""Messages between clients and servers of the lock service (kinds 80-95)."""
+"""Messages between clients and servers of the lock service."""
 
 # No postponed annotations here: the codec reads the types, and would have to compile text.
 from engine.record import Record

@@ -1,4 +1,4 @@
-"""Messages between clients and servers of the primary/backup store (kinds 112-127)."""
+"""Messages between clients and servers of the primary/backup store."""
 
 # No postponed annotations here: the codec reads the types, and would have to compile text.
 from engine.record import Record

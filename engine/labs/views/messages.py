@@ -1,4 +1,4 @@
-"""Messages between servers, clients and the view service (kinds 96-111)."""
+"""Messages between servers, clients and the view service."""
 
 # No postponed annotations here: the codec reads the types, and would have to compile text.
 from engine.deprecation import keep_old_names
