@@ -8,21 +8,23 @@ subclasses that know which servers to contact and what an answer means.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.record import Record
 from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Received, Send, peer
 
+Answer = TypeVar("Answer")
 
-class Outcome(Record):
-    """Result of a call: an answer, or the error that the caller gets."""
 
-    answer: Any = None
+class Outcome(Record, Generic[Answer]):
+    """Result of a call: an answer, or None and the error that the caller gets."""
+
+    answer: Answer
     error: EngineError | None = None
 
 
-class RetryingCall:
+class RetryingCall(Generic[Answer]):
     """Client request with retry: sends it until it is answered or `timeout` passes, counted from
     the first step.
 
@@ -39,7 +41,7 @@ class RetryingCall:
     """Time between two `send_request` calls while no answer arrives."""
 
     def __init__(self, timeout: Nanos | None, connected: set[str]) -> None:
-        self.outcome: Outcome | None = None
+        self.outcome: Outcome[Answer] | None = None
         self.connected = connected
         self.contacted: set[str] = set()
         """Addresses that this call has sent messages to."""
@@ -56,7 +58,7 @@ class RetryingCall:
         """Send the request, for the first time or as a retry."""
         raise NotImplementedError
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
         """Handle a message from a server; call `finish` if it is the answer."""
         raise NotImplementedError
 
@@ -67,7 +69,7 @@ class RetryingCall:
         """Return the start of a timeout's error message, which names the silent server."""
         raise NotImplementedError
 
-    def send(self, address: str, message: Any, *, read_only: bool = False) -> None:
+    def send(self, address: str, message: object, *, read_only: bool = False) -> None:
         """Send a message. `read_only`: receiving it changes no state at the server."""
         self.contacted.add(address)
         self.maybe_executed |= address in self.connected and not read_only
@@ -77,11 +79,12 @@ class RetryingCall:
         """Set the time of the next `send_request`, instead of after `retry_interval`."""
         self._retry_at = when
 
-    def finish(self, answer: Any) -> None:
+    def finish(self, answer: Answer) -> None:
         self.outcome = Outcome(answer)
 
     def fail(self, error: EngineError) -> None:
-        self.outcome = Outcome(error=error)
+        failure: Outcome[Any] = Outcome(None, error)
+        self.outcome = failure
 
     # --- core interface --------------------------------------------------------------------------
 

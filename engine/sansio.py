@@ -19,6 +19,8 @@ Rules
 * Messages that depend on a write wait in `Ready.sends_after_sync` until that write, and every one
   before it, is durable. A `Job` that depends on a write is started only after its `Synced`.
 * Work that takes over 5 ms is a `Job`, and its result arrives as `JobFinished`.
+* Messages, records and jobs are typed `object` here, since each service has its own: the code that
+  receives one narrows it with `isinstance` or `type(message) is`, which the type checker follows.
 * A client works the same way: `engine.rpc.RetryingCall` is a core that runs until it has an
   outcome, in the same loop and in the same environments.
 
@@ -33,7 +35,7 @@ from collections.abc import Iterable, Sequence
 
 from engine.errors import UsageError
 from engine.record import Record
-from engine.static_typing import Any, Protocol
+from engine.static_typing import Protocol
 
 Nanos = int
 """Monotonic nanoseconds; never wall time, never float."""
@@ -97,7 +99,7 @@ class Received(Record):
     """A message from a peer."""
 
     link: Link
-    message: Any
+    message: object
 
 
 class RequestBatch(Record):
@@ -117,7 +119,7 @@ class JobFinished(Record):
     """A `Job` finished; `error` is "" on success."""
 
     job: int
-    result: Any = None
+    result: object = None
     error: str = ""
 
 
@@ -175,13 +177,13 @@ class Send(Record):
     """A message for the peer at the other end of `link`."""
 
     link: Link
-    message: Any
+    message: object
 
 
 class Write(Record):
     """A record to append to the journal or log of the service."""
 
-    record: Any
+    record: object
 
 
 class Job(Record):
@@ -189,7 +191,7 @@ class Job(Record):
     understands."""
 
     number: int
-    work: Any
+    work: object
 
 
 class ApplyRange(Record):
@@ -220,7 +222,7 @@ class Ready(Record):
     wake_at: Nanos | None = None
     applies: tuple[ApplyRange, ...] = ()
     reads: tuple[ReadState, ...] = ()
-    results: tuple[Any, ...] = ()
+    results: tuple[object, ...] = ()
     """Results of the operations that the server itself requested from its core."""
 
 

@@ -5,8 +5,6 @@ records of those, as the frequent messages of Raft do. For anything else, invali
 the functions return None: `engine.wire.codec` then gives the result or the error.
 """
 
-from typing import Any
-
 class Layout:
     """Type of a plain value: `int`, `bool` or `bytes`; `tuple` with the layout of its items as the
     only part; or a record class with the layouts of its fields. TypeError for other types."""
@@ -14,12 +12,12 @@ class Layout:
     def __init__(self, python_type: type, parts: tuple[Layout, ...] = ()) -> None: ...
 
 def pack_frame(
-    layouts: dict[type, tuple[int, Layout]], value: Any, cluster: int, link: int
+    layouts: dict[type, tuple[int, Layout]], value: object, cluster: int, link: int
 ) -> bytes | None:
     """Return a message in its envelope. `layouts` has the kind and the layout of each class."""
 
 def unpack_frame(
     layouts: dict[int, Layout], frame: bytes, cluster: int
-) -> tuple[int, int, Any] | None:
+) -> tuple[int, int, object] | None:
     """Return the kind, the link number and the message of a frame for this cluster. `layouts` has
     the layout of each kind."""

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from engine.kernels.request_frames import slot_of
 from engine.kv.commands import SLOTS
 from engine.record import Record
-from engine.wire.codec import decode, encode, register_message
+from engine.wire.codec import decode_as, encode, register_message
 
 SHARD_BITS = 14
 SHARDED = 1 << 62
@@ -81,8 +81,7 @@ def encode_sharding(configuration: ShardConfiguration) -> bytes:
 
 def decode_sharding(body: bytes) -> ShardConfiguration:
     """Decode a stored configuration. Raises DecodeError."""
-    configuration: ShardConfiguration = decode(_KIND, body)
-    return configuration
+    return decode_as(ShardConfiguration, body)
 
 
 def shard_of(key: bytes, shard_count: int) -> int:

@@ -10,7 +10,7 @@ longer than the number of clients.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Generic, Protocol, TypeVar
 
 from engine.sansio import Link, Nanos
 
@@ -18,16 +18,24 @@ BATCH_BYTES = 1 << 20
 """Approximate maximum size of one message."""
 
 
-class ReplicationQueue:
+class _OfClient(Protocol):
+    @property
+    def client(self) -> int: ...
+
+
+Operation = TypeVar("Operation", bound=_OfClient)
+
+
+class ReplicationQueue(Generic[Operation]):
     """Unacknowledged operations in order. `size_of` returns the size of an operation in bytes.
 
     Invariant: the first `_sent_count` waiting operations were sent to the backup since the last
     `resend_all`; each operation has one link in `_reply_links`, by its client.
     """
 
-    def __init__(self, retry_interval: Nanos, size_of: Callable[[Any], int]) -> None:
+    def __init__(self, retry_interval: Nanos, size_of: Callable[[Operation], int]) -> None:
         self._retry_interval, self._size_of = retry_interval, size_of
-        self._waiting: list[Any] = []
+        self._waiting: list[Operation] = []
         self._reply_links: dict[int, Link] = {}
         self._sent_count = 0
         self._retry_at: Nanos | None = None
@@ -40,8 +48,8 @@ class ReplicationQueue:
         """Return when unacknowledged operations must be sent again."""
         return self._retry_at if self._waiting else None
 
-    def add(self, operation: Any, link: Link) -> None:
-        """Append an operation, which has a `client`, to be answered over `link`. If the client's
+    def add(self, operation: Operation, link: Link) -> None:
+        """Append an operation, to be answered over `link`. If the client's
         operation is queued already, only the link is updated."""
         if operation.client not in self._reply_links:
             self._waiting.append(operation)
@@ -51,12 +59,12 @@ class ReplicationQueue:
         """Send all operations again: earlier messages were lost, or went to another backup."""
         self._sent_count = 0
 
-    def batches_to_send(self, now: Nanos) -> list[tuple[int, tuple[Any, ...]]]:
+    def batches_to_send(self, now: Nanos) -> list[tuple[int, tuple[Operation, ...]]]:
         """Return the batches to send now, as (number of waiting operations before the batch,
         operations)."""
         if self._retry_at is not None and now >= self._retry_at:
             self._sent_count = 0
-        batches: list[tuple[int, tuple[Any, ...]]] = []
+        batches: list[tuple[int, tuple[Operation, ...]]] = []
         while self._sent_count < len(self._waiting):
             begin, size = self._sent_count, 0
             while self._sent_count < len(self._waiting) and size < BATCH_BYTES:
@@ -66,7 +74,7 @@ class ReplicationQueue:
             self._retry_at = now + self._retry_interval
         return batches
 
-    def pop_acknowledged(self, count: int) -> list[tuple[Any, Link]]:
+    def pop_acknowledged(self, count: int) -> list[tuple[Operation, Link]]:
         """Remove and return the first `count` operations (or all), which are acknowledged or were
         dropped."""
         acknowledged, self._waiting = self._waiting[:count], self._waiting[count:]

@@ -18,11 +18,13 @@ table.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Generic, TypeVar
 
 CLIENTS_MAX = 1 << 16
 
 CLIENT_BITS = 62
+
+Answer = TypeVar("Answer")
 
 
 class RequestIds:
@@ -49,7 +51,7 @@ class RequestIds:
 NEW, REPEATED, STALE, EXPIRED = "new", "repeated", "late", "forgotten"
 
 
-class SessionTable:
+class SessionTable(Generic[Answer]):
     """Server side: detects a duplicate request by the last answer of each client.
 
     Equal histories of `record` give equal tables.
@@ -57,7 +59,7 @@ class SessionTable:
 
     def __init__(self, clients_max: int = CLIENTS_MAX) -> None:
         self._max = clients_max
-        self._last: dict[int, tuple[int, Any]] = {}
+        self._last: dict[int, tuple[int, Answer]] = {}
 
     def classify(self, client: int, sequence: int) -> str:
         """Classify a request as `NEW`, `REPEATED`, `STALE` or `EXPIRED`."""
@@ -68,21 +70,21 @@ class SessionTable:
             return EXPIRED
         return REPEATED if sequence == last > 0 else STALE
 
-    def last_answer(self, client: int) -> Any:
+    def last_answer(self, client: int) -> Answer:
         """Return the stored answer for a `REPEATED` request."""
         return self._last[client][1]
 
-    def record(self, client: int, sequence: int, answer: Any) -> None:
+    def record(self, client: int, sequence: int, answer: Answer) -> None:
         """Store the answer of an executed request."""
         self._last.pop(client, None)  # so that the order is that of the last request
         self._last[client] = sequence, answer
         if len(self._last) > self._max:
             del self._last[next(iter(self._last))]
 
-    def export_rows(self) -> list[tuple[int, int, Any]]:
+    def export_rows(self) -> list[tuple[int, int, Answer]]:
         """Return (client, sequence, answer) rows, longest inactive first, for `import_rows`."""
         return [(client, *last) for client, last in self._last.items()]
 
-    def import_rows(self, rows: Iterable[tuple[int, int, Any]]) -> None:
+    def import_rows(self, rows: Iterable[tuple[int, int, Answer]]) -> None:
         """Add rows of another table; after all of them, in order, this table is its copy."""
         self._last.update((client, (sequence, answer)) for client, sequence, answer in rows)

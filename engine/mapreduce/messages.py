@@ -139,6 +139,9 @@ class Failed(Record):
     """A traceback, or ""."""
 
 
+Report = Scanned | Decoded | Committed | Reduced | Failed
+
+
 # --- to a worker ---------------------------------------------------------------------------------
 
 
@@ -284,6 +287,10 @@ class Stop(Record):
     outcome: str
 
 
+Task = Map | Decode | Commit | Reduce
+ToWorker = JobConfig | Task | Stop
+
+
 # --- the journal ---------------------------------------------------------------------------------
 
 
@@ -401,6 +408,20 @@ class InputsNoted(Record):
     notes: tuple[InputNote, ...]
 
 
+JournalRecord = (
+    RunAccepted
+    | RunDropped
+    | OutputAccepted
+    | OutputDropped
+    | Publishing
+    | Published
+    | JobResumed
+    | KeysSkipped
+    | JobCounted
+    | InputsNoted
+)
+"""A record after `JobPlanned`."""
+
 EPOCH_BITS = 22
 """Allows four million attempts per epoch (a job has at most one million splits), and a thousand
 epochs in the 32 bits of a run's block header."""
@@ -464,3 +485,6 @@ class DeleteScratch(Record):
     Started once, after the job is published. A suspended worker that continues later can no longer
     write there.
     """
+
+
+Work = Spawn | Kill | Probe | Publish | DeleteFiles | DeleteScratch

@@ -8,9 +8,9 @@ heartbeat interval, since messages may be lost.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from engine.raft.messages import AppendEntries, InstallSnapshot, VoteReply, VoteRequest
+from engine.raft.messages import AppendEntries, InstallSnapshot, Message, VoteReply, VoteRequest
 from engine.raft.role import Role
 from engine.sansio import Link, Nanos
 
@@ -77,12 +77,11 @@ class Candidate(Role):
         if up and may_vote and self._is_synced():
             self._request_vote(member)
 
-    def receive(self, link: Link, message: Any) -> None:
+    def receive(self, link: Link, message: Message) -> None:
         raft = self.raft
-        kind = type(message)
-        if kind is VoteReply and message.pre == self.is_pre_vote:
+        if type(message) is VoteReply and message.pre == self.is_pre_vote:
             self._handle_vote_reply(message)
-        elif kind is AppendEntries or kind is InstallSnapshot:
+        elif type(message) is AppendEntries or type(message) is InstallSnapshot:
             # Another member won the election of this term.
             raft.become_follower(message.term, message.sender)
             raft.role.receive(link, message)

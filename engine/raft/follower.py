@@ -8,10 +8,10 @@ commit index never moves beyond the entries that the same message has verified.
 from __future__ import annotations
 
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.raft.config import MILLISECOND
-from engine.raft.messages import AppendEntries, InstallSnapshot, TimeoutNow
+from engine.raft.messages import AppendEntries, InstallSnapshot, Message, TimeoutNow
 from engine.raft.role import Role
 from engine.sansio import Link, Nanos
 
@@ -37,16 +37,15 @@ class Follower(Role):
         self.leader_commit: int | None = None
         """Commit index in the leader's last message, which shows how far this member lags."""
 
-    def receive(self, link: Link, message: Any) -> None:
-        kind = type(message)
-        if kind is AppendEntries:
+    def receive(self, link: Link, message: Message) -> None:
+        if type(message) is AppendEntries:
             self._on_leader_message(message.sender)
             self.leader_commit = message.commit
             self._handle_append(link, message)
-        elif kind is InstallSnapshot:
+        elif type(message) is InstallSnapshot:
             self._on_leader_message(message.sender)
             self.raft.snapshots.handle_chunk(link, message)
-        elif kind is TimeoutNow and self.raft.promotable():
+        elif type(message) is TimeoutNow and self.raft.promotable():
             self.raft.campaign(pre_vote=False, transfer=True)
 
     def _on_leader_message(self, leader: int) -> None:

@@ -11,7 +11,7 @@ round of messages that *begins* after them, and only one round is in progress at
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.kernels.checksum import crc32c
 from engine.raft import membership
@@ -23,7 +23,9 @@ from engine.raft.messages import (
     AppendReply,
     ChangeMembers,
     InstallSnapshot,
+    Message,
     Propose,
+    Request,
     RequestReadIndex,
     SnapshotReply,
     TimeoutNow,
@@ -93,15 +95,14 @@ class Leader(Role):
 
     # --- requests --------------------------------------------------------------------------------
 
-    def handle_request(self, request: Any) -> None:
-        kind = type(request)
-        if kind is Propose:
+    def handle_request(self, request: Request) -> None:
+        if type(request) is Propose:
             self.propose(request)
-        elif kind is RequestReadIndex:
+        elif type(request) is RequestReadIndex:
             self.reads.add(request.context)
-        elif kind is ChangeMembers:
+        elif type(request) is ChangeMembers:
             self.membership_change.start(request)
-        else:
+        elif type(request) is TransferLeadership:
             self._transfer_leadership(request)
 
     def propose(self, request: Propose) -> None:
@@ -193,12 +194,11 @@ class Leader(Role):
 
     # --- replies ---------------------------------------------------------------------------------
 
-    def receive(self, link: Link, message: Any) -> None:
+    def receive(self, link: Link, message: Message) -> None:
         progress = self.progress.get(message.sender)
         if progress is None:
             return
-        kind = type(message)
-        if kind is AppendReply:
+        if type(message) is AppendReply:
             now = self.raft.now
             if now - progress.last_response_at > self.raft.config.timeouts.heartbeat:
                 # Before it was connected, it may have been down.
@@ -213,7 +213,7 @@ class Leader(Role):
                 self._on_append_accepted(progress, message)
             else:
                 self._on_append_rejected(progress, message)
-        elif kind is SnapshotReply:
+        elif type(message) is SnapshotReply:
             progress.last_response_at = self.raft.now
             ours = progress.state == SNAPSHOT and message.last == progress.snapshot
             # Ignore repeated requests: the chunk was sent already, or will be sent again after the

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 
 from engine.record import Record
 from engine.sansio import PEER, Link, peer
-from engine.wire.codec import decode, encode, register_message
+from engine.wire.codec import decode_as, encode, register_message
 
 VOTER = "voter"
 LEARNER = "learner"
@@ -61,8 +61,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
 def decode_configuration(body: bytes) -> Configuration:
     """Decode a configuration; an empty body has no members. Raises
     DecodeError."""
-    configuration: Configuration = decode(_KIND, body) if body else Configuration()
-    return configuration
+    return decode_as(Configuration, body) if body else Configuration()
 
 
 def initial_configuration(addresses: dict[int, str]) -> Configuration:

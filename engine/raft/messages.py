@@ -6,7 +6,10 @@ the same address is ignored.
 
 from __future__ import annotations
 
+from typing import get_args
+
 from engine.record import Record
+from engine.sansio import Event
 from engine.storage.entries import Entry
 from engine.wire.codec import register_message
 
@@ -121,9 +124,16 @@ class TimeoutNow(Record):
     to: int
 
 
-MESSAGES = frozenset(
-    (VoteRequest, VoteReply, AppendEntries, AppendReply, InstallSnapshot, SnapshotReply, TimeoutNow)
+Message = (
+    VoteRequest
+    | VoteReply
+    | AppendEntries
+    | AppendReply
+    | InstallSnapshot
+    | SnapshotReply
+    | TimeoutNow
 )
+MESSAGES = frozenset(get_args(Message))
 
 
 # --- messages without payload: the server attaches it --------------------------------------------
@@ -178,7 +188,7 @@ class TransferLeadership(Record):
     target: int
 
 
-REQUESTS = (Propose, RequestReadIndex, ChangeMembers, TransferLeadership)
+Request = Propose | RequestReadIndex | ChangeMembers | TransferLeadership
 """Requests that only a leader can handle."""
 
 
@@ -193,6 +203,9 @@ class DiskSpace(Record):
     """Event: the disk has space for entries, or has none."""
 
     available: bool
+
+
+RaftEvent = Event | Request | SnapshotSaved | DiskSpace
 
 
 # --- results: from the node to its server --------------------------------------------------------

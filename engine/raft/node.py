@@ -25,16 +25,23 @@ from engine.raft.leader import Leader
 from engine.raft.log import LogView
 from engine.raft.membership import Membership, decode_configuration
 from engine.raft.messages import (
-    REQUESTS,
+    Appended,
     AppendEntries,
     AppendReply,
     DiskSpace,
+    FinishSnapshot,
     InstallSnapshot,
+    Message,
+    RaftEvent,
+    Request,
     RequestRefused,
     SnapshotReply,
     SnapshotSaved,
+    StoreChunk,
     VoteReply,
     VoteRequest,
+    WithChunk,
+    WithEntries,
 )
 from engine.raft.snapshots import SnapshotMetadata, SnapshotTracker
 from engine.raft.vote_requests import VoteRequestHandler
@@ -59,6 +66,7 @@ from engine.storage.entries import (
     Entry,
     HardState,
     LogEnd,
+    LogWrite,
     RecoveredLog,
     SnapshotMarker,
 )
@@ -118,14 +126,14 @@ class Raft:
         self.adaptive_timeout = AdaptiveTimeout(config.timeouts)
         self._started = self._dirty = False
         self._unsynced_writes: deque[list[int]] = deque()
-        self._writes: list[Any] = []
+        self._writes: list[LogWrite] = []
         # Parts of the next `Ready`. Most are empty or have one item, so tuples are the cheapest.
         self._sends: tuple[Send, ...] = ()
         self._sends_after_sync: tuple[Send, ...] = ()
         self._jobs: tuple[Job, ...] = ()
         self._applies: tuple[ApplyRange, ...] = ()
         self._reads: tuple[ReadState, ...] = ()
-        self._results: tuple[Any, ...] = ()
+        self._results: tuple[Appended | RequestRefused, ...] = ()
         self._job = 0
         self.vote_requests = VoteRequestHandler(self)
         self.role: Follower | Candidate | Leader = Follower(self)
@@ -133,70 +141,68 @@ class Raft:
 
     # --- input -----------------------------------------------------------------------------------
 
-    def step(self, now: Nanos, events: Sequence[Any]) -> None:
+    def step(self, now: Nanos, events: Sequence[RaftEvent]) -> None:
         self.now = now
         if not self._started:
             self._started = True
             self.role.on_loop_stalled()  # start the election timer at the first clock reading
         for event in events:
-            kind = type(event)
-            if kind is Received:
-                self._receive(event.link, event.message)
-            elif kind is Synced:
+            if type(event) is Received:
+                message: Any = event.message  # trusted here; `ValidatingRaft` checks it
+                self._receive(event.link, message)
+            elif type(event) is Synced:
                 self._on_synced(event.ticket)
-            elif kind in REQUESTS:
+            elif isinstance(event, Request):
                 self.role.handle_request(event)
-            elif kind is JobFinished:
+            elif type(event) is JobFinished:
                 self.snapshots.on_job_finished(event)
-            elif kind is LinkChanged:
+            elif type(event) is LinkChanged:
                 self.role.on_link_change(event.link, event.up)
-            elif kind is SnapshotSaved:
+            elif type(event) is SnapshotSaved:
                 self.snapshots.on_snapshot_saved(event)
-            elif kind is DiskSpace:
+            elif type(event) is DiskSpace:
                 self.disk_full = not event.available
                 self.role.on_disk_space_changed()
                 self.snapshots.on_disk_space_changed()
-            elif kind is LoopStalled:
+            elif type(event) is LoopStalled:
                 self.role.on_loop_stalled()
         self.role.on_timer()
 
-    def _receive(self, link: Link, message: Any) -> None:
+    def _receive(self, link: Link, message: Message) -> None:
         """Apply the rules for all servers (figure 2): adopt a later term; ignore an earlier one, or
         reply with the current one."""
         if message.to != self.node_id or message.sender == self.node_id:
             return
-        kind = type(message)
         if message.term > self.term:
-            if kind is VoteRequest and (
+            if type(message) is VoteRequest and (
                 message.pre or not self.vote_requests.may_consider(message)
             ):
                 pass  # pre-votes and ignored requests do not change the term
-            elif kind is VoteReply and message.pre and message.granted:
+            elif type(message) is VoteReply and message.pre and message.granted:
                 pass  # the requested term, which has not started yet
             else:
-                leads = kind is AppendEntries or kind is InstallSnapshot
+                leads = type(message) is AppendEntries or type(message) is InstallSnapshot
                 self.become_follower(message.term, message.sender if leads else NO_NODE)
         elif message.term < self.term:
             self._reply_to_stale_term(link, message)
             return
-        if kind is VoteRequest:
+        if type(message) is VoteRequest:
             self.vote_requests.handle(link, message)
         else:
             self.role.receive(link, message)
 
-    def _reply_to_stale_term(self, link: Link, message: Any) -> None:
+    def _reply_to_stale_term(self, link: Link, message: Message) -> None:
         """Reply with the current term, so that a stale leader or candidate steps down."""
-        kind = type(message)
-        if kind is VoteRequest:
+        if type(message) is VoteRequest:
             if self.vote_requests.may_consider(message):
                 self.send_when_state_is_synced(
                     link, VoteReply(self.term, self.node_id, message.sender, message.pre, False)
                 )
-        elif kind is AppendEntries:
+        elif type(message) is AppendEntries:
             # Its sender may lead the current term too, in which rounds of reads start again.
             reply = self.append_reply(message._replace(round=0), False, 0)
             self.send_when_state_is_synced(link, reply)
-        elif kind is InstallSnapshot:
+        elif type(message) is InstallSnapshot:
             self.send_when_state_is_synced(
                 link, SnapshotReply(self.term, self.node_id, message.sender, message.last, 0)
             )
@@ -328,14 +334,14 @@ class Raft:
 
     # --- output ----------------------------------------------------------------------------------
 
-    def send_now(self, link: Link, message: Any) -> None:
+    def send_now(self, link: Link, message: Message | WithEntries | WithChunk) -> None:
         self._sends += (Send(link, message),)
 
-    def send_after_sync(self, link: Link, message: Any) -> None:
+    def send_after_sync(self, link: Link, message: Message) -> None:
         """Send a message once all writes so far are synced."""
         self._sends_after_sync += (Send(link, message),)
 
-    def send_when_state_is_synced(self, link: Link, message: Any) -> None:
+    def send_when_state_is_synced(self, link: Link, message: Message) -> None:
         """Send a message that depends only on the current term and vote: at once if those are
         synced."""
         if self.state_is_synced():
@@ -366,7 +372,7 @@ class Raft:
             self.disk_full,
         )
 
-    def start_job(self, work: Any) -> int:
+    def start_job(self, work: StoreChunk | FinishSnapshot) -> int:
         self._job += 1
         self._jobs += (Job(self._job, work),)
         return self._job
@@ -374,7 +380,7 @@ class Raft:
     def confirm_read(self, context: int, index: int) -> None:
         self._reads += (ReadState(context, index),)
 
-    def add_result(self, answer: Any) -> None:
+    def add_result(self, answer: Appended) -> None:
         self._results += (answer,)
 
     def refuse(self, context: int, reason: str) -> None:

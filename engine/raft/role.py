@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from engine.raft.messages import Message, Request
 from engine.sansio import Link, Nanos
 
 if TYPE_CHECKING:
@@ -18,11 +19,11 @@ class Role:
     def __init__(self, raft: Raft) -> None:
         self.raft = raft
 
-    def receive(self, link: Link, message: Any) -> None:
+    def receive(self, link: Link, message: Message) -> None:
         """Handle a message of the current term."""
 
-    def handle_request(self, request: Any) -> None:
-        """Handle one of `engine.raft.messages.REQUESTS`."""
+    def handle_request(self, request: Request) -> None:
+        """Refuse a request that only a leader can handle."""
         self.raft.refuse(request.context, NOT_LEADER)
 
     def on_link_change(self, link: Link, up: bool) -> None:

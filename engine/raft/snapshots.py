@@ -137,6 +137,7 @@ class SnapshotTracker:
         elif event.result == chunk.size:
             self._job = raft.start_job(FinishSnapshot(chunk.last, chunk.last_term, chunk.size))
         else:
+            assert isinstance(event.result, int), event
             self._request_chunk(link, chunk, event.result)
 
     def _request_chunk(self, link: Link, request: InstallSnapshot, offset: int) -> None:

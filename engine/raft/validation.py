@@ -8,17 +8,17 @@ batch.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypeGuard
 
 from engine.kernels.checksum import crc32c
 from engine.raft.membership import decode_configuration
-from engine.raft.messages import MESSAGES, AppendEntries, AppendReply, InstallSnapshot
+from engine.raft.messages import AppendEntries, AppendReply, InstallSnapshot, Message
 from engine.raft.node import Raft
 from engine.sansio import Link
 from engine.storage.entries import COMMAND, CONFIG, NOOP
 from engine.wire.codec import DecodeError
 
-__all__ = ["MESSAGES", "NUMBER_MAX", "ValidatingRaft", "is_valid"]
+__all__ = ["NUMBER_MAX", "ValidatingRaft", "is_valid"]
 
 NUMBER_MAX = 1 << 62
 PLAIN_KINDS = (COMMAND, NOOP)
@@ -30,40 +30,39 @@ class ValidatingRaft(Raft):
     malformed = 0
     """Number of dropped messages."""
 
-    def _receive(self, link: Link, message: Any) -> None:
-        if is_valid(self, message):
+    def _receive(self, link: Link, message: object) -> None:
+        if is_valid(message, self):
             Raft._receive(self, link, message)
         else:
             self.malformed += 1
 
 
-def is_valid(raft: Raft, message: Any) -> bool:
+def is_valid(message: object, raft: Raft) -> TypeGuard[Message]:
     """Return whether the node can handle this message safely."""
-    kind = type(message)
-    if kind is AppendReply:
+    if type(message) is AppendReply:
         if min(message) < 0 or max(message) >= NUMBER_MAX:
             return False
         # A follower cannot match entries beyond the leader's last index.
-        return bool(message.match <= raft.log.last or message.term != raft.term)
-    if kind is AppendEntries:
+        return message.match <= raft.log.last or message.term != raft.term
+    if type(message) is AppendEntries:
         numbers = message[:-1]
         if min(numbers) < 0 or max(numbers) >= NUMBER_MAX or message.previous_term > message.term:
             return False
         if message.entries and not _entries_are_valid(raft, message):
             return False
         return _sender_may_lead(raft, message)
-    if kind not in MESSAGES:
+    if not isinstance(message, Message):
         return False
     if any(type(value) is int and not 0 <= value < NUMBER_MAX for value in message):
         return False
-    if kind is InstallSnapshot:
+    if type(message) is InstallSnapshot:
         if not message.last or message.offset + len(message.data) > message.size:
             return False
         return message.last_term <= message.term and _sender_may_lead(raft, message)
     return True
 
 
-def _sender_may_lead(raft: Raft, message: Any) -> bool:
+def _sender_may_lead(raft: Raft, message: AppendEntries | InstallSnapshot) -> bool:
     """Return whether the sender may be the leader: a term has only one."""
     return message.term != raft.term or raft.leader in (0, message.sender)
 

@@ -81,7 +81,7 @@ class LeaderCache:
         return False
 
 
-class LeaderCall(RetryingCall):
+class LeaderCall(RetryingCall[Any]):
     """Request sent to the leader, with leader redirect: a rejection names the member to try next. A
     command is not sent again after the leader may have received it, since it could be executed
     twice."""
@@ -173,7 +173,7 @@ class CommandClient(Client):
         return self._runner.run(LeaderCall(self._leader_cache, request, self._runner.timeout_ns))
 
 
-class AdminCall(RetryingCall):
+class AdminCall(RetryingCall[Any]):
     """Request to one replica."""
 
     def __init__(

@@ -73,6 +73,7 @@ from engine.raft.messages import (
     AppendEntries,
     AppendReply,
     InstallSnapshot,
+    Message,
     RequestReadIndex,
     SnapshotReply,
     SnapshotSaved,
@@ -272,7 +273,7 @@ class _Recorder:
     def note_sends(self, sends: Iterable[Send]) -> None:
         for _, message in sends:
             field_names = MESSAGE_FIELDS.get(type(message))
-            if field_names is None:
+            if field_names is None or not isinstance(message, Message):
                 continue  # a message to a client or administrator
             _, ticket = self._waiting_sends.pop(id(message), (None, 0))
             fields = {name: getattr(message, name) for name in field_names}

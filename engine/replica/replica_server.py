@@ -132,12 +132,14 @@ class ReplicaServer(RaftServer):
                 continue
             if type(event) is Received:
                 link, message = event
-                kind = type(message)
-                is_append = kind is AppendEntries or kind is AppendReply
-                if is_append and message.round >= FIRST_ROUND and link.role not in CLIENT_ROLES:
+                if (
+                    (type(message) is AppendEntries or type(message) is AppendReply)
+                    and message.round >= FIRST_ROUND
+                    and link.role not in CLIENT_ROLES
+                ):
                     if self._handle_probe(link, message, now):
                         continue
-                    if kind is AppendReply:  # the node has only its own rounds
+                    if type(message) is AppendReply:  # the node has only its own rounds
                         event = Received(link, message._replace(round=0))
             others.append(event)
             only_requests = False

@@ -176,6 +176,7 @@ class SnapshotTaker:
         elif type(work) is CloseSnapshot:
             self._writer = self.chunks = None
             self._applier.applied_bytes -= min(self._covered_bytes, self._applier.applied_bytes)
+            assert isinstance(event.result, Snapshot), event
             return SnapshotSaved(event.result.last, event.result.size)
         return None
 

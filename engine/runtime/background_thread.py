@@ -25,7 +25,7 @@ class BackgroundThread:
     `results` raises it, and the process must end.
     """
 
-    def __init__(self, work: Callable[[Any], Any]) -> None:
+    def __init__(self, work: Callable[[Any], object]) -> None:
         self._work = work
         self._jobs: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
         self._done: deque[JobFinished] = deque()

@@ -5,25 +5,16 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Mapping, Set
 from itertools import count
-from typing import Any, TypedDict
+from typing import TYPE_CHECKING, Protocol, TypedDict
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.forks import process_identity
 from engine.sansio import Core, Nanos, Server, earliest, to_nanos
-from engine.static_typing import Protocol
 
-
-class Runnable(Core, Protocol):
-    """A core that `CallRunner.run` runs until it has an outcome, such as a `RetryingCall`."""
-
-    contacted: set[str]
-
-    @property
-    def outcome(self) -> Any: ...
-    @property
-    def maybe_executed(self) -> bool: ...
+if TYPE_CHECKING:
+    from engine.rpc import Answer, RetryingCall
 
 
 class Pending(Core, Protocol):
@@ -81,7 +72,7 @@ class CallRunner:
         """Return the current time of the environment."""
         return self._environment.now()
 
-    def run(self, call: Runnable) -> Any:
+    def run(self, call: RetryingCall[Answer]) -> Answer:
         """Run a call and return its answer. Raises the error of the call, or the connection error
         if every contacted server refuses us."""
         with self.turn():
@@ -96,7 +87,7 @@ class CallRunner:
             finally:
                 self._is_running = False
 
-    def _run(self, call: Runnable) -> Any:
+    def _run(self, call: RetryingCall[Answer]) -> Answer:
         environment = self._environment
         server = Server(call, environment)
         while True:

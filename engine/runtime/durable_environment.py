@@ -32,7 +32,7 @@ class DurableEnvironment(SocketEnvironment):
         self,
         log: WriteAheadLog,
         folder: LocalDirectory,
-        work: Callable[[Any], Any],
+        work: Callable[[Any], object],
         *listeners: ClientListener,
         **identity: Any,
     ) -> None:
@@ -80,7 +80,8 @@ class DurableEnvironment(SocketEnvironment):
     def write(self, writes: Sequence[Write]) -> int:
         """Append one batch to the log. The file write and the sync start after messages that do not
         depend on them were sent, so that both happen in parallel."""
-        self.log.append([write.record for write in writes], deferred=True)
+        records: list[Any] = [write.record for write in writes]  # each is a `LogWrite`
+        self.log.append(records, deferred=True)
         self._written_ticket += 1
         self._sync_started = False
         return self._written_ticket

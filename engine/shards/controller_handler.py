@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
 from engine.kv import commands
 from engine.kv.messages import Configuration, GetConfiguration
@@ -46,7 +45,7 @@ class ControllerRequestHandler(KvRequestHandler):
     def _random_bytes(self, count: int) -> bytes:
         return self.replica.raft.rng.randbytes(count)
 
-    def on_peer_message(self, link: Link, message: Any) -> None:
+    def on_peer_message(self, link: Link, message: object) -> None:
         if type(message) is GetAdmission:
             self._admit(link, message)
         elif type(message) is not GetConfiguration:

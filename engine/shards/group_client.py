@@ -6,7 +6,7 @@ import select
 from collections.abc import Sequence
 from contextlib import suppress
 from time import monotonic
-from typing import Any, Unpack
+from typing import Unpack
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.admin.endpoints import ClusterEndpoints
@@ -24,7 +24,7 @@ POLL_MS = 50
 WAIT_SECONDS = 30.0
 
 
-class _GroupCall(RetryingCall):
+class _GroupCall(RetryingCall[GroupShards | Configuration]):
     """Request to all replicas of a group: for its shards until the leader answers, or for its
     configuration until any replica does."""
 
@@ -45,7 +45,7 @@ class _GroupCall(RetryingCall):
         for server in self._servers:
             self.send(server, self._request, read_only=True)
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
         if type(message) is GroupShards and message.number == self._request.number:
             self.answers[message.member] = message
             if message.leads or len(self.answers) == len(self._servers):

@@ -10,7 +10,7 @@ registry.
 from collections.abc import Callable
 
 from engine.record import Record
-from engine.wire.codec import decode, encode, register_message
+from engine.wire.codec import decode_as, encode, register_message
 
 REGISTRY_KEY = b"registry"
 """Key of the registry in the controller's store."""
@@ -73,5 +73,4 @@ def encode_registry(registry: Registry) -> bytes:
 
 def decode_registry(body: bytes) -> Registry:
     """Decode a stored registry. Raises DecodeError."""
-    registry: Registry = decode(_KIND, body)
-    return registry
+    return decode_as(Registry, body)

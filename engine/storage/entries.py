@@ -56,6 +56,9 @@ class SnapshotMarker(Record):
     config: bytes
 
 
+LogWrite = Append | HardState | SnapshotMarker
+
+
 class LogEnd(Record):
     """End of a log: the term and index of its last entry.
 

@@ -31,7 +31,6 @@ from collections.abc import Iterable, Iterator
 
 from engine.errors import DamagedData, RefusedError
 from engine.kernels.checksum import crc32c
-from engine.static_typing import Any
 from engine.storage.files import OpenFile, read_at, sync_directory, sync_file, write_at
 from engine.wire import codec
 
@@ -70,7 +69,7 @@ class Journal(OpenFile):
         return cls(path, fd, salt, HEADER.size, 0)
 
     @classmethod
-    def open(cls, path: str) -> tuple[Journal, list[Any]]:
+    def open(cls, path: str) -> tuple[Journal, list[object]]:
         """Return the journal and its records. A torn end is truncated, and the rest is made
         durable.
 
@@ -94,7 +93,7 @@ class Journal(OpenFile):
             os.close(fd)
             raise
 
-    def append(self, records: Iterable[Any]) -> int:
+    def append(self, records: Iterable[object]) -> int:
         """Write registered messages, all or (on OSError) none, and return the bytes written. They
         are durable after `sync`."""
         group = bytearray()
@@ -161,9 +160,9 @@ def _read_salt(path: str, data: bytes) -> bytes:
     return bytes(salt)
 
 
-def _recover(path: str, data: bytes, salt: int) -> tuple[list[Any], int]:
+def _recover(path: str, data: bytes, salt: int) -> tuple[list[object], int]:
     """Return (records, offset of the first record that does not verify)."""
-    records: list[Any] = []
+    records: list[object] = []
     end = HEADER.size
     while (record := _verify(data, end, salt)) and record[0] == len(records) + 1:
         tail, next_offset = end + RECORD.size, record[2]

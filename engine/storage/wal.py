@@ -17,7 +17,15 @@ from collections.abc import Callable, Sequence
 from typing import Any, Self
 
 from engine.kernels.wal_records import RecordBatch, record_size
-from engine.storage.entries import COMMAND, Append, Entry, HardState, LogEnd, SnapshotMarker
+from engine.storage.entries import (
+    COMMAND,
+    Append,
+    Entry,
+    HardState,
+    LogEnd,
+    LogWrite,
+    SnapshotMarker,
+)
 from engine.storage.filesystem import Directory, File
 from engine.storage.log_format import (
     HEAD_BYTES,
@@ -48,7 +56,6 @@ from engine.storage.segments import (
 __all__ = ["DiskFull", "WalConfig", "WriteAheadLog"]
 
 RESERVE_MAX = 64 << 10  # bytes kept for hard states and bases when appends are refused
-LogWrite = Append | HardState | SnapshotMarker
 
 
 def _has_commands(write: LogWrite) -> bool:

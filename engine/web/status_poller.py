@@ -58,7 +58,7 @@ class ClusterStatus(Record):
             return 0
 
 
-class PollCall(RetryingCall):
+class PollCall(RetryingCall[dict[str, Any]]):
     """One read request to each of several replicas; it ends with the replies received before the
     timeout, by address."""
 

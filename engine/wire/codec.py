@@ -53,7 +53,7 @@ from collections.abc import Callable
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.static_typing import TYPE_CHECKING, Any, NoReturn
+from engine.static_typing import TYPE_CHECKING, NoReturn
 from engine.wire.schema import (
     LENGTH_MAX,
     AnyMessage,
@@ -70,6 +70,7 @@ __all__ = [
     "AnyMessage",
     "DecodeError",
     "decode",
+    "decode_as",
     "encode",
     "register_message",
     "registered_messages",
@@ -79,6 +80,7 @@ if TYPE_CHECKING:
     from typing import TypeVar
 
     T = TypeVar("T", bound=type)
+    M = TypeVar("M")
 
 KINDS = {
     # package: (kinds in use, free kinds)
@@ -156,7 +158,7 @@ def encode(value: object) -> tuple[int, bytes]:
     return kind, body
 
 
-def decode(kind: int, body: bytes | memoryview) -> Any:
+def decode(kind: int, body: bytes | memoryview) -> object:
     """Return the decoded message; `DecodeError` for anything that is not exactly one."""
     cls = class_by_kind.get(kind)
     if cls is None:
@@ -168,7 +170,14 @@ def decode(kind: int, body: bytes | memoryview) -> Any:
         raise DecodeError(str(error)) from None
 
 
-def _unpack(cls: type, body: bytes | memoryview) -> Any:
+def decode_as(cls: type[M], body: bytes | memoryview) -> M:
+    """Return the decoded message of this registered class; raises as `decode` does."""
+    message = decode(kind_by_class[cls], body)
+    assert isinstance(message, cls)
+    return message
+
+
+def _unpack(cls: type, body: bytes | memoryview) -> object:
     try:
         return msgpack.unpackb(
             body,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import zmq
 
@@ -125,7 +125,7 @@ class Connection:
             if error.errno != errno.ENOENT:
                 raise
 
-    def _receive_nowait(self) -> Any:
+    def _receive_nowait(self) -> object:
         """Return the next message for the user that has arrived, else None."""
         while True:
             _, frames = self._frames.receive(1, 1)
@@ -199,7 +199,7 @@ class Connection:
     def _send_hello(self) -> None:
         self._send_message(handshake.Resume() if self._link_number else self._hello)
 
-    def _send_message(self, value: Any) -> bool:
+    def _send_message(self, value: object) -> bool:
         # If the connection breaks at this moment, the message is sent again on the next one.
         frame = encode_frame(value, self.cluster, self._link_number)
         error = self._frames.send(None, frame, b"")

@@ -104,7 +104,7 @@ class CurveClient:
             "closes the connection during the handshake."
         )
 
-    def is_spoofed(self, value: Any) -> bool:
+    def is_spoofed(self, value: object) -> bool:
         """Return whether a message has the sender ID of another member than the server's."""
         member = self.server.member if self.server is not None else 0
         return bool(member) and getattr(value, "sender", member) != member

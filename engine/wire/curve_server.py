@@ -312,7 +312,7 @@ class CurveServer:
         self._links[number] = key, role, self.sender.fd
         return True
 
-    def is_spoofed(self, value: Any) -> bool:
+    def is_spoofed(self, value: object) -> bool:
         """Return whether a message has the sender ID of another member than the current
         sender's."""
         entry = self.keyring.allowed.find(self.sender.key)

@@ -66,7 +66,7 @@ class Dialer(Connection, Closeable):
                 raise ConnectionFailed(self._connect_timeout_text(seconds or 0))
         return self.link
 
-    def send(self, value: Any) -> None:
+    def send(self, value: object) -> None:
         """Hand a message to ZeroMQ; wait for a connection and for space in its queue.
 
         Raises ConnectionFailed if the server is gone. Messages that it sent before can still be
@@ -83,7 +83,7 @@ class Dialer(Connection, Closeable):
             except zmq.Again:
                 self._wait(zmq.POLLOUT, None)
 
-    def receive(self, seconds: float | None = None) -> Any:
+    def receive(self, seconds: float | None = None) -> object:
         """Return the next message, or None if none arrives within `seconds`.
 
         Raises ConnectionFailed if the server is gone for longer than the reconnect timeout or sends

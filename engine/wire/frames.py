@@ -9,9 +9,8 @@ from __future__ import annotations
 from functools import partial
 
 from engine.kernels.plain_messages import Layout, pack_frame, unpack_frame
-from engine.static_typing import Any
 from engine.wire import codec, envelope
-from engine.wire.schema import kind_by_class, schema_of
+from engine.wire.schema import PlainShape, kind_by_class, schema_of
 
 _layouts_by_class: dict[type, tuple[int, Layout]] = {}
 _layouts_by_kind: dict[int, Layout] = {}
@@ -22,7 +21,7 @@ decode_plain_frame = partial(unpack_frame, _layouts_by_kind)
 needs `envelope.unpack` and `decode_body`."""
 
 
-def encode_frame(value: Any, cluster: int, link: int) -> bytes:
+def encode_frame(value: object, cluster: int, link: int) -> bytes:
     """Encode a registered message with its envelope; raises as `codec.encode` does."""
     frame = pack_frame(_layouts_by_class, value, cluster, link)
     if frame is None:
@@ -32,7 +31,7 @@ def encode_frame(value: Any, cluster: int, link: int) -> bytes:
     return frame
 
 
-def decode_body(kind: int, body: bytes | memoryview) -> Any:
+def decode_body(kind: int, body: bytes | memoryview) -> object:
     """Return the message in the body of a frame. Raises DecodeError."""
     value = codec.decode(kind, body)
     _examine(type(value))
@@ -48,5 +47,5 @@ def _examine(cls: type) -> None:
             _layouts_by_class[cls], _layouts_by_kind[kind] = (kind, layout), layout
 
 
-def _layout(python_type: type, parts: tuple[Any, ...]) -> Layout:
+def _layout(python_type: type, parts: tuple[PlainShape, ...]) -> Layout:
     return Layout(python_type, tuple([_layout(*part) for part in parts]))

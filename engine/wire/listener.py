@@ -209,7 +209,7 @@ class Listener(Closeable):
             count += RECEIVE_STEP
         return requests, others
 
-    def send(self, link: Link, value: Any) -> bool:
+    def send(self, link: Link, value: object) -> bool:
         """Hand a message to ZeroMQ without blocking; return False if it was lost (and counted)."""
         number = self._number_of_node.get((link.role, link.node), 0)
         peer = self._peers.get(number)
@@ -267,7 +267,7 @@ class Listener(Closeable):
         else:
             self._handle_handshake(route, value)
 
-    def _handle_link_message(self, route: bytes, number: int, value: Any) -> None:
+    def _handle_link_message(self, route: bytes, number: int, value: object) -> None:
         peer = self._peers.get(number)
         if peer is None:
             self._refuse(route, "link", "This link has expired or is unknown to the server.")
@@ -290,7 +290,7 @@ class Listener(Closeable):
     def _is_reader(self, number: int) -> bool:
         return self._curve is not None and self._curve.is_reader(number)
 
-    def _handle_handshake(self, route: bytes, value: Any) -> None:
+    def _handle_handshake(self, route: bytes, value: object) -> None:
         if isinstance(value, handshake.Hello):
             self._handle_hello(route, value)
         elif isinstance(value, handshake.Proof) and self._token and route in self._challenges:
@@ -400,7 +400,7 @@ class Listener(Closeable):
         count_refused(self._counts, why)
         self._send(route, 0, handshake.HandshakeRefused(why, text))
 
-    def _send(self, route: bytes, number: int, value: Any) -> bool:
+    def _send(self, route: bytes, number: int, value: object) -> bool:
         frame = encode_frame(value, self.cluster, number)
         return self._check_sent(number, self._frames.send(route, frame, b""))
 

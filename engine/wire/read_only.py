@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from engine.record import Record
-from engine.static_typing import Any
 
 READER = "reader"
 READ_ONLY_KEY = "this key has the role reader, so it may only read"
@@ -14,4 +13,4 @@ class FromReader(Record):
     """Message of a reader, as a listener delivers it. It is wrapped and never batched, so code that
     handles the messages of other clients cannot carry it out by mistake."""
 
-    message: Any
+    message: object

@@ -14,6 +14,7 @@ from engine.errors import ConnectionFailed, EngineError
 from engine.sansio import POLL_FRAMES_MAX, Event, LinkChanged, Nanos, Received, earliest, peer
 from engine.wire.addresses import host_name_in, with_host
 from engine.wire.connection import Connection, too_many_connections
+from engine.wire.handshake import Welcome
 from engine.wire.monitored_socket import FULL
 
 if TYPE_CHECKING:
@@ -141,13 +142,13 @@ class ReconnectingDialer(Connection):
         self._reconnect_at = None
         super()._dial()
 
-    def send(self, value: Any) -> bool:
+    def send(self, value: object) -> bool:
         """Hand a message to ZeroMQ; never blocks. False: there is no link, and the message is
         lost."""
         return self.link is not None and self._send_message(value)
 
-    def _on_welcome(self, *welcome: Any) -> None:
-        super()._on_welcome(*welcome)
+    def _on_welcome(self, cluster: int, number: int, welcome: Welcome) -> None:
+        super()._on_welcome(cluster, number, welcome)
         if self.link is not None:
             self.last_error = None
             self._events.append(LinkChanged(self.peer, True))

@@ -37,7 +37,7 @@ kind_by_class: dict[type, int] = {}
 if TYPE_CHECKING:
     from typing import TypeAlias
 
-    AnyMessage: TypeAlias = Any
+    AnyMessage: TypeAlias = object
 else:
 
     class AnyMessage:

@@ -62,7 +62,7 @@ VALID = [
 
 @pytest.mark.parametrize("message", VALID, ids=lambda one: type(one).__name__)
 def test_valid_message_is_accepted(message: Any) -> None:
-    assert is_valid(member((1, 2), term=2), message)
+    assert is_valid(message, member((1, 2), term=2))
 
 
 @pytest.mark.parametrize("message", VALID, ids=lambda one: type(one).__name__)
@@ -70,7 +70,7 @@ def test_valid_message_is_accepted(message: Any) -> None:
 def test_out_of_range_number_is_rejected(message: Any, number: int) -> None:
     for field, value in message._asdict().items():
         if type(value) is int:
-            assert not is_valid(member((1, 2), term=2), message._replace(**{field: number})), field
+            assert not is_valid(message._replace(**{field: number}), member((1, 2), term=2)), field
 
 
 INVALID = {
@@ -91,7 +91,7 @@ INVALID = {
 
 @pytest.mark.parametrize("what", INVALID)
 def test_invalid_message_is_rejected(what: str) -> None:
-    assert not is_valid(member((1, 2), term=2), INVALID[what])
+    assert not is_valid(INVALID[what], member((1, 2), term=2))
 
 
 def test_second_leader_of_a_term_is_rejected() -> None:
@@ -119,9 +119,9 @@ def test_committed_entry_is_never_replaced() -> None:
 def test_match_beyond_leader_log_is_rejected() -> None:
     raft = member((1, 2), term=2)
     reply = AppendReply(2, 2, 1, 2, 0, True, 3, 0, 0, False, False)
-    assert not is_valid(raft, reply)
-    assert is_valid(raft, reply._replace(match=2))
-    assert is_valid(raft, reply._replace(term=1))
+    assert not is_valid(reply, raft)
+    assert is_valid(reply._replace(match=2), raft)
+    assert is_valid(reply._replace(term=1), raft)
 
 
 # --- random messages -----------------------------------------------------------------------------

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, UsageError
@@ -53,7 +52,7 @@ class ClientState:
         return OperationCall(self, Operation(client, sequence, verb, name), timeout)
 
 
-class OperationCall(RetryingCall):
+class OperationCall(RetryingCall[bool]):
     """A call of one operation: sent to the primary until that seems dead, and then to the
     backup."""
 
@@ -74,7 +73,7 @@ class OperationCall(RetryingCall):
         connected = self._server in self.connected
         self._failover_at = now + (RESPONSE_TIMEOUT if connected else CONNECT_TIMEOUT)
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
         operation = self.operation
         if not isinstance(message, Answer) or link.principal not in self.client_state.servers:
             return
@@ -153,12 +152,12 @@ class Locks(Client):
     def acquire(self, name: str) -> bool:
         """Take the lock. Returns False if it is held; this does not wait."""
         with self._runner.turn():
-            return bool(self._runner.run(self._state.acquire(name, self._runner.timeout_ns)))
+            return self._runner.run(self._state.acquire(name, self._runner.timeout_ns))
 
     def release(self, name: str) -> bool:
         """Free the lock, even one that another client took. Returns False if it was free."""
         with self._runner.turn():
-            return bool(self._runner.run(self._state.release(name, self._runner.timeout_ns)))
+            return self._runner.run(self._state.release(name, self._runner.timeout_ns))
 
 
 keep_old_names(__name__)

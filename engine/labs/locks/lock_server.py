@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Any
 
 from engine.labs.locks import messages
 from engine.labs.locks.messages import Answer, Forward, ForwardAck, ForwardRefused, Operation
@@ -70,7 +69,7 @@ class LockServer:
         self.config = config
         self.role = config.role
         self.locked_names: set[str] = set()
-        self.sessions = SessionTable()
+        self.sessions: SessionTable[bool] = SessionTable()
         self.applied_count = 0
         self._queue = ReplicationQueue(config.retry_interval, _size_of)
         self._primary_incarnation: int | None = None
@@ -112,7 +111,7 @@ class LockServer:
         assert self.role == PRIMARY or not self._queue, (self.role, len(self._queue))
         self._queue.check()
 
-    def _handle(self, now: Nanos, link: Link, message: Any) -> None:
+    def _handle(self, now: Nanos, link: Link, message: object) -> None:
         if isinstance(message, Operation):
             self._handle_request(now, link, message)
         elif isinstance(message, Forward) and link.role == "server":

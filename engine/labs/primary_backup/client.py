@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping
-from typing import Any
 
 from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, UsageError
@@ -37,7 +36,7 @@ class ClientState:
         return StoreCall(self, Operation(client, sequence, verb, key, value), timeout)
 
 
-class StoreCall(RetryingCall):
+class StoreCall(RetryingCall[str | None]):
     """A call of one operation: sent to the primary; without a response the view is requested again
     too."""
 
@@ -53,7 +52,7 @@ class StoreCall(RetryingCall):
             self.send(self.client_state.views, GetView(now), read_only=True)
         self._is_retry = True
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
         if isinstance(message, View):
             self._view_received = True
             if message.primary not in (NO_SERVER, self.client_state.primary):
@@ -117,8 +116,7 @@ class Store(Client):
 
     def get(self, key: str) -> str | None:
         """Return the value of a key, None for a missing key."""
-        value: str | None = self._run(messages.GET, key)
-        return value
+        return self._run(messages.GET, key)
 
     def put(self, key: str, value: str) -> None:
         """Set the value of a key."""
@@ -129,7 +127,7 @@ class Store(Client):
         empty."""
         self._run(messages.APPEND, key, value)
 
-    def _run(self, verb: str, key: str, value: str = "") -> Any:
+    def _run(self, verb: str, key: str, value: str = "") -> str | None:
         with self._runner.turn():  # requests must be sent in the order of their IDs
             return self._runner.run(self._state.call(verb, key, value, self._runner.timeout_ns))
 

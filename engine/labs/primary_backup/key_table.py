@@ -20,7 +20,7 @@ class KeyTable:
 
     def __init__(self) -> None:
         self.values: dict[str, str] = {}
-        self.sessions = SessionTable()
+        self.sessions: SessionTable[Answer] = SessionTable()
         self.applied_count = 0
         """Number of operations that took effect."""
 

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 from engine.labs.primary_backup import messages
 from engine.labs.primary_backup.key_table import KeyTable
@@ -109,7 +108,7 @@ class StoreServer:
         assert self.acting_view <= self.view.number, (self.acting_view, self.view)
         self._queue.check()
 
-    def _handle(self, link: Link, message: Any) -> None:
+    def _handle(self, link: Link, message: object) -> None:
         if isinstance(message, Operation):
             self._handle_request(link, message)
         elif isinstance(message, View) and link == peer(self.config.views):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from time import monotonic_ns
-from typing import Any
 
 from engine.deprecation import keep_old_names
 from engine.labs.views.messages import GetView, Ping, View
@@ -15,7 +14,7 @@ from engine.sansio import Link, Nanos
 __all__ = ["View", "ViewCall", "Views"]
 
 
-class ViewCall(RetryingCall):
+class ViewCall(RetryingCall[View]):
     """A request to the view service at `address`, repeated until it is answered."""
 
     def __init__(
@@ -27,7 +26,7 @@ class ViewCall(RetryingCall):
     def send_request(self, now: Nanos) -> None:
         self.send(self._address, self._request, read_only=isinstance(self._request, GetView))
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
         if isinstance(message, View) and message.request_id == self._request.request_id:
             self.finish(message)
 
@@ -70,7 +69,7 @@ class Views(Client):
 
     def _run(self, question: GetView | Ping) -> View:
         call = ViewCall(self._address, question, self._runner.timeout_ns, self._connected)
-        view: View = self._runner.run(call)
+        view = self._runner.run(call)
         return view
 
 

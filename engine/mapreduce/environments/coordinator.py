@@ -11,16 +11,18 @@ import os
 import threading
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import Any
 
 from engine.kernels.fsync_thread import FsyncThread
 from engine.kernels.zmq_frames import Poller
 from engine.mapreduce import messages, progress
 from engine.mapreduce.environments.job_environment import JobEnvironment, poll_timeout
+from engine.mapreduce.outputs.output_committer import OutputDirectory
+from engine.mapreduce.planner import Plan
 from engine.runtime.process_activity import maps_file
 from engine.runtime.workers.progress_pages import ProgressPages
 from engine.runtime.workers.supervisor import Supervisor
 from engine.sansio import Event, Job, Nanos, ProcessExited, ProgressChanged, Send, Synced, Write
+from engine.storage.journal import Journal
 from engine.wire.endpoint import ASSIGNED_NODE_FIRST, Listener
 
 PROGRESS_PAGES = 1024
@@ -34,8 +36,15 @@ STOP_LINGER_MS = 1000
 class CoordinatorEnvironment(JobEnvironment):
     """Implements `engine.sansio.Environment` for one thread, with processes of this computer."""
 
-    def __init__(self, listener: Listener, supervisor: Supervisor | None, *arguments: Any) -> None:
-        super().__init__(*arguments)
+    def __init__(
+        self,
+        listener: Listener,
+        supervisor: Supervisor | None,
+        plan: Plan,
+        journal: Journal,
+        output: OutputDirectory,
+    ) -> None:
+        super().__init__(plan, journal, output)
         self.listener, self.supervisor = listener, supervisor
         self.pages = ProgressPages.create(self.output.pages_path, PROGRESS_PAGES)
         self._slots: dict[int, int] = {}
@@ -183,16 +192,18 @@ class CoordinatorEnvironment(JobEnvironment):
 
     # --- publishing ---
 
-    def publish(self, job: Job) -> None:
+    def publish(self, job: Job, work: messages.Publish) -> None:
         """Carry out a `Publish` job in a thread of its own."""
         if self.supervisor is not None:  # workers stop soon
             self.peak_memory = self.supervisor.peak_memory()
-        self._publish_thread = threading.Thread(target=self._publish, args=(job,), name="publish")
+        self._publish_thread = threading.Thread(
+            target=self._publish, args=(job, work), name="publish"
+        )
         self._publish_thread.start()
 
-    def _publish(self, job: Job) -> None:
+    def _publish(self, job: Job, work: messages.Publish) -> None:
         try:
-            super().publish(job)
+            super().publish(job, work)
         except BaseException as error:  # or the loop would wait forever
             self._finish(job, error=f"publishing failed with {error!r}")
         os.write(self._wake_write, b"!")

@@ -14,17 +14,19 @@ from engine.mapreduce import messages, progress
 from engine.mapreduce.environments.job_environment import JobEnvironment
 from engine.mapreduce.execution.executor import AttemptFailed
 from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
+from engine.mapreduce.outputs.output_committer import OutputDirectory
+from engine.mapreduce.planner import Plan
 from engine.sansio import Event, Link, Nanos, ProgressChanged, Received, Send
-from engine.static_typing import Any
+from engine.storage.journal import Journal
 
 
 class InlineEnvironment(JobEnvironment):
     """Implements `engine.sansio.Environment` with this process as the worker."""
 
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
+    def __init__(self, plan: Plan, journal: Journal, output: OutputDirectory) -> None:
+        super().__init__(plan, journal, output)
         self.page = memoryview(bytearray(8 * progress.PAGE_WORDS)).cast("Q")
-        self._inbox: deque[tuple[Link, Any]] = deque()
+        self._inbox: deque[tuple[Link, object]] = deque()
         self._task_runner: TaskRunner | None = None
         self._link = Link("worker", 0)
 
@@ -35,7 +37,7 @@ class InlineEnvironment(JobEnvironment):
             self._handle_message(message)
         return self._take_events()
 
-    def _handle_message(self, message: Any) -> None:
+    def _handle_message(self, message: object) -> None:
         if isinstance(message, messages.JobConfig):
             self._drop_worker()
             executor = make_executor(message, self.page, self.plan.job)
@@ -56,7 +58,7 @@ class InlineEnvironment(JobEnvironment):
             self._task_runner.executor.abandon()
             self._task_runner = None
 
-    def _on_report(self, report: Any) -> None:
+    def _on_report(self, report: messages.Report) -> None:
         self._events.append(ProgressChanged(self._link.node, tuple(self.page)))
         self._events.append(Received(self._link, report))
 

@@ -16,7 +16,6 @@ from engine.mapreduce import messages
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
 from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Synced, Write
-from engine.static_typing import Any
 from engine.storage.files import is_disk_full, remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
 
@@ -78,7 +77,7 @@ class JobEnvironment(Environment):
         """Carry out a job at once."""
         work = job.work
         if isinstance(work, messages.Publish):
-            self.publish(job)
+            self.publish(job, work)
             return
         if isinstance(work, messages.Probe):
             self._finish(job, self._probe(work))
@@ -102,18 +101,18 @@ class JobEnvironment(Environment):
         found = ((node, read_activity(pid)) for node, pid in local)
         return tuple(messages.Activity(node, *activity) for node, activity in found if activity)
 
-    def publish(self, job: Job) -> None:
+    def publish(self, job: Job, work: messages.Publish) -> None:
         """Carry out a `Publish` job; errors of the disk are the job's error."""
-        manifest = build_manifest(self.plan, job.work)
+        manifest = build_manifest(self.plan, work)
         try:
-            lost = self.output.publish(job.work, manifest, self.crash_point)
+            lost = self.output.publish(work, manifest, self.crash_point)
             self._finish(job, lost)
         except JobFailed as error:
             self._finish(job, error=str(error))
         except OSError as error:
             self._finish(job, error=self.output.describe_publish_error(error))
 
-    def _finish(self, job: Job, result: Any = None, error: str = "") -> None:
+    def _finish(self, job: Job, result: object = None, error: str = "") -> None:
         self._events.append(JobFinished(job.number, result, error))
 
     def crash_point(self, name: str) -> None:

@@ -13,7 +13,6 @@ from engine.mapreduce import messages, progress
 from engine.mapreduce.apps.text_job import TextJob
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
 from engine.mapreduce.job import Job
-from engine.static_typing import Any
 
 HEARTBEAT_MS = 200
 HEARTBEAT_PHASES = sum(
@@ -27,15 +26,15 @@ is not among them, since it updates the page itself; if it does not, the disk ha
 class TaskRunner:
     """Runs tasks with an executor, and sends the reports through `send`."""
 
-    def __init__(self, executor: Executor, send: Callable[[Any], None]) -> None:
+    def __init__(self, executor: Executor, send: Callable[[messages.Report], None]) -> None:
         self.executor, self.send = executor, send
 
-    def run(self, receive: Callable[[], Any]) -> None:
+    def run(self, receive: Callable[[], object]) -> None:
         """Run tasks until `Stop` arrives."""
         while not isinstance(task := receive(), messages.Stop):
             self.handle(task)
 
-    def handle(self, task: Any) -> None:
+    def handle(self, task: object) -> None:
         """Run one task and report its result or its error."""
         try:
             self.run_task(task)
@@ -48,13 +47,13 @@ class TaskRunner:
             text = f"a worker failed with {type(error).__name__}: {error}"
             self.report_failure(task, AttemptFailed("user", text, 0, format_traceback(error)))
 
-    def report_failure(self, task: Any, error: AttemptFailed) -> None:
+    def report_failure(self, task: object, error: AttemptFailed) -> None:
         """Drop uncommitted splits, and report the error."""
         self.executor.abandon()
         attempt = getattr(task, "attempt", 0)
         self.send(messages.Failed(attempt, error.reason, error.text, error.run, error.detail))
 
-    def run_task(self, task: Any) -> None:
+    def run_task(self, task: object) -> None:
         """Run one task and report its result. Raises AttemptFailed if it fails."""
         executor = self.executor
         if isinstance(task, messages.Map):

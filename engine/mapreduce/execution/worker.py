@@ -87,7 +87,7 @@ def _serve(dialer: Dialer, timeout: float | None) -> None:
     if not executor.job.native:
         tune_gc()
 
-    def send(report: Any) -> None:
+    def send(report: messages.Report) -> None:
         flush_streams()  # after the last report of a job its workers are killed
         dialer.send(report)
 

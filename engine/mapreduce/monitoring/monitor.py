@@ -161,7 +161,7 @@ class Monitor:
         for number in reversed([*self._timeline.open]):
             self._timeline.close(number, now, "discarded")
 
-    def _on_message(self, now: float, node: int, message: Any) -> None:
+    def _on_message(self, now: float, node: int, message: object) -> None:
         if isinstance(message, messages.Join):
             pid = message.pid or os.getpid()
             self._workers[node] = {"node": node, "pid": pid, "alive": False, "died_at": None}

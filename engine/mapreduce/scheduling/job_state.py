@@ -59,7 +59,7 @@ class JobState:
     def reduce_done(self) -> bool:
         return len(self.outputs) == self.partitions
 
-    def apply(self, record: Any) -> None:
+    def apply(self, record: object) -> None:
         """Apply one record; ignores records that are not about files."""
         if isinstance(record, RunAccepted):
             self._accept_run(record)

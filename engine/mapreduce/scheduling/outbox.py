@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from engine.mapreduce.messages import DeleteFiles
+from engine.mapreduce.messages import DeleteFiles, JournalRecord, ToWorker, Work
 from engine.mapreduce.scheduling.attempts import WorkerState
 from engine.sansio import Job, Nanos, Ready, Send, Write
-from engine.static_typing import Any
 
 
 class Outbox:
@@ -21,14 +20,14 @@ class Outbox:
         self._files_to_delete: list[str] = []
         self._last_job = 0
 
-    def write(self, record: Any) -> None:
+    def write(self, record: JournalRecord) -> None:
         self._writes.append(Write(record))
 
-    def send(self, worker: WorkerState, message: Any) -> None:
+    def send(self, worker: WorkerState, message: ToWorker) -> None:
         assert worker.link is not None, f"worker {worker.node} has not joined"
         self._sends.append(Send(worker.link, message))
 
-    def start(self, work: Any) -> int:
+    def start(self, work: Work) -> int:
         """Request an I/O job; return its number."""
         self._last_job += 1
         self._jobs.append(Job(self._last_job, work))

@@ -64,7 +64,7 @@ from engine.mapreduce.scheduling.scheduler_types import (
 )
 from engine.mapreduce.scheduling.worker_pool import WorkerPool
 from engine.sansio import Event, Link, Nanos, Ready
-from engine.static_typing import TYPE_CHECKING, Any
+from engine.static_typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from random import Random
@@ -175,12 +175,13 @@ class Scheduler:
                 self.pool.on_loop_stalled(delay)
             case sansio.JobFinished(job, result, error):
                 self.pool.on_spawned(job, error)
-                self._dispatcher.stragglers.on_probed(self._now, job, result)
+                items = result if isinstance(result, Sequence) else ()
+                self._dispatcher.stragglers.on_probed(self._now, job, items)
                 if job == self._publish_job:
                     self._publish_job = 0
-                    self._on_published(tuple(result or ()), error)
+                    self._on_published(tuple(items), error)
 
-    def _handle_message(self, link: Link, message: Any) -> None:
+    def _handle_message(self, link: Link, message: object) -> None:
         if isinstance(message, messages.Join):
             worker = self.pool.join(self._now, link, message.pid)
             if worker is not None:
@@ -384,7 +385,7 @@ class Scheduler:
             if worker.link is not None and not worker.dead:
                 self._outbox.send(worker, messages.Stop("done" if result.ok else "failed"))
 
-    def _write_journal(self, record: Any) -> int:
+    def _write_journal(self, record: messages.JournalRecord) -> int:
         """Apply a record and write it to the journal; return the ticket of its group."""
         self.job_state.apply(record)
         self._outbox.write(record)

@@ -39,7 +39,7 @@ class SchedulerConfig(Record):
 class RecoveredJob(Record):
     """Journal records after `JobPlanned`, from which a new coordinator resumes the job."""
 
-    records: tuple[Any, ...] = ()
+    records: tuple[object, ...] = ()
     resumed: bool = False
     """The journal existed already, so another coordinator may have started tasks, even if there are
     no records of them."""

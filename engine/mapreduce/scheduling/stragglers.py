@@ -95,7 +95,7 @@ class StragglerDetector:
         for worker in workers:
             self._classify(now, worker)
 
-    def on_probed(self, now: Nanos, job: int, found: Iterable[Activity] | None) -> None:
+    def on_probed(self, now: Nanos, job: int, found: Iterable[Activity]) -> None:
         """Handle the end of a `Probe` job; ignores other jobs."""
         if job != self._probe_job:
             return
@@ -103,7 +103,7 @@ class StragglerDetector:
         if self.probe_at is None:
             return
         earlier, self._histories, self._shares = self._histories, {}, {}
-        for activity in found or ():
+        for activity in found:
             history = earlier.get(activity.node)
             if history is None:
                 history = _History(now, activity)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
-from typing import Any, Unpack
+from typing import Unpack
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.messages import Configuration, GetConfiguration
@@ -46,7 +46,7 @@ class GroupReport(Record):
         return not is_foreign and registry.identity_of(group) in ("", self.identity)
 
 
-class _ReportCall(RetryingCall):
+class _ReportCall(RetryingCall[None]):
     """Requests to all replicas of several groups, until the leader or all replicas of each have
     answered. A replica answers in order, so its `GroupShards` completes its report."""
 
@@ -78,7 +78,7 @@ class _ReportCall(RetryingCall):
         for request in (GetConfiguration(0, -1), GetGroupDetails(0), GetShards(0)):
             self.send(server, request, read_only=True)
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
         server = link.principal
         if type(message) is Configuration:
             self._configurations[server] = message.configuration

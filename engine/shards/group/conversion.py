@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from engine.kv.messages import Configuration, GetConfiguration
 from engine.raft.node import NO_NODE
 from engine.record import Record
@@ -94,7 +92,7 @@ class Conversion:
         commands, self._commands = self._commands, []
         return commands
 
-    def _ask(self, controllers: tuple[str, ...], *requests: Any) -> None:
+    def _ask(self, controllers: tuple[str, ...], *requests: object) -> None:
         for controller in controllers:
             for request in requests:
                 self._send(peer(controller), request)

@@ -9,7 +9,6 @@ controller answers.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
 
 from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.messages import Configuration, GetConfiguration
@@ -24,7 +23,7 @@ POLL_INTERVAL: Nanos = SECOND // 10
 """Interval at which the controllers are asked for the next configuration, and new owners whether
 they have stored a shard."""
 
-Send = Callable[[Link, Any], None]
+Send = Callable[[Link, object], None]
 
 
 class ControllerFollower:

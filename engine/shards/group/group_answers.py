@@ -63,10 +63,9 @@ def accepted_request(
     if isinstance(message, GetTakeovers):
         return None if state.registry and all(map(state.identity_of, state.endpoints)) else message
     is_sender = state.identity_of(message.group) in ("", message.sender_identity)
-    is_known = isinstance(message.request, FetchShard | GetTakeovers)
-    return (
-        message.request if is_known and is_sender and message.receiver == state.identity else None
-    )
+    if not is_sender or message.receiver != state.identity:
+        return None
+    return message.request if isinstance(message.request, FetchShard | GetTakeovers) else None
 
 
 def takeover_states(state: GroupState, request: GetTakeovers) -> TakeoverStates:

@@ -31,13 +31,13 @@ from engine.sansio import Nanos
 from engine.shards.group.group_state import GroupState
 from engine.shards.group.held_shards import ArrivingShard, FrozenShard
 from engine.shards.group.log_commands import RecordIdentities, RecordOldLocks
-from engine.wire.codec import DecodeError, decode, encode, register_message
+from engine.wire.codec import DecodeError, decode_as, encode, register_message
 
 VERSION = FIRST_LEVEL
 """Lowest version; that of a snapshot is the format level of its group."""
 GROUP, SHARD, END, IDENTITIES, OLD_LOCKS = 16, 17, 18, 19, 20
 _SERVING, _FROZEN, _ARRIVING = range(3)
-_GROUP_KIND, _SHARD_KIND, _IDENTITIES_KIND, _OLD_LOCKS_KIND = 196, 197, 203, 207
+_GROUP_KIND, _SHARD_KIND = 196, 197
 
 
 @register_message(_GROUP_KIND)
@@ -159,7 +159,7 @@ def _read_head(chunk: bytes) -> GroupHead:
     if chunk[:1] != bytes((GROUP,)):
         raise DamagedData("snapshot", 0, "it begins with an unknown chunk")
     try:
-        head: GroupHead = decode(_GROUP_KIND, zlib.decompress(chunk[1:]))
+        head = decode_as(GroupHead, zlib.decompress(chunk[1:]))
     except zlib.error as error:
         raise DecodeError(str(error)) from None
     check_level(head.version)
@@ -186,11 +186,11 @@ def _read_group(raft_group: int, first: bytes, chunks: Iterator[bytes]) -> Group
         if chunk[:1] == bytes((END,)):
             return state
         if chunk[:1] == bytes((IDENTITIES,)):
-            _, state.identity, state.registry = decode(_IDENTITIES_KIND, chunk[1:])
+            _, state.identity, state.registry = decode_as(RecordIdentities, chunk[1:])
         elif chunk[:1] == bytes((OLD_LOCKS,)):
-            _, state.old_lock_keys = decode(_OLD_LOCKS_KIND, chunk[1:])
+            _, state.old_lock_keys = decode_as(RecordOldLocks, chunk[1:])
         elif chunk[:1] == bytes((SHARD,)):
-            _read_shard(state, decode(_SHARD_KIND, chunk[1:]), chunks)
+            _read_shard(state, decode_as(ShardHead, chunk[1:]), chunks)
         else:
             break
     raise DamagedData("snapshot", 0, "its end is missing")
@@ -229,7 +229,7 @@ def read_stored_shards(
         head = _read_head(next(chunks, b""))
         for chunk in chunks:
             if chunk[:1] == bytes((SHARD,)):
-                fields: ShardHead = decode(_SHARD_KIND, chunk[1:])
+                fields = decode_as(ShardHead, chunk[1:])
                 store = store_chunks(chunks)
                 yield fields, head.time, store
                 for _ in store:

@@ -133,7 +133,7 @@ def decode_command(entry: bytes) -> LogCommand | None:
     if len(entry) < 2 or entry[0] != COMMAND_VERSION or entry[1] not in _KINDS:
         return None
     try:
-        command: LogCommand = decode(entry[1], entry[2:])
+        command = decode(entry[1], entry[2:])
     except DecodeError:
         return None
-    return command
+    return command if isinstance(command, LogCommand) else None

@@ -12,8 +12,6 @@ in `GroupState`, so a new leader continues from there. Its work, which never wai
 
 from __future__ import annotations
 
-from typing import Any
-
 from engine.kv.messages import Configuration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND, Link, Nanos, earliest, peer
@@ -195,7 +193,7 @@ class ShardMover:
             self._drop_copy(command.shard)
         self._wake_now()
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
         """Handle a message of a controller or of another group."""
         self._now = now
         if isinstance(message, FetchShard):

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any
 
 from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.sharding import shard_of
@@ -43,7 +42,7 @@ def find_old_keys(machine: KvStateMachine) -> set[bytes]:
 class OldLockSearch:
     """Old keys as far as one replica knows them. A leader calls `step` at `due_at`."""
 
-    def __init__(self, state: GroupState, send: Callable[[Link, Any], None]) -> None:
+    def __init__(self, state: GroupState, send: Callable[[Link, object], None]) -> None:
         self._state, self._send = state, send
         self._known: dict[int, set[bytes]] = {}
         """Old keys by shard; a shard that is missing is unknown."""

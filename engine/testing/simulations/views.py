@@ -73,7 +73,7 @@ class SimulatedServer:
         for event in events:
             if isinstance(event, LinkChanged) and event.up:
                 self._ping_at = 0
-            elif isinstance(event, Received):
+            elif isinstance(event, Received) and isinstance(event.message, View):
                 self._on_view(event.message)
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL

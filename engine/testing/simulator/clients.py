@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from engine.errors import EngineError
 from engine.record import Record
@@ -34,7 +35,7 @@ class Client:
         cluster: ClientCluster,
         number: int,
         script: Sequence[ClientOperation],
-        make_call: Callable[[ClientOperation], RetryingCall],
+        make_call: Callable[[ClientOperation], RetryingCall[Any]],
     ) -> None:
         self.number, self.name = number, f"client {number}"
         self.failure: EngineError | None = None
@@ -49,7 +50,7 @@ class Client:
     def done(self) -> bool:
         return self.failure is not None or (not self._remaining and self._call.outcome is not None)
 
-    def _start_next(self) -> RetryingCall:
+    def _start_next(self) -> RetryingCall[Any]:
         operation = self._remaining.pop(0)
         self._history.call(self._cluster.queue.now, self.number, *operation)
         self._cluster.queue.log(self.name, "calls", *operation)
@@ -99,9 +100,9 @@ class ClientCluster(PlannedCluster):
         return all(client.done for client in self.clients)
 
 
-class IdleCall(RetryingCall):
+class IdleCall(RetryingCall[None]):
     """Placeholder between two calls: tracks connections and sends nothing."""
 
-    def __init__(self, call: RetryingCall) -> None:
+    def __init__(self, call: RetryingCall[Any]) -> None:
         super().__init__(None, call.connected)
         self.finish(None)

@@ -16,10 +16,9 @@ from engine.kv.messages import CLIENT_REQUEST
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.sessions import SessionTable
 from engine.kv.state.state_machine import KvStateMachine
-from engine.raft.messages import AppendEntries, AppendReply, FinishSnapshot
+from engine.raft.messages import MESSAGES, AppendEntries, AppendReply, FinishSnapshot
 from engine.raft.node import Raft
 from engine.raft.read_probes import FIRST_ROUND
-from engine.raft.validation import MESSAGES
 from engine.replica.apply_loop import ReadSnapshot
 from engine.replica.client_messages import Reconfigure, RequestTransfer
 from engine.replica.config import ServerLimits

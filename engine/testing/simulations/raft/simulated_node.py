@@ -27,7 +27,7 @@ from engine.raft.node import Raft
 from engine.replica.config import ServerLimits
 from engine.replica.server import RaftServer, recover
 from engine.sansio import Event, Job, JobFinished, Nanos, ReadState, Received, Send, Synced, Write
-from engine.storage.entries import COMMAND, Entry, RecoveredLog
+from engine.storage.entries import COMMAND, Entry, LogWrite, RecoveredLog
 from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import WalConfig, WriteAheadLog
 from engine.testing.simulator.cluster import PlannedCluster, Process
@@ -44,9 +44,9 @@ class NodeChecker(Protocol):
     """Interface of the invariant checker, to which nodes report writes, syncs and messages."""
 
     def on_recovered(self, node: SimulatedNode, recovered: RecoveredLog) -> None: ...
-    def on_write(self, node: SimulatedNode, records: list[Any]) -> None: ...
+    def on_write(self, node: SimulatedNode, records: list[LogWrite]) -> None: ...
     def on_synced(self, node: SimulatedNode, ticket: int) -> None: ...
-    def on_sent(self, node: SimulatedNode, message: Any) -> None: ...
+    def on_sent(self, node: SimulatedNode, message: object) -> None: ...
     def on_applied(self, node: SimulatedNode, index: int, entry: Entry) -> None: ...
     def on_snapshot_loaded(
         self, node: SimulatedNode, previous: int, index: int, digest: int
@@ -177,8 +177,8 @@ class SimulatedNode(Process):
 
     def deliver(self, event: Event | Any) -> None:
         super().deliver(event)
-        message: Any = event.message if type(event) is Received else None
-        if type(message) in (AppendReply, SnapshotReply) and message.to == self.member_id:
+        message = event.message if type(event) is Received else None
+        if isinstance(message, AppendReply | SnapshotReply) and message.to == self.member_id:
             self.replied_term = max(self.replied_term, message.term)
 
     def run_once(self) -> Nanos | None:
@@ -217,7 +217,8 @@ class SimulatedNode(Process):
         return not (selected and faults_ended)
 
     def write(self, writes: Sequence[Write]) -> int:
-        records = [write.record for write in writes]
+        records = [write.record for write in writes if isinstance(write.record, LogWrite)]
+        assert len(records) == len(writes), writes
         self.cluster.checker.on_write(self, records)
         position = self.log.append(records)
         self._log_ticket += 1
@@ -262,7 +263,8 @@ class SimulatedNode(Process):
         result, error = None, ""
         self.disk.synchronous = True
         try:
-            result = self.server.work(job.work)
+            work: Any = job.work
+            result = self.server.work(work)
         except DamagedData as damage:
             self.cluster.counters["damaged snapshot refused"] += 1
             error = str(damage)
