@@ -5,13 +5,14 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Mapping, Set
 from itertools import count
-from typing import TYPE_CHECKING, Protocol, TypedDict
+from typing import TYPE_CHECKING, TypedDict
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.forks import process_identity
 from engine.sansio import Core, Nanos, Server, earliest, to_nanos
+from engine.static_typing import Protocol
 
 if TYPE_CHECKING:
     from engine.rpc import Answer, RetryingCall
