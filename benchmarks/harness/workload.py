@@ -115,7 +115,7 @@ def engine_command() -> list[str]:
 
 def warm_bytecode() -> None:
     """Compile all modules of engine, so that no measured run has to."""
-    folders = [*engine.__path__, *engine_cmd.__path__]
+    folders = filter(os.path.isdir, [*engine.__path__, *engine_cmd.__path__])
     command = [sys.executable, "-m", "compileall", "-q", *folders]
     subprocess.run(command, check=False, env=environment())
 
