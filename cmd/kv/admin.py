@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from argparse import Namespace
 from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
@@ -142,8 +143,12 @@ def down(argv: list[str]) -> int:
             f"{flags.dir} is not a folder: give --cluster with the folder of `engine kv up`"
         )
     from engine.kv.admin.cluster_control import stop_cluster
+    from engine.shards.deployments.store_folders import locate_part
 
     pid = stop_cluster(flags.dir)
+    if locate_part(flags.dir) == (flags.dir, 1):
+        advice = f"`engine shards down --cluster {flags.dir}` stops the other parts"
+        print(f"engine: warning: only group 1 was stopped; {advice}.", file=sys.stderr)
     print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pid}, "")
     return 0
 

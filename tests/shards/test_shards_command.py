@@ -227,6 +227,7 @@ def test_store_continues_from_disk(
 ) -> None:
     """It is stopped, started until Ctrl-C, and is down afterwards, with a group that has joined."""
     configuration = commands.json("query")
+    assert "only group 1 was stopped" in engine("kv", "down", "--cluster", commands.folder).err
     assert commands.run("down").code == 0
     assert commands.run("down").err == f"engine: No store is up in {commands.folder}.\n"
     assert "is down: start it with `engine shards up --dir" in commands.run("status").err
