@@ -219,7 +219,7 @@ def serve_flags(parser: Parser) -> None:
     parser.option(
         "--listen",
         "ENDPOINT",
-        "ipc:///PATH in a private directory, or tcp://127.0.0.1:PORT (default: a new socket)",
+        "ipc:///PATH in a private folder, or tcp://127.0.0.1:PORT (default: a new socket)",
         default="ipc://*",
     )
     parser.flag("--json", "print one JSON object when the server is ready")

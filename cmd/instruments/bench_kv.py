@@ -110,7 +110,7 @@ def _complete(flags: Namespace) -> None:
                 "is never stopped or changed: leave out --cluster and --redis."
             )
     if flags.dir is not None and not os.path.isdir(flags.dir):
-        raise UsageError(f"--dir {flags.dir}: there is no such directory; make it first.")
+        raise UsageError(f"--dir {flags.dir}: there is no such folder; make it first.")
     flags.replicas = flags.replicas or 3
     if flags.kill_leader:
         _check_failover(flags)

@@ -32,7 +32,7 @@ def add_arguments(parser: Parser) -> None:
     parser.usage = "%(prog)s [APP [INPUT …]] [OPTION …]"
     help_text = f"{APP_HELP}; default: wordcount"
     app = parser.add_argument("app", default="wordcount", metavar="APP", help=help_text)
-    help_text = "files, directories, archives, globs or URLs, as for `engine mr run`"
+    help_text = "files, folders, archives, globs or URLs, as for `engine mr run`"
     inputs = parser.add_argument("inputs", nargs="+", default=[], metavar="INPUT", help=help_text)
     app.required = inputs.required = False  # with nargs ? and *, no flag could precede an INPUT
     help_text = "1 to N workers (default: number of cores), or a list such as 2,8"
@@ -43,7 +43,7 @@ def add_arguments(parser: Parser) -> None:
     help_text = "of the text (default: 256M to 1G to count words, by the cores; otherwise 16M)"
     parser.option("--size", "SIZE", help_text)
     parser.option("--books", "DIR", "make the text from copies of these Gutenberg books")
-    help_text = "directory for the text, runs and outputs, which are deleted (default: $TMPDIR)"
+    help_text = "folder for the text, runs and outputs, which are deleted (default: $TMPDIR)"
     parser.option("--scratch", "DIR", help_text)
     job_arguments(_JobFlags(parser), app=False)
 
@@ -126,7 +126,7 @@ def run(flags: Namespace) -> int:
                 "elsewhere with --html, or give --no-html."
             )
     if flags.scratch is not None and not os.path.isdir(flags.scratch):
-        raise UsageError(f"--scratch {flags.scratch}: no such directory; make it first.")
+        raise UsageError(f"--scratch {flags.scratch}: no such folder; make it first.")
     counts = flags.workers or _worker_counts(str(cores))
     text = f"copies of {flags.books}" if books else "a generated text"
     names = [public_name(name) for name in flags.inputs] or [text]
@@ -142,7 +142,7 @@ def run(flags: Namespace) -> int:
         machine = describe_machine(work)
     except OSError as error:
         where = error.filename or work
-        advice = "" if Path(str(where)) in books else "; name another directory with --scratch"
+        advice = "" if Path(str(where)) in books else "; name another folder with --scratch"
         raise UsageError(f"{where}: {error.strerror}{advice}.") from error
     finally:
         show_progress("")

@@ -36,7 +36,7 @@ def check_page_path(flags: Namespace) -> None:
     if not path or path.endswith("/") or os.path.isdir(path):
         raise UsageError(f"--html {path}: give the name of a file, such as bench.html.")
     if not os.path.isdir(folder):
-        raise UsageError(f"--html {path}: there is no directory {folder}; make it first.")
+        raise UsageError(f"--html {path}: there is no folder {folder}; make it first.")
     if os.path.lexists(path) and not is_replaceable(path, HEAD):
         raise UsageError(f"{path} exists and is not the page of a benchmark; {advice}.")
     if not os.access(folder, os.W_OK | os.X_OK):

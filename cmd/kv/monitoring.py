@@ -41,7 +41,7 @@ def dashboard(argv: list[str]) -> int:
     parser = kv_parser(
         "dashboard",
         "Serve a dashboard of the cluster to browsers on this machine, until it is "
-        "ended. The same figures are at /status.json, and at /metrics for Prometheus.",
+        "ended. The same statistics are at /status.json, and at /metrics for Prometheus.",
     )
     parser.option("--listen", "127.0.0.1:PORT", "default: any free port", default="0")
     help_text = "show the keys of slow requests, which all local users can then read"

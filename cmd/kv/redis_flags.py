@@ -68,7 +68,7 @@ def _announce_flags(listener: RedisListener, offset: int, owner: str) -> list[st
 
 def _shared_flags(flags: Namespace) -> list[str]:
     """Return the flags that all replicas with a Redis port receive. They run in another working
-    directory."""
+    folder."""
     paths = {f"--{name.replace('_', '-')}": getattr(flags, name) for name in TLS_FLAGS}
     found = []
     for flag, path in {**paths, "--keys": flags.token}.items():

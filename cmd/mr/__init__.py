@@ -181,7 +181,7 @@ def _run_job(flags: Namespace) -> int:
     if flags.out is not None:
         return _run_to_output(flags, keeps_output=True)
     if flags.top is None or flags.resume:
-        advice = "that of the killed job" if flags.resume else "a directory, or only print --top K"
+        advice = "that of the killed job" if flags.resume else "a folder, or only print --top K"
         raise UsageError(f"--out is required: name {advice}.")
     from engine.mapreduce.outputs.output_committer import make_temporary_output
     from engine.storage.files import remove_tree

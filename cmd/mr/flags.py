@@ -68,7 +68,7 @@ def job_arguments(
     """
     if app:
         parser.positional("app", "APP", APP_HELP)
-    help_text = "files, directories, archives, globs such as 'logs/**/*.gz', "
+    help_text = "files, folders, archives, globs such as 'logs/**/*.gz', "
     if repeated:
         help_text += "or URLs such as s3://… or https://…"
     else:
@@ -81,7 +81,7 @@ def job_arguments(
         from argparse import SUPPRESS
 
         parser.option("--out", "OUT", SUPPRESS, default="")  # the verb refuses it, with a reason
-        parser.option("--scratch", "DIR", "directory for temporary files (default: $TMPDIR)")
+        parser.option("--scratch", "DIR", "folder for temporary files (default: $TMPDIR)")
     else:
         _output_arguments(parser)
     if parallel:
@@ -112,12 +112,12 @@ def job_arguments(
 def _output_arguments(parser: Declarations) -> None:
     """Add the flags that say where the files of a job go."""
     help_text = (
-        "directory or URL for mr-out-0 … and the manifest, or kv://… for a store; "
+        "folder or URL for mr-out-0 … and the manifest, or kv://… for a store; "
         "may be left out with --top"
     )
     parser.option("--out", "OUT", help_text)
     parser.option("--top", "K", "print the K largest values", type=_positive_int)
-    parser.option("--scratch", "DIR", "directory for temporary run files (default: in --out)")
+    parser.option("--scratch", "DIR", "folder for temporary run files (default: in --out)")
     parser.exclusive_flags(
         {"--resume": "resume a killed job", "--force": "replace an earlier job's output"}
     )

@@ -29,7 +29,7 @@ def print_summary(
         except JobFailed as error:
             if keeps_output:
                 raise
-            advice = "name a directory for the output with --out"
+            advice = "name a folder for the output with --out"
             raise JobFailed(f"{job_title(request)} has no counts for --top; {advice}.") from error
     summary = summary._replace(warnings=tuple(warnings))
     if not keeps_output:

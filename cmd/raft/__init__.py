@@ -45,9 +45,9 @@ submit and look, admin endpoints for the other commands.
 
 
 def init(argv: list[str]) -> int:
-    """create data directories and print their member IDs"""
+    """create data folders and print their member IDs"""
     parser = RAFT.parser(
-        "init", "Create a member's data directory and print its random ID; an existing one is kept."
+        "init", "Create a member's data folder and print its random ID; an existing one is kept."
     )
     parser.add_argument("folders", metavar="DIR", nargs="+")
     parser.flag("--json", "one JSON object, errors too")
@@ -62,7 +62,7 @@ def init(argv: list[str]) -> int:
 
 def serve(argv: list[str]) -> int:
     """run a member until it is stopped"""
-    parser = RAFT.parser("serve", "Run the member of this data directory until it is stopped.")
+    parser = RAFT.parser("serve", "Run the member of this data folder until it is stopped.")
     add_replica_flags(parser)
     help_text = "entries between snapshots (default: 100000); 0 for none"
     parser.option("--snapshot-every", "N", help_text, type=non_negative_int, default=100_000)
