@@ -80,6 +80,7 @@ class Summary(Record):
     words: int
     distinct: int
     workers: int
+    """Worker processes that the job has started with, and those that joined it."""
     attempts: dict[str, int]
     rss_max_bytes: int
     output: str

@@ -326,7 +326,7 @@ def _summary_of(
         counters["bytes"],
         counters["records"],
         counters["keys"],
-        workers,
+        workers + counters.get("joined", 0),
         attempts,
         max(own_peak_memory(), peak),
         output.path,

@@ -371,6 +371,7 @@ class Scheduler:
             *self.job_state.totals(),
             ("runs", len(self.job_state.runs)),
             ("deaths", self.pool.deaths),
+            ("joined", sum(not worker.supervised for worker in self.pool.workers.values())),
             ("copies", self.attempts.copies),
             *self.attempts.outcome_counts.items(),
         )

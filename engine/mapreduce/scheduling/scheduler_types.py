@@ -54,7 +54,8 @@ class JobResult(Record):
     detail: str = ""
     """A traceback, or ""."""
     counters: tuple[tuple[str, Any], ...] = ()
-    """Totals of the job, then the number of runs, deaths, copies, and attempts by outcome."""
+    """Totals of the job, then the number of runs, deaths, workers that joined by
+    themselves, copies, and attempts by outcome."""
     samples: tuple[str, ...] = ()
     """Some of the records that were skipped."""
     job_counters: Mapping[str, int] = {}

@@ -316,6 +316,7 @@ def test_resumed_stale_worker_changes_nothing(world):
     other.succeed()
     zombie.wait()
     assert digest(world.out) == before == expected
+    assert coordinator.json()["workers"] == 2, "the summary counts workers that joined"
     check_nothing_left(world, coordinator)
 
 
