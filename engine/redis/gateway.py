@@ -13,11 +13,12 @@ import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.resp import CommandBatch, ProtocolError
+from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.commands import TOO_LARGE
 from engine.kv.messages import ClientResponse
 from engine.redis import replies
@@ -25,6 +26,7 @@ from engine.redis.acl import Acl
 from engine.redis.commands import keyspace_commands, multi
 from engine.redis.commands.command_table import EVAL_COMMANDS, Command, unknown_command
 from engine.redis.commands.connection_commands import run_connection_command
+from engine.redis.commands.pending_command import PendingCommand
 from engine.redis.commands.scan import ScanCommands
 from engine.redis.commands.script_commands import ScriptCommands
 from engine.redis.commands.simple_commands import StoreRequest
@@ -32,7 +34,7 @@ from engine.redis.internal_errors import INTERNAL_ERROR, report_exception
 from engine.redis.lua.process import LuaProcess
 from engine.redis.net.inline_commands import split_args
 from engine.redis.net.networking import Client, RespListener
-from engine.redis.replies import CommandError, EncodedReply
+from engine.redis.replies import CommandError, EncodedReply, Reply
 from engine.redis.store.request_buffers import new_request_buffer
 from engine.redis.store.store_access import StoreAccess
 from engine.redis.store.store_part import StorePart
@@ -122,7 +124,7 @@ class Gateway:
 
     # --- listener interface -----------------------------------------------------------------------
 
-    def pollables(self) -> tuple[Any, ...]:
+    def pollables(self) -> tuple[FrameSocket | int, ...]:
         return (self.listener.fileno(), self._lua.fileno(), *self.store.pollables())
 
     @property
@@ -173,7 +175,7 @@ class Gateway:
             return []
         return [RequestBatch(tuple([(LINK, frame) for frame in frames_to_execute]))]
 
-    def send(self, link: Link, value: Any) -> bool:
+    def send(self, link: Link, value: object) -> bool:
         """Handle a message from this replica's own request handler."""
         self.store.handle_message(value, time.monotonic_ns())
         self.listener.flush()
@@ -194,9 +196,9 @@ class Gateway:
 
     def _on_batch_done(
         self,
-        clients: list[Any],
-        calls: list[tuple[Any, Any]],
-        truncated: list[tuple[Any, CommandBatch]],
+        clients: list[Client],
+        calls: list[tuple[PendingCommand, bytes | None]],
+        truncated: list[tuple[Client, CommandBatch]],
         reply: bytes,
     ) -> None:
         """Deliver the responses to a batch, or `reply` if it failed.
@@ -351,7 +353,7 @@ class Gateway:
 
     # --- used by command handlers -----------------------------------------------------------------
 
-    def reply(self, client: Client, value: Any) -> None:
+    def reply(self, client: Client, value: Reply) -> None:
         """Send a reply."""
         client.stream.reply(replies.encode_reply(value, client.stream.resp3))
         self.listener.mark_writable(client)
@@ -361,7 +363,7 @@ class Gateway:
         client.busy = True
         part.run_request(request, partial(self.finish_command, client))
 
-    def finish_command(self, client: Client, value: Any) -> None:
+    def finish_command(self, client: Client, value: Reply) -> None:
         """Send the reply of the command that was being executed, and go on with the next."""
         if client.discard_input and not client.busy:  # an internal error was its last reply
             return

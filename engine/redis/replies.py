@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -41,6 +42,8 @@ class CommandError(Exception):
     """An error reply."""
 
 
+Reply = int | bytes | str | CommandError | Sequence["Reply"] | Mapping[bytes, "Reply"] | None
+
 SYNTAX_ERROR = CommandError("ERR syntax error")
 NOT_AN_INTEGER = CommandError("ERR value is not an integer or out of range")
 
@@ -51,7 +54,7 @@ def check_limit(what: str, size: int, limit: int, unit: str) -> None:
         raise CommandError(f"ERR {what} at most {limit} {unit}, not {size}")
 
 
-def encode_reply(value: Any, resp3: bool) -> bytes:
+def encode_reply(value: Reply, resp3: bool) -> bytes:
     """Encode None, int, bytes, str, list, tuple, dict, or an instance of the classes above."""
     out: list[bytes] = []
     _append_reply(out, value, resp3)
@@ -92,7 +95,7 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         raise TypeError(f"{value!r} cannot be encoded as a reply")
 
 
-def reply_size(value: Any) -> int:
+def reply_size(value: object) -> int:
     """Return the total bytes of the values in a reply."""
     if isinstance(value, bytes):
         return len(value)
@@ -110,7 +113,7 @@ def encode_error(text: str) -> bytes:
     return b"-%b\r\n" % line.encode("utf-8", "surrogateescape")
 
 
-STORE_ERRORS: dict[tuple[Any, ...], str] = {
+STORE_ERRORS: dict[tuple[object, ...], str] = {
     (commands.TOO_LARGE, "key"): "ERR the key is longer than the store allows{}",
     (commands.TOO_LARGE, "value"): "ERR the value is longer than the store allows{}",
     (commands.TOO_LARGE, "request"): "ERR the command is longer than the store allows{}",

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.redis import acl
 from engine.redis.commands.command_table import COMMANDS, unknown_subcommand
 from engine.redis.commands.strings import parse_integer
-from engine.redis.replies import SYNTAX_ERROR, CommandError, SimpleString, VerbatimString
+from engine.redis.replies import SYNTAX_ERROR, CommandError, Reply, SimpleString, VerbatimString
 from engine.runtime.tcp_ports import format_address
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ HAVE_SUBCOMMANDS = ("acl", "client", "cluster", "command", "config", "script")
 _FIRST_WORDS = re.compile(rb"(?:\*\d+\r\n\$\d+\r\n)?([a-z]+)(?:(?:\r\n\$\d+\r\n| )([a-z-]+))?")
 
 
-def run_client_command(gateway: CommandGateway, client: Client, args: Args) -> Any:
+def run_client_command(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     """Return the reply to CLIENT. Raises CommandError."""
     subcommand, count = args[1].upper().decode("latin-1"), len(args)
     values = args[2:]
@@ -79,7 +79,7 @@ def check_printable(what: str, value: bytes) -> bytes:
     return value
 
 
-def _set_library_info(client: Client, values: Args) -> Any:
+def _set_library_info(client: Client, values: Args) -> Reply:
     option = values[0].lower()
     if option not in client.library_info:
         unknown = values[0].decode("utf-8", "surrogateescape")

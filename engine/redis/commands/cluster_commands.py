@@ -7,7 +7,7 @@ commands, so it shows a cluster of one node that has all slots, and a client nee
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.kernels.request_frames import slot_of
 from engine.kv.commands import SLOTS
@@ -15,7 +15,7 @@ from engine.raft.node import NO_NODE
 from engine.record import Record
 from engine.redis.cluster_nodes import ClusterNode, NodeGroup, parse_node, single_node
 from engine.redis.commands.command_table import unknown_subcommand
-from engine.redis.replies import VerbatimString
+from engine.redis.replies import Reply, VerbatimString
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -32,7 +32,7 @@ class ClusterView(Record):
     epoch: int
 
 
-def run_cluster_command(gateway: CommandGateway, client: Client, args: Args) -> Any:
+def run_cluster_command(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     """Return the reply to CLUSTER. Raises CommandError."""
     subcommand = args[1].upper().decode("latin-1")
     if subcommand == "KEYSLOT" and len(args) == 3:
@@ -59,23 +59,24 @@ def _my_id(_: CommandGateway, view: ClusterView) -> bytes:
     return view.myself.name.encode()
 
 
-def _slots(_: CommandGateway, view: ClusterView) -> list[Any]:
-    rows = []
+def _slots(_: CommandGateway, view: ClusterView) -> list[Reply]:
+    rows: dict[int, Reply] = {}
     for group in view.groups:
-        nodes = [[node.host.encode(), node.port, node.name.encode(), []] for node in group.nodes]
-        rows += [[first, last, *nodes] for first, last in group.slots]
-    return sorted(rows, key=lambda row: int(row[0]))
+        nodes = [(node.host.encode(), node.port, node.name.encode(), ()) for node in group.nodes]
+        rows |= {first: [first, last, *nodes] for first, last in group.slots}
+    return [rows[first] for first in sorted(rows)]
 
 
-def _shards(gateway: CommandGateway, view: ClusterView) -> list[Any]:
-    rows, offset = [], gateway.replica.applied_index
+def _shards(gateway: CommandGateway, view: ClusterView) -> list[Reply]:
+    rows: list[Reply] = []
+    offset = gateway.replica.applied_index
     for group in view.groups:
         nodes = [_describe_node(node, node == group.nodes[0], offset) for node in group.nodes]
         rows.append({b"slots": [slot for slots in group.slots for slot in slots], b"nodes": nodes})
     return rows
 
 
-def _describe_node(node: ClusterNode, is_master: bool, offset: int) -> dict[bytes, Any]:
+def _describe_node(node: ClusterNode, is_master: bool, offset: int) -> dict[bytes, Reply]:
     host = node.host.encode()
     return {
         b"id": node.name.encode(), b"port": node.port, b"ip": host, b"endpoint": host,
@@ -115,7 +116,7 @@ def _info(gateway: CommandGateway, view: ClusterView) -> VerbatimString:
     return VerbatimString("".join([f"{line}\r\n" for line in lines]).encode())
 
 
-_HANDLERS: dict[str, Callable[[CommandGateway, ClusterView], Any]] = {
+_HANDLERS: dict[str, Callable[[CommandGateway, ClusterView], Reply]] = {
     "MYID": _my_id,
     "SLOTS": _slots,
     "SHARDS": _shards,

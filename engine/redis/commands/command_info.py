@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.redis.commands.client_commands import help_reply
 from engine.redis.commands.command_table import COMMANDS, Command, unknown_subcommand
 from engine.redis.commands.scan import check_pattern, glob_matches
-from engine.redis.replies import SYNTAX_ERROR, CommandError, SimpleString
+from engine.redis.replies import SYNTAX_ERROR, CommandError, Reply, SimpleString
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -34,7 +34,7 @@ _NAMED_CATEGORIES = {
 """Commands of the ACL categories that do not follow from the command table."""
 
 
-def run_command_info(gateway: CommandGateway, _: Client, args: Args) -> Any:
+def run_command_info(gateway: CommandGateway, _: Client, args: Args) -> Reply:
     """Return the reply to COMMAND. Raises CommandError."""
     subcommand = args[1].upper() if len(args) > 1 else b"INFO"
     known = {
@@ -86,7 +86,7 @@ def _categories(command: Command) -> list[str]:
     return [*found, "fast" if "fast" in flags else "slow"]
 
 
-def _describe(command: Command) -> list[Any]:
+def _describe(command: Command) -> list[Reply]:
     flags = [SimpleString(flag) for flag in command.flags.split()]
     categories = [SimpleString(f"@{name}") for name in _categories(command)]
     key_positions = [command.first_key, command.last_key, command.key_step]

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from engine.record import Record
 from engine.redis.commands import strings
 from engine.redis.commands.txn_view import TxnView
-from engine.redis.replies import CommandError
+from engine.redis.replies import CommandError, Reply
 
-CommandFunction = Callable[[TxnView, Sequence[bytes]], Any]
+CommandFunction = Callable[[TxnView, Sequence[bytes]], Reply]
 EVAL_COMMANDS = {"eval", "evalsha", "eval_ro", "evalsha_ro"}
 
 

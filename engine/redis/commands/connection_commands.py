@@ -5,7 +5,7 @@ from __future__ import annotations
 import fnmatch
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.redis import acl
 from engine.redis.commands import info
@@ -14,7 +14,7 @@ from engine.redis.commands.cluster_commands import run_cluster_command
 from engine.redis.commands.command_info import run_command_info
 from engine.redis.commands.command_table import unknown_subcommand, wrong_argument_count
 from engine.redis.commands.strings import parse_integer
-from engine.redis.replies import SYNTAX_ERROR, CommandError, SimpleString, VerbatimString
+from engine.redis.replies import SYNTAX_ERROR, CommandError, Reply, SimpleString, VerbatimString
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -24,34 +24,34 @@ Args = Sequence[bytes]
 OK = SimpleString("OK")
 
 
-def run_connection_command(gateway: CommandGateway, client: Client, name: str, args: Args) -> Any:
+def run_connection_command(gateway: CommandGateway, client: Client, name: str, args: Args) -> Reply:
     """Return the reply to the command. Raises CommandError."""
     return _HANDLERS[name](gateway, client, args)
 
 
-def _ping(_: CommandGateway, __: Client, args: Args) -> Any:
+def _ping(_: CommandGateway, __: Client, args: Args) -> Reply:
     if len(args) > 2:
         raise wrong_argument_count("ping")
     return args[1] if len(args) > 1 else SimpleString("PONG")
 
 
-def _select(_: CommandGateway, __: Client, args: Args) -> Any:
+def _select(_: CommandGateway, __: Client, args: Args) -> Reply:
     if parse_integer(args[1]) != 0:
         raise CommandError("ERR DB index is out of range")
     return OK
 
 
-def _time(_: CommandGateway, __: Client, args: Args) -> Any:
+def _time(_: CommandGateway, __: Client, args: Args) -> Reply:
     micros = time.time_ns() // 1000
     return [b"%d" % (micros // 1_000_000), b"%d" % (micros % 1_000_000)]
 
 
-def _quit(gateway: CommandGateway, client: Client, args: Args) -> Any:
+def _quit(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     client.close_after_reply = client.discard_input = True
     return OK
 
 
-def _reset(gateway: CommandGateway, client: Client, args: Args) -> Any:
+def _reset(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     client.end_transaction()
     client.stream.resp3, client.name = False, b""
     if gateway.acl is not None:
@@ -62,7 +62,7 @@ def _reset(gateway: CommandGateway, client: Client, args: Args) -> Any:
 # --- authentication and client state --------------------------------------------------------------
 
 
-def _auth(gateway: CommandGateway, client: Client, args: Args) -> Any:
+def _auth(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     if len(args) > 3:
         raise SYNTAX_ERROR
     if len(args) == 2 and gateway.acl is None:
@@ -84,13 +84,13 @@ def _authenticate(gateway: CommandGateway, client: Client, user: bytes, secret: 
         raise CommandError(acl.WRONG_PASSWORD)
 
 
-def _acl(_: CommandGateway, client: Client, args: Args) -> Any:
+def _acl(_: CommandGateway, client: Client, args: Args) -> Reply:
     if args[1].upper() != b"WHOAMI" or len(args) > 2:
         raise unknown_subcommand("acl", args, ("WHOAMI",))
     return acl.user_name(client).encode()
 
 
-def _hello(gateway: CommandGateway, client: Client, args: Args) -> Any:
+def _hello(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     version = 3 if client.stream.resp3 else 2
     name, credentials = client.name, None
     if len(args) > 1:
@@ -131,12 +131,12 @@ def _hello(gateway: CommandGateway, client: Client, args: Args) -> Any:
 # --- information about the server -----------------------------------------------------------------
 
 
-def _info(gateway: CommandGateway, client: Client, args: Args) -> Any:
+def _info(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     sections = [section.decode("latin-1").lower() for section in args[1:]]
     return VerbatimString(info.format_info(gateway, sections))
 
 
-def _config(gateway: CommandGateway, client: Client, args: Args) -> Any:
+def _config(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     if args[1].upper() != b"GET" or len(args) < 3:
         raise unknown_subcommand("config", args, ("GET",))
     settings = info.config_values(gateway)
@@ -147,16 +147,16 @@ def _config(gateway: CommandGateway, client: Client, args: Args) -> Any:
     return found
 
 
-def _unwatch(_: CommandGateway, client: Client, args: Args) -> Any:
+def _unwatch(_: CommandGateway, client: Client, args: Args) -> Reply:
     client.watched = {}
     return OK
 
 
-def _ok(_: CommandGateway, __: Client, args: Args) -> Any:
+def _ok(_: CommandGateway, __: Client, args: Args) -> Reply:
     return OK
 
 
-_HANDLERS: dict[str, Callable[[CommandGateway, Client, Args], Any]] = {
+_HANDLERS: dict[str, Callable[[CommandGateway, Client, Args], Reply]] = {
     "ping": _ping,
     "echo": lambda gateway, client, args: args[1],
     "select": _select,

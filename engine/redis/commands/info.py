@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine import __version__
 from engine.redis.net.networking import BULK_MAX
@@ -30,7 +30,7 @@ def format_info(gateway: CommandGateway, names: Sequence[str]) -> bytes:
     return "\r\n".join(found).encode()
 
 
-def _sections(gateway: CommandGateway) -> dict[str, dict[str, Any]]:
+def _sections(gateway: CommandGateway) -> dict[str, dict[str, object]]:
     replica, counts = gateway.replica, gateway.counts
     raft, store = replica.raft, gateway.request_handler.store
     figures, is_cluster = store.info(), gateway.store.nodes is not None

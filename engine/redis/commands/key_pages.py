@@ -9,7 +9,7 @@ from engine.kv import commands
 from engine.kv.commands import KEYS_ONLY, OK
 from engine.kv.messages import READ
 from engine.record import Record
-from engine.redis.replies import CommandError, EncodedReply, store_error
+from engine.redis.replies import CommandError, EncodedReply, Reply, store_error
 from engine.redis.store.store_part import StorePart
 
 
@@ -68,7 +68,7 @@ def _next_position(
     return None
 
 
-def count_keys(parts: Sequence[StorePart], on_count: Callable[[Any], None]) -> None:
+def count_keys(parts: Sequence[StorePart], on_count: Callable[[Reply], None]) -> None:
     """Count the keys of these parts. `on_count` receives the number, or an error reply."""
     missing, total = len(parts), 0
     error: CommandError | EncodedReply | None = None

@@ -15,7 +15,7 @@ from engine.redis.commands.connection_commands import OK, run_connection_command
 from engine.redis.commands.simple_commands import StoreRequest
 from engine.redis.commands.transaction import TRANSACTION_KEYS_MAX, Transaction
 from engine.redis.lua.jobs import LuaCall
-from engine.redis.replies import CommandError, EncodedReply, check_limit
+from engine.redis.replies import CommandError, EncodedReply, Reply, check_limit
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -80,7 +80,7 @@ def exec_(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> Non
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     key_commands = [(command, args) for command, args in queued if _uses_store(command)]
 
-    def on_done(result: Any) -> None:
+    def on_done(result: Reply) -> None:
         if type(result) is list:
             gateway.finish_command(client, _merge_replies(gateway, client, queued, result))
         elif result is None:
@@ -104,12 +104,12 @@ def _uses_store(command: Command | LuaCall) -> bool:
 def _merge_replies(
     gateway: CommandGateway,
     client: Client,
-    queued: Sequence[tuple[Command | LuaCall, Any]],
-    key_replies: list[Any],
-) -> list[Any]:
+    queued: Sequence[tuple[Command | LuaCall, Sequence[bytes]]],
+    key_replies: list[Reply],
+) -> list[Reply]:
     """Insert the replies of commands without keys between those of the transaction."""
     remaining = iter(key_replies)
-    merged: list[Any] = []
+    merged: list[Reply] = []
     for command, args in queued:
         if _uses_store(command):
             merged.append(next(remaining))
@@ -132,7 +132,7 @@ def watch(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> Non
         gateway.reply(client, OK)
         return
 
-    def on_revisions(responses: list[Any]) -> Any:
+    def on_revisions(responses: list[Any]) -> Reply:
         for key, (code, _, _, _, rows) in zip(keys, responses, strict=True):
             assert code == commands.OK
             client.watched[key] = rows[0][3] if rows else 0

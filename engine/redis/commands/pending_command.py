@@ -12,7 +12,7 @@ from engine.redis.replies import EncodedReply
 
 ResponsesCallback = Callable[[list[Any] | EncodedReply], None]
 """Receives all responses, or an error reply instead."""
-Submit = Callable[[int, Any, list[bytes]], None]
+Submit = Callable[[int, "PendingCommand", list[bytes]], None]
 """Sends requests to the store in one frame. Arguments: `WRITE` or `READ`, the `PendingCommand`, and
 the packed requests."""
 

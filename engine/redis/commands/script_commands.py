@@ -8,7 +8,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.extras import install_advice
 from engine.redis.commands.client_commands import help_reply
@@ -18,7 +18,7 @@ from engine.redis.commands.strings import parse_integer
 from engine.redis.commands.transaction import Transaction, check_script_keys
 from engine.redis.lua.jobs import LuaCall
 from engine.redis.lua.process import LuaProcess
-from engine.redis.replies import CommandError, EncodedReply, SimpleString
+from engine.redis.replies import CommandError, EncodedReply, Reply, SimpleString
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -108,7 +108,9 @@ class ScriptCommands:
         client.busy = True
         part.batches.add(transaction)
 
-    def _on_done(self, client: Client, command: Command | LuaCall, args: Args, result: Any) -> None:
+    def _on_done(
+        self, client: Client, command: Command | LuaCall, args: Args, result: Reply
+    ) -> None:
         reply = result[0] if type(result) is list else result
         if isinstance(command, LuaCall):
             if type(reply) is CommandError and str(reply).startswith(COMPILE_ERROR):
@@ -121,7 +123,7 @@ class ScriptCommands:
     def script(self, client: Client, args: Args) -> None:
         """Run SCRIPT. Raises CommandError."""
         subcommand, count = args[1].upper(), len(args)
-        reply: Any = SimpleString("OK")
+        reply: Reply = SimpleString("OK")
         if subcommand == b"LOAD" and count == 3:
             self._load(client, args)
             return

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from engine.record import Record
 from engine.redis.commands import strings
 from engine.redis.commands.txn_view import TxnView
-from engine.redis.replies import NOT_AN_INTEGER, CommandError
+from engine.redis.replies import NOT_AN_INTEGER, CommandError, Reply
 
 Argv = Sequence[bytes]
 
@@ -26,13 +25,13 @@ class Script(Record):
     failure of the store closes the connection, because the library would misread an error reply.
     """
 
-    run: Callable[[TxnView, bytes, Argv], Any]
+    run: Callable[[TxnView, bytes, Argv], Reply]
     arguments: int
     line: int
     uses_ttl: bool = True
     disconnects: bool = False
 
-    def call(self, digest: str, view: TxnView, args: Sequence[bytes]) -> Any:
+    def call(self, digest: str, view: TxnView, args: Sequence[bytes]) -> Reply:
         """Run the script with the words of EVAL or EVALSHA. Errors are worded as in Redis 7."""
         try:
             return self.run(view, args[3], args[4:])
@@ -128,7 +127,7 @@ def increment_existing(view: TxnView, key: bytes, argv: Argv) -> int | None:
     return None if view.value(key) is None else increment(view, key, argv)
 
 
-def _counter_script(run: Callable[[TxnView, bytes, Argv], Any], line: int) -> Script:
+def _counter_script(run: Callable[[TxnView, bytes, Argv], Reply], line: int) -> Script:
     """Return a script of django-redis. It takes every error reply for an overflow and repeats the
     increment with GET and SET, which would lose the increments of other clients."""
     return Script(run, 1, line, uses_ttl=False, disconnects=True)

@@ -12,7 +12,7 @@ from engine.record import Record
 from engine.redis.commands import strings
 from engine.redis.commands.multi_key_writes import TOO_LONG, short_transactions, write_answers
 from engine.redis.commands.txn_view import KEEP_TTL, NO_EXPIRY, TTL_MAX
-from engine.redis.replies import CommandError, SimpleString, check_limit, store_error
+from engine.redis.replies import CommandError, Reply, SimpleString, check_limit, store_error
 from engine.redis.store.expire import LeaseIds
 
 ATOMIC_REQUESTS_MAX = 900
@@ -30,7 +30,7 @@ class StoreRequest(Record):
 
     mode: int
     requests: Sequence[commands.Command]
-    make_reply: Callable[[list[Any]], Any]
+    make_reply: Callable[[list[Any]], Reply | StoreRequest]
     partly_written: bool = False
     """Set if earlier requests of the command have written keys, which an error must not deny."""
 
@@ -79,12 +79,12 @@ def _exists(responses: list[Any]) -> int:
 
 def _write_atomically(
     writes: list[commands.Command],
-    make_reply: Callable[[list[Any]], Any],
+    make_reply: Callable[[list[Any]], Reply | StoreRequest],
     partly_written: bool = False,
 ) -> StoreRequest:
     """Return the request for writes to different keys; `make_reply` gets their answers."""
 
-    def on_written(responses: list[Any]) -> Any:
+    def on_written(responses: list[Any]) -> Reply | StoreRequest:
         if tuple(responses[0]) == TOO_LONG and len(responses) == 1 and len(writes) > TXN_OPS_MAX:
             return StoreRequest(WRITE, short_transactions(writes), on_written, partly_written)
         return make_reply(write_answers(responses))
@@ -112,7 +112,8 @@ def _type(responses: list[Any]) -> SimpleString:
 
 
 def _read_each_key(
-    make_request: Callable[[bytes], commands.Command], make_reply: Callable[[list[Any]], Any]
+    make_request: Callable[[bytes], commands.Command],
+    make_reply: Callable[[list[Any]], Reply | StoreRequest],
 ) -> Builder:
     """Return the builder of a command that reads all its arguments as keys."""
     return lambda args, _, __: StoreRequest(READ, list(map(make_request, args[1:])), make_reply)

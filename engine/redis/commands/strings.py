@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from engine.redis.commands.txn_view import KEEP_TTL, NO_EXPIRY, TxnView
-from engine.redis.replies import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError, SimpleString
+from engine.redis.replies import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError, Reply, SimpleString
 
 Args = Sequence[bytes]
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
@@ -31,21 +30,21 @@ def parse_integer(text: bytes) -> int:
 # --- values --------------------------------------------------------------------------------------
 
 
-def get(view: TxnView, args: Args) -> Any:
+def get(view: TxnView, args: Args) -> Reply:
     return view.value(args[1])
 
 
-def mget(view: TxnView, args: Args) -> Any:
+def mget(view: TxnView, args: Args) -> Reply:
     return [view.value(key) for key in args[1:]]
 
 
-def mset(view: TxnView, args: Args) -> Any:
+def mset(view: TxnView, args: Args) -> Reply:
     for key, value in zip(args[1::2], args[2::2], strict=True):
         view.put(key, value, NO_EXPIRY)
     return SimpleString("OK")
 
 
-def msetnx(view: TxnView, args: Args) -> Any:
+def msetnx(view: TxnView, args: Args) -> Reply:
     found = [view.value(key) for key in args[1::2]]
     if any(value is not None for value in found):
         return 0
@@ -53,7 +52,7 @@ def msetnx(view: TxnView, args: Args) -> Any:
     return 1
 
 
-def set_(view: TxnView, args: Args) -> Any:
+def set_(view: TxnView, args: Args) -> Reply:
     options = parse_set_options(view.now, args)
     old = None
     if "GET" in options or "NX" in options or "XX" in options:
@@ -107,36 +106,36 @@ def invalid_expire_time(name: str) -> CommandError:
     return CommandError(f"ERR invalid expire time in '{name}' command")
 
 
-def setnx(view: TxnView, args: Args) -> Any:
+def setnx(view: TxnView, args: Args) -> Reply:
     if view.value(args[1]) is not None:
         return 0
     view.put(args[1], args[2], NO_EXPIRY)
     return 1
 
 
-def setex(view: TxnView, args: Args) -> Any:
+def setex(view: TxnView, args: Args) -> Reply:
     view.put(args[1], args[3], parse_ttl(args[2], "EX", view.now, "setex"))
     return SimpleString("OK")
 
 
-def psetex(view: TxnView, args: Args) -> Any:
+def psetex(view: TxnView, args: Args) -> Reply:
     view.put(args[1], args[3], parse_ttl(args[2], "PX", view.now, "psetex"))
     return SimpleString("OK")
 
 
-def getset(view: TxnView, args: Args) -> Any:
+def getset(view: TxnView, args: Args) -> Reply:
     old = view.value(args[1])
     view.put(args[1], args[2], NO_EXPIRY)
     return old
 
 
-def getdel(view: TxnView, args: Args) -> Any:
+def getdel(view: TxnView, args: Args) -> Reply:
     old = view.value(args[1])
     view.delete(args[1])
     return old
 
 
-def getex(view: TxnView, args: Args) -> Any:
+def getex(view: TxnView, args: Args) -> Reply:
     option = parse_getex_option(args)
     value = view.value(args[1])
     if value is None or not option:
@@ -157,34 +156,34 @@ def parse_getex_option(args: Args) -> str:
     raise SYNTAX_ERROR
 
 
-def delete(view: TxnView, args: Args) -> Any:
+def delete(view: TxnView, args: Args) -> Reply:
     return sum([view.delete(key) for key in args[1:]])
 
 
-def exists(view: TxnView, args: Args) -> Any:
+def exists(view: TxnView, args: Args) -> Reply:
     return sum([view.value(key) is not None for key in args[1:]])
 
 
-def append(view: TxnView, args: Args) -> Any:
+def append(view: TxnView, args: Args) -> Reply:
     value = (view.value(args[1]) or b"") + args[2]
     view.put(args[1], value)
     return len(value)
 
 
-def strlen(view: TxnView, args: Args) -> Any:
+def strlen(view: TxnView, args: Args) -> Reply:
     return len(view.value(args[1]) or b"")
 
 
-def type_(view: TxnView, args: Args) -> Any:
+def type_(view: TxnView, args: Args) -> Reply:
     return SimpleString("none" if view.value(args[1]) is None else "string")
 
 
-def rename(view: TxnView, args: Args) -> Any:
+def rename(view: TxnView, args: Args) -> Reply:
     _move(view, args[1], args[2], replace=True)
     return SimpleString("OK")
 
 
-def renamenx(view: TxnView, args: Args) -> Any:
+def renamenx(view: TxnView, args: Args) -> Reply:
     return int(_move(view, args[1], args[2], replace=False))
 
 
@@ -214,19 +213,19 @@ def add(view: TxnView, key: bytes, by: int) -> int:
     return total
 
 
-def incr(view: TxnView, args: Args) -> Any:
+def incr(view: TxnView, args: Args) -> Reply:
     return add(view, args[1], 1)
 
 
-def decr(view: TxnView, args: Args) -> Any:
+def decr(view: TxnView, args: Args) -> Reply:
     return add(view, args[1], -1)
 
 
-def incrby(view: TxnView, args: Args) -> Any:
+def incrby(view: TxnView, args: Args) -> Reply:
     return add(view, args[1], parse_integer(args[2]))
 
 
-def decrby(view: TxnView, args: Args) -> Any:
+def decrby(view: TxnView, args: Args) -> Reply:
     by = parse_integer(args[2])
     if by == INT64_MIN:
         raise CommandError("ERR decrement would overflow")
@@ -236,10 +235,10 @@ def decrby(view: TxnView, args: Args) -> Any:
 # --- time to live --------------------------------------------------------------------------------
 
 
-def make_expire(name: str, unit: str) -> Callable[[TxnView, Args], Any]:
+def make_expire(name: str, unit: str) -> Callable[[TxnView, Args], Reply]:
     """Return the function of EXPIRE or a variant; `unit` is the corresponding option of SET."""
 
-    def expire(view: TxnView, args: Args) -> Any:
+    def expire(view: TxnView, args: Args) -> Reply:
         flags = _parse_flags(args[3:])
         number = parse_integer(args[2])
         scaled = number * TIME_UNITS[unit]
@@ -282,7 +281,7 @@ def _may_change_ttl(flags: set[str], ttl: int | None, new_ttl: int) -> bool:
     return not ("LT" in flags and ttl is not None and new_ttl >= ttl)
 
 
-def ttl(view: TxnView, args: Args) -> Any:
+def ttl(view: TxnView, args: Args) -> Reply:
     return _to_seconds(pttl(view, args))
 
 
@@ -293,7 +292,7 @@ def pttl(view: TxnView, args: Args) -> int:
     return -1 if remaining is None else remaining
 
 
-def expiretime(view: TxnView, args: Args) -> Any:
+def expiretime(view: TxnView, args: Args) -> Reply:
     return _to_seconds(pexpiretime(view, args))
 
 
@@ -307,7 +306,7 @@ def _to_seconds(milliseconds: int) -> int:
     return milliseconds if milliseconds < 0 else (milliseconds + 500) // 1000
 
 
-def persist(view: TxnView, args: Args) -> Any:
+def persist(view: TxnView, args: Args) -> Reply:
     value = view.value(args[1])
     if value is None or view.ttl(args[1]) is None:
         return 0

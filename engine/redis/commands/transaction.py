@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from engine.kv.commands import TXN_OPS_MAX
 from engine.redis.commands.command_table import Command, CommandFunction
@@ -12,7 +11,7 @@ from engine.redis.lua.jobs import (
     JobTransaction,
     LuaCall,
 )
-from engine.redis.replies import CommandError, check_limit
+from engine.redis.replies import CommandError, Reply, check_limit
 from engine.sansio import SECOND, Nanos
 
 TRANSACTION_TIMEOUT: Nanos = 5 * SECOND
@@ -37,7 +36,7 @@ class Transaction:
         self,
         queued: Sequence[tuple[Command | LuaCall, Sequence[bytes]]],
         watched: dict[bytes, int] | None,
-        on_done: Callable[[Any], None],
+        on_done: Callable[[Reply], None],
         now: Nanos,
     ) -> None:
         self.commands, self.watched, self.on_done = queued, watched, on_done
@@ -50,7 +49,7 @@ class Transaction:
         self.unbatched = False
         """Set if the store has refused a batch that it was in: it then gets a batch of its own."""
 
-    def run(self, view: TxnView) -> list[Any] | None:
+    def run(self, view: TxnView) -> list[Reply] | None:
         """Apply a transaction without Lua to the view; see `run_commands`."""
         functions = []
         for command, args in self.commands:
@@ -80,13 +79,13 @@ def run_commands(
     functions: Sequence[tuple[CommandFunction, Sequence[bytes]]],
     watched: dict[bytes, int] | None,
     view: TxnView,
-) -> list[Any] | None:
+) -> list[Reply] | None:
     """Apply the commands of a transaction to the view and return their replies; None if a watched
     key has changed."""
     for key, mod_revision in (watched or {}).items():
         if view.read_values[key].mod_revision != mod_revision or key in view.write_set:
             return None
-    results: list[Any] = []
+    results: list[Reply] = []
     for run, args in functions:
         try:
             results.append(run(view, args))

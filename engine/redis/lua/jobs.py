@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.record import Record
 from engine.redis.commands.txn_view import PendingWrite, ReadValue
-from engine.redis.replies import CommandError, EncodedReply, SimpleString
+from engine.redis.replies import CommandError, EncodedReply, Reply, SimpleString
 from engine.sansio import Nanos
 
 CPU_SECONDS_MAX = 1.0
@@ -71,7 +70,7 @@ class JobResult(Record):
     """Result of a job: the keys that its transactions have read and written, and for each
     transaction either `Deferred` or the argument for its `on_done`."""
 
-    replies: list[Any]
+    replies: list[Reply | Deferred]
     write_set: dict[bytes, PendingWrite]
     read_set: set[bytes]
 
@@ -91,7 +90,7 @@ def pack_job(job: LuaJob) -> bytes:
     """Encode a job, with each text of a script only once."""
     texts, transactions = {}, []
     for commands, watched, keys in job.transactions:
-        packed: list[Any] = []
+        packed: list[object] = []
         for call, args in commands:
             if call is None:
                 packed.append((None, args))
@@ -132,7 +131,7 @@ def unpack_result(message: bytes | memoryview) -> JobResult:
     return JobResult(replies, write_set, set(read_set))
 
 
-def _pack_reply(reply: Any) -> Any:
+def _pack_reply(reply: object) -> object:
     if isinstance(reply, EncodedReply):
         return msgpack.ExtType(_ENCODED, bytes(reply))
     if isinstance(reply, Deferred):
@@ -141,7 +140,7 @@ def _pack_reply(reply: Any) -> Any:
     return msgpack.ExtType(code, str(reply).encode("utf-8", "surrogateescape"))
 
 
-def _unpack_reply(code: int, data: bytes) -> Any:
+def _unpack_reply(code: int, data: bytes) -> Reply | Deferred:
     if code == _ENCODED:
         return EncodedReply(data)
     if code == _DEFERRED:

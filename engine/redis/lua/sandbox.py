@@ -17,7 +17,14 @@ from engine.redis.commands.scripts import script_digest
 from engine.redis.commands.transaction import check_script_keys
 from engine.redis.commands.txn_view import KEEP_TTL, TxnView
 from engine.redis.lua.jobs import Deferred, LuaCall
-from engine.redis.replies import CommandError, EncodedReply, SimpleString, check_limit, reply_size
+from engine.redis.replies import (
+    CommandError,
+    EncodedReply,
+    Reply,
+    SimpleString,
+    check_limit,
+    reply_size,
+)
 from engine.runtime.stderr_log import log_info
 
 MEMORY_MAX = 64 << 20
@@ -114,7 +121,7 @@ class Sandbox:
         )
         self._compiled: dict[str, tuple[Any, set[bytes] | None]] = {}
 
-    def run(self, call: LuaCall, view: TxnView, args: Sequence[bytes]) -> Any:
+    def run(self, call: LuaCall, view: TxnView, args: Sequence[bytes]) -> Reply:
         """Return the reply to EVAL, one of its variants, or SCRIPT LOAD.
 
         Raises CommandError if the script is invalid, and ScriptAbortedError.
@@ -163,7 +170,7 @@ class Sandbox:
 
     # --- requests of the running script -----------------------------------------------------------
 
-    def _on_request(self, kind: bytes, *words: bytes) -> tuple[bytes | None, Any]:
+    def _on_request(self, kind: bytes, *words: bytes) -> tuple[bytes | None, object]:
         """Return the type and the value of the response. The type None ends the script.
 
         lupa hangs if Lua's memory runs out while it converts the response. So there is no limit
@@ -188,7 +195,7 @@ class Sandbox:
     def _limit_memory(self) -> None:
         self._runtime.set_max_memory(MEMORY_MAX)
 
-    def _run_command(self, args: Sequence[bytes]) -> Any:
+    def _run_command(self, args: Sequence[bytes]) -> Reply:
         command = COMMANDS.get(args[0].decode("latin-1").lower())
         if command is None:
             raise CommandError("ERR Unknown Redis command called from script")
@@ -202,7 +209,7 @@ class Sandbox:
         self._view.require(find_command(args).keys(args))
         return command.run(self._view, args)
 
-    def _to_lua(self, reply: Any) -> tuple[bytes, Any]:
+    def _to_lua(self, reply: Reply) -> tuple[bytes, object]:
         if reply_size(reply) > MEMORY_MAX:
             raise ScriptAbortedError(CommandError(OUT_OF_MEMORY))
         if type(reply) is SimpleString:
@@ -213,7 +220,7 @@ class Sandbox:
         return b"value", reply
 
 
-def _run_without_keys(name: str, args: Sequence[bytes]) -> Any:
+def _run_without_keys(name: str, args: Sequence[bytes]) -> Reply:
     if name == "time":
         return [b"%d" % part for part in divmod(time.time_ns() // 1000, 1_000_000)]
     if name in ("ping", "echo") and len(args) <= 2:

@@ -16,13 +16,11 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
 
 from engine.bounded_input import over_limit
-from engine.redis.commands.command_table import find_command
+from engine.redis.commands.command_table import CommandFunction, find_command
 from engine.redis.commands.scripts import find_known_script
 from engine.redis.commands.transaction import run_commands
-from engine.redis.commands.txn_view import TxnView
 from engine.redis.lua.jobs import (
     CPU_SECONDS_MAX,
     LENGTH,
@@ -37,7 +35,7 @@ from engine.redis.lua.jobs import (
     unpack_job,
 )
 from engine.redis.lua.sandbox import OUT_OF_MEMORY, Sandbox, ScriptAbortedError, ScriptView
-from engine.redis.replies import REPLY_BYTES_MAX, REPLY_TOO_LONG, CommandError, reply_size
+from engine.redis.replies import REPLY_BYTES_MAX, REPLY_TOO_LONG, CommandError, Reply, reply_size
 from engine.runtime.child_setup import become_child
 
 ADDRESS_SPACE_MAX = 1 << 30
@@ -55,14 +53,14 @@ other jobs get their turn."""
 def run_job(sandbox: Sandbox, job: LuaJob, on_start: Callable[[int], None]) -> JobResult:
     """Apply the transactions of a job in order; `on_start` receives the index of each."""
     view = ScriptView(job.read_values, job.now)
-    results: list[Any] = []
+    results: list[Reply | Deferred] = []
     deferred_keys: set[bytes] = set()
     slice_end, reply_bytes = time.process_time() + SLICE_SECONDS, 0
     for index, transaction in enumerate(job.transactions):
         slice_used = reply_bytes > SLICE_REPLY_BYTES or time.process_time() > slice_end
         # A deferred script finds the same values, and so needs the same keys, when it runs again.
         if (index and slice_used) or not deferred_keys.isdisjoint(transaction.keys):
-            result: Any = Deferred()
+            result: Reply | Deferred = Deferred()
         else:
             on_start(index)
             result = _run_transaction(sandbox, transaction, view)
@@ -73,7 +71,9 @@ def run_job(sandbox: Sandbox, job: LuaJob, on_start: Callable[[int], None]) -> J
     return JobResult(results, view.write_set, view.read_set)
 
 
-def _run_transaction(sandbox: Sandbox, transaction: JobTransaction, view: ScriptView) -> Any:
+def _run_transaction(
+    sandbox: Sandbox, transaction: JobTransaction, view: ScriptView
+) -> Reply | Deferred:
     """Return the result of a transaction, and undo its writes unless it is complete."""
     writes_before, view.keys = dict(view.write_set), transaction.keys
     commands = [(_function(sandbox, call, args), args) for call, args in transaction.commands]
@@ -94,9 +94,7 @@ def _run_transaction(sandbox: Sandbox, transaction: JobTransaction, view: Script
     return result
 
 
-def _function(
-    sandbox: Sandbox, call: LuaCall | None, args: Sequence[bytes]
-) -> Callable[[TxnView, Sequence[bytes]], Any]:
+def _function(sandbox: Sandbox, call: LuaCall | None, args: Sequence[bytes]) -> CommandFunction:
     if call is not None:
         return partial(sandbox.run, call)
     if args[0].lower() in (b"eval", b"evalsha"):

@@ -5,11 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
 
 from engine.redis.commands.command_table import Command
 from engine.redis.commands.simple_commands import check_key_count
-from engine.redis.replies import CommandError
+from engine.redis.replies import CommandError, Reply
 from engine.redis.store.store_part import ReplyBudget, ReplyCallback, StorePart
 
 DIVISIBLE = {"mget", "exists", "touch", "del", "unlink"}
@@ -43,11 +42,11 @@ class _DividedCommand:
         self, command: Command, key_count: int, part_count: int, on_reply: ReplyCallback
     ) -> None:
         self._command, self._missing, self._on_reply = command, part_count, on_reply
-        self._values: list[Any] = [None] * key_count
+        self._values: list[Reply] = [None] * key_count
         self._total = 0
-        self._errors: list[Any] = []
+        self._errors: list[Reply] = []
 
-    def add_reply(self, positions: Sequence[int], reply: Any) -> None:
+    def add_reply(self, positions: Sequence[int], reply: Reply) -> None:
         """Add the reply of a part; `positions` are those of its keys."""
         if type(reply) is list:
             for position, value in zip(positions, reply, strict=True):
@@ -60,7 +59,7 @@ class _DividedCommand:
         if not self._missing:
             self._on_reply(self._result())
 
-    def _result(self) -> Any:
+    def _result(self) -> Reply:
         if self._errors:
             writes = "write" in self._command.flags
             return CommandError(PARTLY_DELETED) if writes else self._errors[0]

@@ -4,11 +4,12 @@ group as far as it is known."""
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import zmq
 
 from engine.errors import EngineError
+from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.messages import GetGroups, GetTime
 from engine.replica.client import LeaderCache
 from engine.sansio import Event, LinkChanged, Nanos, earliest
@@ -67,14 +68,14 @@ class GroupConnections:
         dialer.close()
         self.connected.discard(server)
 
-    def pollables(self) -> tuple[Any, ...]:
+    def pollables(self) -> tuple[FrameSocket | int, ...]:
         return tuple([one for dialer in self._dialers.values() for one in dialer.pollables()])
 
     @property
     def next_wakeup(self) -> Nanos | None:
         return earliest(*[dialer.wake_at for dialer in self._dialers.values()])
 
-    def send(self, server: str, message: Any) -> bool:
+    def send(self, server: str, message: object) -> bool:
         """Send a message; False if there is no connection."""
         dialer = self._dialers.get(server)
         return dialer is not None and dialer.send(message)

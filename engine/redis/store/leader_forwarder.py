@@ -9,13 +9,14 @@ receives it.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgpack  # type: ignore[import-untyped]
 import zmq
 
 from engine.errors import EngineError
 from engine.kernels.resp import CommandBatch, RequestBuffer, response_number
+from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.messages import READ, WRITE, ClientRequest, ClientResponse, GetTime, Time
 from engine.raft.node import NO_NODE
 from engine.redis.store.in_flight_frame import NO_LEADER_BACKOFF, RETRY_AFTER, InFlightFrame
@@ -68,7 +69,7 @@ class LeaderForwarder:
 
     # --- timing -----------------------------------------------------------------------------------
 
-    def pollables(self) -> tuple[Any, ...]:
+    def pollables(self) -> tuple[FrameSocket | int, ...]:
         connections = self._connections.values()
         return tuple([source for connection in connections for source in connection.pollables()])
 
@@ -184,15 +185,14 @@ class LeaderForwarder:
                 elif type(event) is LinkChanged:
                     self._on_link_change(member, event.up, now)
 
-    def handle_message(self, message: Any, now: Nanos) -> None:
+    def handle_message(self, message: object, now: Nanos) -> None:
         """Handle a response, a rejection or a time report."""
-        kind = type(message)
-        if kind is ClientResponse:
+        if type(message) is ClientResponse:
             for frame in message.frames:
                 self._on_response(frame, now)
-        elif kind is Rejected:
+        elif type(message) is Rejected:
             self._on_rejected(message, now)
-        elif kind is Time:
+        elif type(message) is Time:
             self.replicated_time = max(self.replicated_time, message.time)
 
     def _on_response(self, response: bytes, now: Nanos) -> None:

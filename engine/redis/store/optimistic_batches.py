@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -39,7 +39,7 @@ from engine.redis.lua.jobs import (
     LuaJob,
     RunJob,
 )
-from engine.redis.replies import REPLY_BYTES_MAX, CommandError, EncodedReply, reply_size
+from engine.redis.replies import REPLY_BYTES_MAX, CommandError, EncodedReply, Reply, reply_size
 from engine.redis.store.expire import LeaseIds
 from engine.sansio import Nanos
 
@@ -51,6 +51,8 @@ LUA_READ_BYTES_MAX = 16 << 20
 TOO_MUCH_READ = (
     "ERR the keys of a script may hold at most 16 MiB, not {:,} bytes; nothing was executed"
 )
+
+T = TypeVar("T")
 
 
 class OptimisticBatch:
@@ -67,7 +69,7 @@ class OptimisticBatch:
         self._read_values: dict[bytes, ReadValue] = {}
         self._read_atomically = True
         """Set if all keys were read in one frame, so that the values are from one moment."""
-        self._replies: list[Any] = []
+        self._replies: list[Reply] = []
 
     @property
     def uses_ttl(self) -> bool:
@@ -264,7 +266,7 @@ class OptimisticBatch:
         self._replies = [reply] * len(self.transactions)
         self._finish()
 
-    def _guarded(self, step: Callable[[Any], None], argument: Any) -> None:
+    def _guarded(self, step: Callable[[T], None], argument: T) -> None:
         """Run a step; an exception in it fails this batch only. `PendingCommand` does the same for
         the steps that follow a response."""
         try:

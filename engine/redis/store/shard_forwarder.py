@@ -254,13 +254,12 @@ class ShardForwarder:
                 unknown.append(event)
         return unknown
 
-    def handle_message(self, server: str, message: Any, now: Nanos) -> bool:
+    def handle_message(self, server: str, message: object, now: Nanos) -> bool:
         """Handle a message of a replica. Returns False if it is of no kind that is known here."""
-        kind = type(message)
-        if kind is ClientResponse:
+        if type(message) is ClientResponse:
             for response in message.frames:
                 self._on_response(response)
-        elif kind is Rejected:
+        elif type(message) is Rejected:
             self._connections.on_sender_known(message.sender, server)
             leader_known = self._connections.follow_redirect(server, message.leader)
             for frame in self._rejected_frames(message.numbers):
@@ -269,16 +268,16 @@ class ShardForwarder:
                     if message.leader == NO_NODE:
                         self._try_other_group(frame)
                     self._retry(frame, now if leader_known else now + NO_LEADER_BACKOFF)
-        elif kind is WrongShard:
+        elif type(message) is WrongShard:
             self._on_wrong_shard(server, message, now)
-        elif kind is Time:
+        elif type(message) is Time:
             self._connections.on_sender_known(message.sender, server)
-        elif kind is Configuration:
+        elif type(message) is Configuration:
             configuration = message.configuration
             if configuration is not None and configuration.number > self._configuration:
                 groups = configuration.groups
                 self._connections.update({group: one.clients for group, one in groups.items()})
-        return kind in _KNOWN_KINDS
+        return type(message) in _KNOWN_KINDS
 
     def _rejected_frames(self, numbers: Iterable[int]) -> list[ShardFrame]:
         return [self._in_flight[number] for number in numbers if number in self._in_flight]

@@ -19,7 +19,7 @@ from engine.kv import commands
 from engine.kv.commands import NOT_FOUND, OK
 from engine.kv.messages import READ, WRITE
 from engine.kv.state.leases import ALL_SHARDS_LEASE
-from engine.redis.commands.pending_command import PendingCommand
+from engine.redis.commands.pending_command import PendingCommand, ResponsesCallback
 from engine.redis.replies import EncodedReply
 from engine.redis.store.divided_batch import SubmitToShard
 from engine.sansio import SECOND, Nanos
@@ -105,7 +105,7 @@ class ShardLeases:
         shard: int,
         mode: int,
         requests: list[commands.Command],
-        on_done: Callable[[list[Any] | EncodedReply], None],
+        on_done: ResponsesCallback,
     ) -> None:
         packed = [msgpack.packb(request) for request in requests]
         self._submit(shard, mode, PendingCommand(len(packed), on_done), packed)

@@ -6,10 +6,11 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.kernels.request_frames import slot_of
 from engine.kernels.resp import CommandBatch, RequestBuffer
+from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.commands import SLOTS
 from engine.kv.messages import READ, WRITE
 from engine.redis.cluster_nodes import ClusterNodes
@@ -78,7 +79,7 @@ class ShardedStore:
 
     # --- event loop -------------------------------------------------------------------------------
 
-    def pollables(self) -> tuple[Any, ...]:
+    def pollables(self) -> tuple[FrameSocket | int, ...]:
         return self._connections.pollables()
 
     @property
@@ -107,7 +108,7 @@ class ShardedStore:
         self._plain.send(self._forwarder.submit)
         return self._forwarder.send_due(now)
 
-    def handle_message(self, message: Any, now: Nanos) -> None:
+    def handle_message(self, message: object, now: Nanos) -> None:
         self._forwarder.handle_message(self._replica.clients, message, now)
         self._finish_batches()
 

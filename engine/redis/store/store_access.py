@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from engine.kernels.resp import CommandBatch
+from engine.kernels.zmq_frames import FrameSocket
 from engine.sansio import Nanos
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ class StoreAccess(Protocol):
     def next_wakeup(self) -> Nanos | None:
         """Time of the next iteration if nothing arrives, 0 if there is work to do."""
 
-    def pollables(self) -> tuple[Any, ...]: ...
+    def pollables(self) -> tuple[FrameSocket | int, ...]: ...
     def on_client_connected(self) -> None: ...
     def receive(self, now: Nanos) -> None:
         """Handle what other replicas have sent, and fail requests without a response."""
@@ -43,7 +44,7 @@ class StoreAccess(Protocol):
     def send_due(self, now: Nanos) -> list[bytes]:
         """Send the requests that are due. Returns those for this replica's own request handler."""
 
-    def handle_message(self, message: Any, now: Nanos) -> None:
+    def handle_message(self, message: object, now: Nanos) -> None:
         """Handle a message of this or another replica."""
 
     def on_input_handled(self) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.kv import commands
 from engine.kv.commands import OK, RANGE, TOO_LARGE
 from engine.kv.messages import READ
 from engine.redis import replies
@@ -21,11 +22,11 @@ from engine.redis.commands.simple_commands import (
 )
 from engine.redis.commands.transaction import TRANSACTION_KEYS_MAX, Transaction
 from engine.redis.lua.jobs import RunJob
-from engine.redis.replies import CommandError, EncodedReply, check_limit
+from engine.redis.replies import CommandError, EncodedReply, Reply, check_limit
 from engine.redis.store.expire import LeaseIds
 from engine.redis.store.optimistic_batches import OptimisticBatches
 
-ReplyCallback = Callable[[Any], None]
+ReplyCallback = Callable[[Reply], None]
 """Receives the reply to a command, which may be a CommandError or already encoded."""
 
 
@@ -69,7 +70,7 @@ class StorePart:
             self.run_request(request, on_reply, budget)
             return
 
-        def on_done(result: Any) -> None:
+        def on_done(result: Reply) -> None:
             on_reply(result[0] if type(result) is list else result)
 
         transaction = Transaction([(command, args)], None, on_done, time.monotonic_ns())
@@ -85,13 +86,13 @@ class StorePart:
         it may raise CommandError."""
 
         def on_done(responses: list[Any] | EncodedReply) -> None:
-            reply: Any = responses
+            reply: Reply | StoreRequest = responses
             if not isinstance(responses, EncodedReply):
                 try:
                     reply = request.make_reply(responses)
                 except CommandError as error:
                     reply = error
-            if type(reply) is StoreRequest:
+            if isinstance(reply, StoreRequest):
                 self.run_request(reply, on_reply, budget)
             elif request.partly_written and isinstance(reply, CommandError | EncodedReply):
                 on_reply(CommandError(replies.PARTLY_WRITTEN))
@@ -103,7 +104,7 @@ class StorePart:
     def call(
         self,
         mode: int,
-        requests: Sequence[Any],
+        requests: Sequence[commands.Command],
         on_done: ResponsesCallback,
         budget: ReplyBudget | None = None,
     ) -> None:
@@ -142,7 +143,7 @@ class StorePart:
         send()
 
 
-def is_truncated(request: Sequence[Any], response: Sequence[Any]) -> bool:
+def is_truncated(request: commands.Command, response: Sequence[Any]) -> bool:
     """Return whether a response was cut because the others in its frame left no space for it."""
     if response[0] != OK:
         return bool(response[0] == TOO_LARGE)

@@ -6,9 +6,10 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 from engine.kernels.resp import CommandBatch, RequestBuffer
+from engine.kernels.zmq_frames import FrameSocket
 from engine.redis.lua.jobs import RunJob
 from engine.redis.store.expire import KeyLeases
 from engine.redis.store.leader_forwarder import LeaderForwarder
@@ -55,7 +56,7 @@ class WholeStore:
         counts = {"leases": len(self._leases), "revoked": self._leases.revoked}
         return {**counts, **self._forwarder.counts}
 
-    def pollables(self) -> tuple[Any, ...]:
+    def pollables(self) -> tuple[FrameSocket | int, ...]:
         return self._forwarder.pollables()
 
     @property
@@ -84,7 +85,7 @@ class WholeStore:
         self._part.batches.start_batches()
         return self._forwarder.send_due(now)
 
-    def handle_message(self, message: Any, now: Nanos) -> None:
+    def handle_message(self, message: object, now: Nanos) -> None:
         self._forwarder.handle_message(message, now)
 
     def on_input_handled(self) -> None:
