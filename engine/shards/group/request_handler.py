@@ -7,7 +7,6 @@ rejected request that the store is sharded; from then on its requests name their
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -29,7 +28,7 @@ from engine.kv.messages import (
 from engine.kv.server.request_handler import NO_LEADER, Frames, frame_number
 from engine.kv.sharding import NO_GROUP, UNSHARDED, ShardConfiguration, shard_in
 from engine.kv.state.state_machine import KvStateMachine
-from engine.raft.messages import Appended, RequestRefused
+from engine.raft.messages import Appended, Propose, RaftEvent, RequestRefused
 from engine.raft.node import NO_NODE
 from engine.raft.role import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
@@ -158,47 +157,49 @@ class ShardRequestHandler(ControllerRequestHandler):
         del self._expected_stores[link]
         return ""
 
-    def handle_request(self, link: Link, request: Any) -> list[Any]:
-        state, kind, node_id = self.group_state, type(request), self.replica.raft.node_id
-        if kind is ClientRequests:
+    def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
+        state, node_id = self.group_state, self.replica.raft.node_id
+        if type(request) is ClientRequests:
             pack = msgpack.Packer().pack
             self.add_requests([(link, pack((request.mode, frame))) for frame in request.frames])
-        elif kind in (GetTime, Watch, GetWatchStatus):
+        elif isinstance(request, (GetTime, Watch, GetWatchStatus)):
             return self._handle_shard_request(link, request)
-        elif kind is GetGroups:
+        elif type(request) is GetGroups:
             if request.store:
                 self._expected_stores[link] = request.store
             if state is not None and not self._rejection(link):
                 self.send(link, group_answers.known_groups(state))
-        elif kind is GetConfiguration:
+        elif type(request) is GetConfiguration:
             if link not in self._expected_stores or not self._rejection(link):
                 self._send_configuration(link, request)
-        elif kind is RequestSharding and link.role == "admin":
+        elif type(request) is RequestSharding and link.role == "admin":
             self._request_sharding(link, request)
-        elif kind is GetShards:
+        elif type(request) is GetShards:
             self.send(link, self._group_shards(request.number))
-        elif kind is GetGroupDetails and state is not None:
+        elif type(request) is GetGroupDetails and state is not None:
             refusal = self._mover.follower.refusal if self._mover is not None else ""
             self.send(link, group_answers.group_details(state, request.number, refusal))
-        elif kind is GetRedisAddress:
+        elif type(request) is GetRedisAddress:
             self.send(link, RedisAddress(node_id, self._is_leader, self.redis_address))
         else:
             return super().handle_request(link, request)
         return []
 
-    def _handle_shard_request(self, link: Link, request: Any) -> list[Any]:
+    def _handle_shard_request(
+        self, link: Link, request: GetTime | Watch | GetWatchStatus
+    ) -> list[RaftEvent]:
         """Handle a request for the time or for watches, whose number may name a shard."""
-        state, kind, node_id = self.group_state, type(request), self.replica.raft.node_id
+        state, node_id = self.group_state, self.replica.raft.node_id
         shard = shard_in(request.number)
         if link in self._expected_stores and (reason := self._rejection(link)):
             self.send(link, Rejected(node_id, (request.number,), reason, NO_NODE, False))
-        elif shard == UNSHARDED and (state is None or kind is GetTime):
+        elif shard == UNSHARDED and (state is None or type(request) is GetTime):
             return super().handle_request(link, request)
         elif state is None or self._shard_watchers is None:
             self.send(link, WrongShard(node_id, (request.number,), NO_GROUP, -1))
         elif shard not in state.serving:
             self._refuse(link, [request.number])
-        elif kind is GetTime:
+        elif type(request) is GetTime:
             self.send(link, Time(node_id, request.number, state.time_of(shard) or 0))
         else:
             return super().handle_request(link, request)
@@ -383,18 +384,20 @@ class ShardRequestHandler(ControllerRequestHandler):
 
     # --- other groups -----------------------------------------------------------------------------
 
-    def on_peer_message(self, link: Link, message: Any) -> None:
-        kind, state = type(message), self.group_state
-        if kind in ControllerRequestHandler.peer_message_classes:
+    def on_peer_message(self, link: Link, message: object) -> None:
+        state = self.group_state
+        if type(message) in ControllerRequestHandler.peer_message_classes:
             super().on_peer_message(link, message)
         elif state is None:
-            if kind in (Admission, Configuration) and self._is_leader:
+            if isinstance(message, (Admission, Configuration)) and self._is_leader:
                 self._conversion.on_message(message)
-        elif kind is OldLocks:
+        elif type(message) is OldLocks:
             self._old_locks.on_message(link, message)
-        elif kind in (Addressed, FetchShard, GetTakeovers):
+        elif isinstance(message, (Addressed, FetchShard, GetTakeovers)):
             self._on_group_request(state, link, group_answers.accepted_request(state, message))
-        elif self._mover is not None and (kind is not ShardPart or self._has_room_for(message)):
+        elif self._mover is not None and (
+            type(message) is not ShardPart or self._has_room_for(message)
+        ):
             self._mover.on_message(self.replica.environment.now(), link, message)
             self._log_refusal(state.group, self._mover.follower.refusal)
 
@@ -420,7 +423,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             or self.admission.admits_shard_part(part.shard)
         )
 
-    def periodic_events(self, now: Nanos) -> list[Any]:
+    def periodic_events(self, now: Nanos) -> list[RaftEvent]:
         events = super().periodic_events(now)
         if self.group_state is not None:
             events += self._move_shards(self.group_state, now)
@@ -433,7 +436,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             self._conversion.fail(NOT_LEADER_REASON, self.replica.raft.leader)
         return events
 
-    def _move_shards(self, state: GroupState, now: Nanos) -> Iterable[Any]:
+    def _move_shards(self, state: GroupState, now: Nanos) -> Iterable[Propose]:
         raft = self.replica.raft
         may_move = raft.leader == raft.node_id and not state.is_retired
         if not may_move or (self._mover is not None and self._mover_term != raft.term):
@@ -457,7 +460,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             self._mover.stop()
             self._mover = None
 
-    def _propose_command(self, command: LogCommand) -> Any:
+    def _propose_command(self, command: LogCommand) -> Propose:
         time = self.replicated_time(self.replica.environment.now())
         body = encode_command(command._replace(time=time))
         return self.make_proposal(body, self._on_command_result, command)
