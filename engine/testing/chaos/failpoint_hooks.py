@@ -11,6 +11,7 @@ from typing import Any
 
 from engine.replica.server import RaftServer
 from engine.runtime.environment import SocketEnvironment
+from engine.sansio import Event, Link, Send
 from engine.testing.chaos.failpoints import (
     BACKGROUND_WORK,
     ON_RECEIVE,
@@ -130,8 +131,8 @@ def _hook_environment(counter: FailpointCounter, server: Any, environment: Any) 
             _hook_state_machine(counter, server)
         counter.hit(name)
 
-    def hooked_poll(frames: int, size: int) -> Any:
-        events = poll(frames, size)
+    def hooked_poll(frames: int, size: int) -> list[Event]:
+        events: list[Event] = poll(frames, size)
         for event in events:
             if type(event) is Received:
                 if type(event.message) in ON_RECEIVE:
@@ -140,7 +141,7 @@ def _hook_environment(counter: FailpointCounter, server: Any, environment: Any) 
                 counter.hit("received Submit")
         return events
 
-    def hooked_send(sends: Iterable[Any]) -> None:
+    def hooked_send(sends: Iterable[Send]) -> None:
         for single in sends:
             send((single,))
             if type(single.message) in ON_SEND:
@@ -157,7 +158,7 @@ def _hook_encoded_replies(counter: FailpointCounter, environment: Any) -> None:
         return
     send_encoded = environment.send_encoded
 
-    def hooked_send_encoded(kind: int, messages: list[tuple[Any, bytes]]) -> None:
+    def hooked_send_encoded(kind: int, messages: list[tuple[Link, bytes]]) -> None:
         for message in messages:
             send_encoded(kind, [message])
             if class_by_kind[kind] in ON_SEND:

@@ -31,7 +31,7 @@ from engine.raft.config import RaftConfig
 from engine.raft.follower import Follower
 from engine.raft.leader import Leader
 from engine.raft.membership import encode_configuration, initial_configuration
-from engine.raft.messages import AppendReply, Propose, VoteReply, VoteRequest, WithEntries
+from engine.raft.messages import AppendReply, Message, Propose, VoteReply, VoteRequest, WithEntries
 from engine.raft.node import LONG_AGO, Raft
 from engine.raft.progress import Progress
 from engine.raft.read_index import ReadIndexQueue
@@ -90,7 +90,7 @@ class DurableState(Record):
     vote: int = 0
     entries: tuple[Entry, ...] = ()
 
-    def with_records(self, records: Sequence[Any]) -> DurableState:
+    def with_records(self, records: Sequence[object]) -> DurableState:
         """Return the state after these records are written."""
         disk = self
         for record in records:
@@ -106,8 +106,8 @@ class WriteGroup(Record):
     """Group of writes that is not synced yet; once it is, the log is durable up to entry `last`."""
 
     last: int
-    records: tuple[Any, ...]
-    messages: tuple[Any, ...]
+    records: tuple[object, ...]
+    messages: tuple[Message, ...]
     """Messages to send once the group is durable."""
 
 
@@ -162,7 +162,7 @@ class StepResult(Record):
     """State after a step, the messages sent, and the invariant that was violated."""
 
     node: NodeState
-    sends: tuple[Any, ...]
+    sends: tuple[Message, ...]
     problem: str
 
 
@@ -184,7 +184,7 @@ class StepOptions(Record):
     are checked."""
 
 
-def unknown_fields(part: Any) -> set[str]:
+def unknown_fields(part: object) -> set[str]:
     """Return the fields of the core that this module does not know: two states might be confused
     because of them."""
     kind = type(part)
@@ -326,7 +326,7 @@ def run_step(
     `engine.sansio.Server.run_once` does."""
     freeze_timers(raft, options)
     disk, pending = before.disk, before.pending
-    released_messages: tuple[Any, ...] = ()
+    released_messages: tuple[Message, ...] = ()
     if kind == SYNC:
         oldest, pending = pending[0], pending[1:]
         disk, released_messages = disk.with_records(oldest.records), oldest.messages
@@ -340,7 +340,7 @@ def run_step(
     for group in pending:
         log = log.with_records(group.records)
     sends = tuple([_attach_entries(send, log) for send in ready.sends]) + released_messages
-    delayed = tuple([send.message for send in ready.sends_after_sync])
+    delayed = tuple([_attach_entries(send, log) for send in ready.sends_after_sync])
     if pending:
         last = pending[-1]
         pending = (*pending[:-1], last._replace(messages=sort_messages(last.messages + delayed)))
@@ -375,10 +375,11 @@ def _step(raft: Raft, kind: str, value: Any, options: StepOptions) -> None:
         raft.step(NOW, ())
 
 
-def _attach_entries(send: Send, log: DurableState) -> Any:
+def _attach_entries(send: Send, log: DurableState) -> Message:
     """Attach the entries to a message, as the server does."""
     message = send.message
     if type(message) is not WithEntries:
+        assert isinstance(message, Message), message
         return message
     request, last = message
     return request._replace(entries=log.entries[request.previous : last])
@@ -388,7 +389,11 @@ def _attach_entries(send: Send, log: DurableState) -> Any:
 
 
 def _find_problem(
-    raft: Raft, before: NodeState, delayed: NodeState, log: DurableState, promises: Sequence[Any]
+    raft: Raft,
+    before: NodeState,
+    delayed: NodeState,
+    log: DurableState,
+    promises: Sequence[Message],
 ) -> str:
     """Return a description of the first violated invariant, or "". `log` contains all that was
     written."""
@@ -420,19 +425,18 @@ def _votes_twice(before: NodeState | DurableState, delayed: NodeState | DurableS
     return delayed.term == before.term and before.vote not in (0, delayed.vote)
 
 
-def _check_promise(message: Any, disk: DurableState) -> str:
+def _check_promise(message: Message, disk: DurableState) -> str:
     """Check that a message promises only state that is durable at its sender."""
-    kind = type(message)
-    if (kind is VoteRequest or kind is VoteReply) and message.pre:
+    if (type(message) is VoteRequest or type(message) is VoteReply) and message.pre:
         return ""
     if message.term > disk.term:
         return "a message has a term that is not durable"
     same_term = message.term == disk.term
-    if kind is VoteReply and message.granted and same_term and disk.vote != message.to:
+    if type(message) is VoteReply and message.granted and same_term and disk.vote != message.to:
         return "a granted vote is not durable"
-    if kind is VoteRequest and same_term and disk.vote != message.sender:
+    if type(message) is VoteRequest and same_term and disk.vote != message.sender:
         return "votes are requested before the candidate's own vote is durable"
-    if kind is AppendReply and message.accepted and message.match > len(disk.entries):
+    if type(message) is AppendReply and message.accepted and message.match > len(disk.entries):
         return "acknowledged entries are not durable"
     return ""
 
@@ -440,7 +444,7 @@ def _check_promise(message: Any, disk: DurableState) -> str:
 # --- renaming nodes ------------------------------------------------------------------------------
 
 
-def rename_message(message: Any, names: Sequence[int]) -> Any:
+def rename_message(message: Message, names: Sequence[int]) -> Message:
     """Rename node n to names[n]."""
     return message._replace(sender=names[message.sender], to=names[message.to])
 
@@ -470,7 +474,7 @@ def _rename_group(group: WriteGroup, names: Sequence[int]) -> WriteGroup:
     return WriteGroup(group.last, tuple(records), sort_messages(delayed))
 
 
-def sort_messages(messages: Iterable[Any]) -> tuple[Any, ...]:
+def sort_messages(messages: Iterable[Message]) -> tuple[Message, ...]:
     """Sort messages that leave together: the network is unordered, so their order does not
     matter."""
     return tuple(sorted(messages, key=lambda message: (type(message).__name__, message)))

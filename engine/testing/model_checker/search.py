@@ -29,7 +29,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations, permutations
 from typing import Any
 
-from engine.raft.messages import AppendReply, VoteReply
+from engine.raft.messages import AppendReply, Message, VoteReply
 from engine.record import Record
 from engine.storage.entries import Entry
 from engine.testing.model_checker import node_state
@@ -370,15 +370,15 @@ class ModelChecker:
         )
 
 
-def is_stale(message: Any, receiver: NodeState) -> bool:
+def is_stale(message: Message, receiver: NodeState) -> bool:
     """Return whether a message replies to a request of an earlier term, or to a finished
     election."""
-    if type(message) not in (VoteReply, AppendReply):
+    if not isinstance(message, (VoteReply, AppendReply)):
         return False
     durable = receiver.disk.term
     is_vote = type(message) is VoteReply and not message.pre
     election_ended = is_vote and receiver.role[0] != CANDIDATE
-    return bool(message.term < durable or (election_ended and message.term == durable))
+    return message.term < durable or (election_ended and message.term == durable)
 
 
 def check_history(

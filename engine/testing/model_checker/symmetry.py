@@ -11,8 +11,8 @@ from __future__ import annotations
 from array import array
 from collections.abc import Sequence
 from itertools import permutations, product
-from typing import Any
 
+from engine.raft.messages import Message
 from engine.record import Record
 from engine.storage.entries import Entry
 from engine.testing.model_checker.node_state import MEMBERS, NodeState, rename_message, rename_node
@@ -60,7 +60,7 @@ class CommitHistory(Record):
     """Committed entries, each with the term of the leader that committed it first."""
 
 
-def _rename_messages(messages: tuple[Any, ...]) -> list[tuple[Any, ...]]:
+def _rename_messages(messages: tuple[Message, ...]) -> list[tuple[Message, ...]]:
     """Return these messages under each of `RENAMINGS`."""
     return [tuple([rename_message(m, names) for m in messages]) for names in RENAMINGS]
 
@@ -70,10 +70,10 @@ class StateTable:
 
     def __init__(self) -> None:
         self.nodes: list[NodeState] = []
-        self.messages: list[Any] = []
+        self.messages: list[tuple[Message, ...]] = []
         self.histories: list[CommitHistory] = []
         self._node_numbers: dict[NodeState, int] = {}
-        self._message_numbers: dict[Any, int] = {}
+        self._message_numbers: dict[tuple[Message, ...], int] = {}
         self._history_numbers: dict[CommitHistory, int] = {}
         self._node_images: list[tuple[int, ...]] = []
         """Number of each node state under each of `RENAMINGS`."""
@@ -96,7 +96,7 @@ class StateTable:
                 self._symmetry_class.append(min(images))
         return number
 
-    def message(self, messages: tuple[Any, ...]) -> int:
+    def message(self, messages: tuple[Message, ...]) -> int:
         """Return the number of a message, or of messages that arrive together."""
         number = self._message_numbers.get(messages)
         if number is None:

@@ -15,7 +15,7 @@ from engine.labs.locks.client import RESPONSE_TIMEOUT, ClientState, OperationCal
 from engine.labs.locks.lock_server import ALONE, BACKUP, PRIMARY, Config, LockServer
 from engine.labs.locks.messages import ACQUIRE, DONE, RELEASE, Forward, ForwardAck, Operation
 from engine.labs.sessions import NEW, SessionTable
-from engine.sansio import SECOND, Nanos, Send
+from engine.sansio import SECOND, Link, Nanos, Send
 from engine.testing.simulator.clients import Client, ClientCluster, ClientOperation
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
@@ -27,13 +27,13 @@ from engine.verify.history import Operation as HistoryOperation
 DEADLINE: Nanos = 120 * SECOND
 """Time by which every client must have all its responses."""
 
-SHAPE: dict[str, Sequence[Any]] = {
+SHAPE: dict[str, Sequence[object]] = {
     "clients": (1, 2, 4, 8),
     "steps": (2, 5, 12),
     "names": (1, 2, 3),
     "think": (MILLISECOND, 20 * MILLISECOND, SECOND // 2),
 }
-FAULTS: dict[str, Sequence[Any]] = {
+FAULTS: dict[str, Sequence[object]] = {
     "loss": (0.0, 0.02, 0.2),
     "duplicate": (0.0, 0.05, 0.3),
     "reorder": (0.0, 0.05, 0.5),
@@ -165,13 +165,15 @@ MUTANTS = MutantTable()
 
 
 @MUTANTS.patch(SessionTable, "classify")
-def duplicate_request_executed(*_: Any) -> str:
+def duplicate_request_executed(*_: object) -> str:
     """Execute repeated requests again."""
     return NEW
 
 
 @MUTANTS.patch(LockServer, "_handle_request")
-def unlock_reexecuted(original: Any, self: Any, now: Nanos, link: Any, request: Operation) -> None:
+def unlock_reexecuted(
+    original: Any, self: LockServer, now: Nanos, link: Link, request: Operation
+) -> None:
     """Execute a repeated release again, without looking it up in the session table."""
     repeated = self.sessions.classify(request.client, request.sequence) != NEW
     if repeated and request.verb == RELEASE and self.role == ALONE:
@@ -181,14 +183,14 @@ def unlock_reexecuted(original: Any, self: Any, now: Nanos, link: Any, request: 
 
 
 @MUTANTS.patch(LockServer, "_forward")
-def response_before_acknowledgement(original: Any, self: Any, now: Nanos) -> None:
+def response_before_acknowledgement(original: Any, self: LockServer, now: Nanos) -> None:
     """Respond before the backup has the operation."""
     original(self, now)
     self._apply_acknowledged(len(self._queue))
 
 
 @MUTANTS.patch(LockServer, "_apply_forwarded")
-def applied_out_of_order(_: Any, self: Any, link: Any, forward: Forward) -> None:
+def applied_out_of_order(_: object, self: LockServer, link: Link, forward: Forward) -> None:
     """Apply forwarded operations in their order of arrival, except duplicates."""
     for operation in forward.operations:
         if self.sessions.classify(operation.client, operation.sequence) == NEW:
@@ -197,7 +199,7 @@ def applied_out_of_order(_: Any, self: Any, link: Any, forward: Forward) -> None
 
 
 @MUTANTS.patch(OperationCall, "send_request")
-def retry_with_new_sequence_number(original: Any, self: Any, now: Nanos) -> None:
+def retry_with_new_sequence_number(original: Any, self: OperationCall, now: Nanos) -> None:
     """Give an operation a new sequence number when the client switches to the other server."""
     previous = self.client_state.current_server
     original(self, now)
@@ -207,12 +209,14 @@ def retry_with_new_sequence_number(original: Any, self: Any, now: Nanos) -> None
 
 
 @MUTANTS.patch(LockServer, "_on_loop_stalled")
-def paused_primary_serves_alone(*_: Any) -> None:
+def paused_primary_serves_alone(*_: object) -> None:
     """Treat the backup as silent for long after the primary itself was paused."""
 
 
 @MUTANTS.patch(LockServer, "_apply_forwarded")
-def forward_acknowledged_but_not_applied(_: Any, self: Any, link: Any, forward: Forward) -> None:
+def forward_acknowledged_but_not_applied(
+    _: object, self: LockServer, link: Link, forward: Forward
+) -> None:
     """Acknowledge forwarded operations after the backup has taken over, so that the primary never
     notices."""
     last = forward.first + len(forward.operations) - 1

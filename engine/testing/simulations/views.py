@@ -28,11 +28,11 @@ DEADLINE: Nanos = 12 * SECOND
 EVENTS_MAX = 20_000
 """Limit of loop iterations in a run; more means a livelock."""
 
-SHAPE: dict[str, Sequence[Any]] = {
+SHAPE: dict[str, Sequence[object]] = {
     "servers": (1, 2, 3, 5),
     "fill": (MILLISECOND, 100 * MILLISECOND, 800 * MILLISECOND),
 }
-FAULTS: dict[str, Sequence[Any]] = {
+FAULTS: dict[str, Sequence[object]] = {
     "loss": (0.0, 0.02, 0.2),
     "duplicate": (0.0, 0.05, 0.3),
     "reorder": (0.0, 0.05, 0.5),
@@ -327,14 +327,14 @@ MUTANTS = MutantTable()
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def advanced_without_acknowledgement(original: Any, self: Any) -> None:
+def advanced_without_acknowledgement(original: Any, self: ViewService) -> None:
     """Leave a view that its primary has not acknowledged."""
     self.acknowledged = True
     original(self)
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def incomplete_backup_promoted(original: Any, self: Any) -> None:
+def incomplete_backup_promoted(original: Any, self: ViewService) -> None:
     """Promote a backup that has not reported that it has the data."""
     self.ready_backup = True
     original(self)
@@ -353,7 +353,7 @@ def restart_ignored(original: Any, self: ViewService, now: Nanos, ping: Ping) ->
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def idle_server_promoted(original: Any, self: Any) -> None:
+def idle_server_promoted(original: Any, self: ViewService) -> None:
     """Promote an idle server if the whole view is dead."""
     original(self)
     is_dead = not self._is_alive(self.primary) and not self._is_alive(self.backup)
@@ -362,7 +362,9 @@ def idle_server_promoted(original: Any, self: Any) -> None:
 
 
 @MUTANTS.patch(ViewService, "__init__")
-def silent_server_kept(original: Any, self: Any, config: Config, rng: random.Random) -> None:
+def silent_server_kept(
+    original: Any, self: ViewService, config: Config, rng: random.Random
+) -> None:
     """Never treat a silent server as dead."""
     original(self, config._replace(dead_after=1 << 62), rng)
 

@@ -90,7 +90,7 @@ class Process(Server):
         if cluster.crash_probability and self.alive and cluster.crashes_at(self, name):
             raise Crashed(name)
 
-    def deliver(self, event: Event | Any) -> None:
+    def deliver(self, event: Event) -> None:
         """Queue an event and schedule a loop iteration."""
         if self.alive:
             if self.cluster.queue.tracing:
@@ -253,7 +253,7 @@ class Cluster:
 
     # --- connections -----------------------------------------------------------------------------
 
-    def send(self, source: Process, link: Link, message: Any) -> None:
+    def send(self, source: Process, link: Link, message: object) -> None:
         """Send a message to a peer, or back over a link that a peer has dialed."""
         if link.role == PEER:
             connection = self._connections.get((source.link.node, link.principal))
@@ -355,8 +355,8 @@ class PlannedCluster(Cluster):
     def __init__(
         self,
         seed: int,
-        shape: Mapping[str, Sequence[Any]],
-        faults: Mapping[str, Sequence[Any]],
+        shape: Mapping[str, Sequence[object]],
+        faults: Mapping[str, Sequence[object]],
         fixed_shape: Mapping[str, Any],
         *,
         keep: bool,

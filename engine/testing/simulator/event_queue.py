@@ -11,11 +11,13 @@ from collections.abc import Callable
 from hashlib import blake2b
 from heapq import heappop, heappush
 from math import log
-from typing import Any
+from typing import TypeVarTuple
 
 from engine.sansio import Nanos
 
 MILLISECOND: Nanos = 1_000_000
+
+Args = TypeVarTuple("Args")
 
 
 class Crashed(Exception):
@@ -41,18 +43,22 @@ class EventQueue:
         """Called before every event; a true result ends the run with `StepLimitReached`."""
         self._keep = keep
         self._hash = blake2b(digest_size=8)
-        self._heap: list[tuple[Nanos, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._heap: list[tuple[Nanos, int, Callable[..., None], tuple[object, ...]]] = []
         self._count = 0
 
-    def schedule(self, delay: Nanos, action: Callable[..., None], *arguments: Any) -> None:
+    def schedule(self, delay: Nanos, action: Callable[[*Args], None], *arguments: *Args) -> None:
         self._count += 1
         heappush(self._heap, (self.now + delay, self._count, action, arguments))
 
-    def schedule_random(self, mean: Nanos, action: Callable[..., None], *arguments: Any) -> None:
+    def schedule_random(
+        self, mean: Nanos, action: Callable[[*Args], None], *arguments: *Args
+    ) -> None:
         """Schedule an action after an exponentially distributed delay."""
         self.schedule(self.exponential_delay(mean), action, *arguments)
 
-    def schedule_within(self, limit: Nanos, action: Callable[..., None], *arguments: Any) -> None:
+    def schedule_within(
+        self, limit: Nanos, action: Callable[[*Args], None], *arguments: *Args
+    ) -> None:
         """Schedule an action after a uniformly distributed delay below `limit`."""
         self.schedule(self.rng.randrange(limit), action, *arguments)
 
@@ -84,7 +90,7 @@ class EventQueue:
         """Draw an exponentially distributed delay of at least 1 ns."""
         return 1 + int(-log(1.0 - self.rng.random()) * mean)
 
-    def log(self, source: str, event: str, *details: Any) -> None:
+    def log(self, source: str, event: str, *details: object) -> None:
         """Append a line to the trace."""
         if not self.tracing:
             return

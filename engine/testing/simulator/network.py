@@ -9,13 +9,13 @@ or over two connections.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from engine.record import Record
 from engine.sansio import Nanos
 from engine.testing.simulator.event_queue import MILLISECOND, EventQueue
 
-Deliver = Callable[[Any], None]
+Message = TypeVar("Message")
 LATE_DELAY: Nanos = 400 * MILLISECOND
 
 
@@ -54,7 +54,14 @@ class Network:
         self._incarnations[pipe] = self._incarnations.get(pipe, 0) + 1
         self._arrivals.pop(pipe, None)
 
-    def send(self, pipe: Hashable, deliver: Deliver, message: Any, *, once: bool = False) -> None:
+    def send(
+        self,
+        pipe: Hashable,
+        deliver: Callable[[Message], None],
+        message: Message,
+        *,
+        once: bool = False,
+    ) -> None:
         """Put a message into a pipe.
 
         The first message of a new pipe is never dropped. With `once`, a message is neither
@@ -76,6 +83,8 @@ class Network:
             later = arrival - queue.now + queue.exponential_delay(20 * faults.delay)
             queue.schedule(later, self._deliver, pipe, incarnation, deliver, message)
 
-    def _deliver(self, pipe: Hashable, incarnation: int, deliver: Deliver, message: Any) -> None:
+    def _deliver(
+        self, pipe: Hashable, incarnation: int, deliver: Callable[[Message], None], message: Message
+    ) -> None:
         if self._incarnations.get(pipe, 0) == incarnation:
             deliver(message)

@@ -20,8 +20,8 @@ lower value is needed, or nothing would make progress."""
 
 def draw_plan(
     rng: random.Random,
-    shape: Mapping[str, Sequence[Any]],
-    faults: Mapping[str, Sequence[Any]],
+    shape: Mapping[str, Sequence[object]],
+    faults: Mapping[str, Sequence[object]],
     fault_probability: float = FAULT_PROBABILITY,
 ) -> dict[str, Any]:
     """Draw a value for every name.

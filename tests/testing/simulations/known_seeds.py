@@ -50,7 +50,7 @@ SERVICES = {
     "paused_primary_serves_alone": 124,
     "served_before_acknowledgement": 68,
     "sessions_not_transferred": 46,
-    "transfer_races_with_forward": 19,
+    "transfer_races_with_forward": 45,
 }
 """Seeds that find mutants of locks, views and the backup store. A seed from 0 to 49 finds each
 mutant that is not listed."""
@@ -164,4 +164,7 @@ def known_seed_finds(simulation: SimulationRunner, mutant: str, seeds: dict[str,
     """Return whether the known seed of a mutant finds it. A soak test uses no known seeds, so that
     it searches fresh ones."""
     seed = ci_or_full(ci=seeds, full={}).get(mutant)
-    return seed is not None and bool(simulation.run_seed(seed, mutant).problem)
+    problem = "" if seed is None else simulation.run_seed(seed, mutant).problem
+    is_broken = problem.startswith(("TypeError", "AttributeError", "NameError"))
+    assert not is_broken, f"the mutant no longer fits the code that it patches: {problem}"
+    return bool(problem)

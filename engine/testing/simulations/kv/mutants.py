@@ -146,7 +146,7 @@ def deposed_leader_reports_failure(original: Any, *arguments: Any, unknown: bool
 
 
 @MUTANTS.patch(ClientCore, "timeout_error")
-def timeout_reported_as_failure(*_: Any) -> ConnectionFailed:
+def timeout_reported_as_failure(*_: object) -> ConnectionFailed:
     """Report timed-out requests as not executed."""
     return ConnectionFailed("not executed")
 
@@ -171,7 +171,7 @@ def watch_starts_at_current_revision(
 
 
 @MUTANTS.patch(WatchState, "handle")
-def watch_repeats_events(_: Any, self: WatchState, message: WatchEvents) -> bool:
+def watch_repeats_events(_: object, self: WatchState, message: WatchEvents) -> bool:
     """Repeat events when a watch moves to another replica."""
     self.credit -= 1
     self._events.extend(Event(*event) for event in message.events)
@@ -218,7 +218,7 @@ def lease_expires_early(original: Any, self: StoreState) -> None:
 
 
 @MUTANTS.patch(LeaseTable, "keep_alive")
-def keep_alive_ignored(*_: Any) -> None:
+def keep_alive_ignored(*_: object) -> None:
     """Acknowledge a keep-alive without extending the lease."""
 
 
@@ -230,7 +230,7 @@ def snapshot_without_lease_deadlines(original: Any, self: LeaseTable, leases: An
 
 
 @MUTANTS.patch(KvStateMachine, "next_deadline")
-def lease_expires_only_with_next_entry(*_: Any) -> None:
+def lease_expires_only_with_next_entry(*_: object) -> None:
     """Expire leases only when another entry is applied."""
 
 
@@ -271,7 +271,7 @@ def snapshot_without_time(original: Any, self: KvStateMachine, chunks: Any) -> N
 
 
 @MUTANTS.patch(RaftServer, "_restore")
-def overtaken_snapshot_continued(original: Any, self: RaftServer, work: Any, state: Any) -> None:
+def overtaken_snapshot_continued(original: Any, self: RaftServer, work: object, state: Any) -> None:
     """Continue a replica's own snapshot after it has loaded another replica's state."""
     original(self, work, state)
     self.taker._state_replaced = False

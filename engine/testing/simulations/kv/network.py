@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from engine.kv.messages import (
     ClientRequest,
     ClientRequests,
@@ -21,7 +19,7 @@ from engine.testing.simulator.network import PipeFaults
 class StoreNetwork(PlannedCluster):
     """Base class of the simulations that have clients of a store."""
 
-    def send(self, source: Process, link: Link, message: Any) -> None:
+    def send(self, source: Process, link: Link, message: object) -> None:
         """Send a message, without duplicating client requests: a client that is notified of a
         failure relies on there being no other copy. Watch messages use one connection, which is
         ordered."""

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import product
-from typing import Any
 
 from engine.kv.client import operations
 from engine.kv.state.limits import Limits
@@ -51,7 +50,7 @@ SPLIT_TIMEOUT: Nanos = 2 * LAN_TIMEOUTS.election_max
 SEARCH_STEPS_MAX = 20_000
 """Limit of configurations per key in the linearizability search."""
 
-SHAPE: Mapping[str, Sequence[Any]] = {
+SHAPE: Mapping[str, Sequence[object]] = {
     "members": (3, 3, 3, 3, 5),
     "spares": (0, 0, 0, 1, 2),
     "clients": (2, 3, 4),
@@ -80,7 +79,7 @@ SHAPE: Mapping[str, Sequence[Any]] = {
     "disk": (MILLISECOND // 5, MILLISECOND // 5, 5 * MILLISECOND),
     "target": ("any", "leader", "leader"),
 }
-FAULTS: Mapping[str, Sequence[Any]] = {
+FAULTS: Mapping[str, Sequence[object]] = {
     **RAFT_FAULTS,
     "late": (0.0, 0.05, 0.2),
     "term_length": (0, 100 * MILLISECOND, 300 * MILLISECOND),

@@ -260,7 +260,7 @@ class SimulatedClient:
             self._log_result(lane, "done", pending.answer)
             self._on_succeeded(lane, planned, pending.answer, result)
 
-    def _log_result(self, lane: Lane, outcome: str, details: Any) -> None:
+    def _log_result(self, lane: Lane, outcome: str, details: object) -> None:
         self.cluster.queue.log(self.name, "result", lane.name, outcome, details)
 
     def _on_failed(self, lane: Lane, planned: PlannedRequest, error: EngineError) -> None:

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any
 
 from engine.mapreduce.messages import (
     Counters,
@@ -46,7 +45,7 @@ from engine.testing.simulations.mapreduce.simulated_worker import format_counts,
 from engine.testing.simulator.runner import InvariantViolation
 
 
-def require(condition: bool, text: str, *details: Any) -> None:
+def require(condition: bool, text: str, *details: object) -> None:
     """Raise InvariantViolation with the formatted text unless the condition holds."""
     if not condition:
         raise InvariantViolation(text.format(*details))
@@ -67,20 +66,20 @@ class InvariantChecker:
         self._assigned: Counter[str] = Counter()
         self._durable_count = 0
 
-    def on_restart(self, records: list[Any]) -> None:
+    def on_restart(self, records: list[object]) -> None:
         """Restart from the records that a new coordinator has read from the journal."""
         self.written = JobState(len(self.texts), self.partitions)
         for record in records:
             self.written.apply(record)
         require(len(records) >= self._durable_count, "the journal has lost durable records")
 
-    def on_synced(self, records: list[Any]) -> None:
+    def on_synced(self, records: list[object]) -> None:
         """Mark these records, the journal from its beginning, as durable."""
         for record in records[self._durable_count :]:
             self.durable.apply(record)
         self._durable_count = max(self._durable_count, len(records))
 
-    def on_write(self, record: Any) -> None:
+    def on_write(self, record: object) -> None:
         if isinstance(record, RunAccepted):
             duplicates = [task for task in record.tasks if self.written.run_of[task]]
             require(not duplicates, "split accepted twice: {}", duplicates)
@@ -94,7 +93,7 @@ class InvariantChecker:
             require(self.durable.publishing, "Published before Publishing is durable")
         self.written.apply(record)
 
-    def on_send(self, message: Any) -> None:
+    def on_send(self, message: object) -> None:
         if isinstance(message, Map):
             self._assigned[f"split {message.task}"] += 1
         elif isinstance(message, Reduce):
@@ -116,7 +115,7 @@ class InvariantChecker:
             require(self.durable.published, "stopped before Published is durable")
             self.check_output()
 
-    def on_job_started(self, work: Any) -> None:
+    def on_job_started(self, work: object) -> None:
         if isinstance(work, DeleteFiles):
             accepted = self.written.accepted_paths | self.durable.accepted_paths
             for path in work.paths:

@@ -13,6 +13,7 @@ from engine.mapreduce.messages import (
     Map,
     RunAccepted,
     RunDropped,
+    Scanned,
 )
 from engine.mapreduce.scheduling.attempts import MAP, REDUCE, Attempt, AttemptTable, WorkerState
 from engine.mapreduce.scheduling.dispatcher import Dispatcher
@@ -33,7 +34,9 @@ _ACCEPT_ANY = ("double_commit", "stale_attempt_accepted")
 
 
 @MUTANTS.patch(AttemptTable, "start", *_ACCEPT_ANY)
-def _remember_attempts(original: Any, self: Any, worker: WorkerState, kind: str, item: int) -> int:
+def _remember_attempts(
+    original: Any, self: AttemptTable, worker: WorkerState, kind: str, item: int
+) -> int:
     """Remember all attempts, so that any report finds its split."""
     number: int = original(self, worker, kind, item)
     self.__dict__.setdefault("all_started", {})[number] = (kind, item)
@@ -41,19 +44,21 @@ def _remember_attempts(original: Any, self: Any, worker: WorkerState, kind: str,
 
 
 @MUTANTS.patch(AttemptTable, "complete", *_ACCEPT_ANY)
-def _accept_ended_attempt(original: Any, self: Any, worker: WorkerState, number: int) -> int:
+def _accept_ended_attempt(
+    original: Any, self: AttemptTable, worker: WorkerState, number: int
+) -> int:
     """Accept attempts that are no longer current."""
     attempt = self.current.get(number)
     if attempt is not None and attempt.node == worker.node and number not in self.superseded:
         return int(original(self, worker, number))
-    kind, item = self.all_started[number]
+    kind, item = self.__dict__["all_started"][number]
     if kind == MAP and item in self.free_splits:
         self.free_splits.remove(item)
     return int(item)
 
 
 @MUTANTS.patch(JobState, "_accept_run", *_ACCEPT_ANY)
-def _count_split_twice(_: Any, self: JobState, record: RunAccepted) -> None:
+def _count_split_twice(_: object, self: JobState, record: RunAccepted) -> None:
     self.tasks_done += sum(not self.run_of[task] for task in record.tasks)
     for task in record.tasks:
         self.run_of[task] = record.run
@@ -69,14 +74,16 @@ def _issued_splits(scheduler: Any, message: Committed) -> list[int]:
 
 
 @MUTANTS.patch(Scheduler, "_can_accept_run")
-def double_commit(_: Any, self: Any, worker: WorkerState, message: Committed) -> bool:
+def double_commit(_: object, self: Scheduler, worker: WorkerState, message: Committed) -> bool:
     """Accept a run even if its splits are in another run already."""
     splits = _issued_splits(self, message)
     return bool(splits) and len(splits) == len(message.attempts)
 
 
 @MUTANTS.patch(Scheduler, "_can_accept_run")
-def stale_attempt_accepted(_: Any, self: Any, worker: WorkerState, message: Committed) -> bool:
+def stale_attempt_accepted(
+    _: object, self: Scheduler, worker: WorkerState, message: Committed
+) -> bool:
     """Accept a run if any of its splits is new, whichever worker is reading it now."""
     splits = _issued_splits(self, message)
     new = [task for task in splits if not self.job_state.run_of[task]]
@@ -84,13 +91,13 @@ def stale_attempt_accepted(_: Any, self: Any, worker: WorkerState, message: Comm
 
 
 @MUTANTS.patch(Scheduler, "_reject_report")
-def refused_report_deletes_file(original: Any, self: Any, *report: Any) -> None:
+def refused_report_deletes_file(original: Any, self: Scheduler, *report: Any) -> None:
     original(self, *report)
     self._outbox.delete_file(report[-1])  # its path
 
 
 @MUTANTS.patch(AttemptTable, "revoke")
-def lost_task(_: Any, self: AttemptTable, worker: WorkerState) -> None:
+def lost_task(_: object, self: AttemptTable, worker: WorkerState) -> None:
     """Treat scanned splits as done: only reassign the splits in flight when a worker is lost."""
     for number in list(worker.in_flight):
         self.fail(worker, number, "lost")
@@ -99,68 +106,68 @@ def lost_task(_: Any, self: AttemptTable, worker: WorkerState) -> None:
 
 
 @MUTANTS.patch(AttemptTable, "release")
-def lost_partition(original: Any, self: Any, kind: str, item: int) -> None:
+def lost_partition(original: Any, self: AttemptTable, kind: str, item: int) -> None:
     """Reassign only map tasks when a worker is lost."""
     if kind != REDUCE:
         original(self, kind, item)
 
 
 @MUTANTS.patch(WorkerPool, "_deadline_of")
-def no_reissue(original: Any, self: Any, worker: WorkerState, alone: bool) -> Any:
+def no_reissue(original: Any, self: WorkerPool, worker: WorkerState, alone: bool) -> Any:
     return original(self, worker, alone) if worker.link is None else None
 
 
 @MUTANTS.patch(Scheduler, "_can_start_reduce")
-def reduce_before_maps_end(_: Any, self: Scheduler) -> bool:
+def reduce_before_maps_end(_: object, self: Scheduler) -> bool:
     """Start to reduce as soon as no split is left to assign."""
     return not self.attempts.free_splits.size
 
 
 @MUTANTS.patch(Scheduler, "_advance_phase")
-def early_exit(original: Any, self: Any) -> None:
+def early_exit(original: Any, self: Scheduler) -> None:
     original(self)
     if self.job_state.reduce_done and self.outcome is None:
         self._finish(JobResult(True))
 
 
 @MUTANTS.patch(Scheduler, "_is_synced")
-def journal_after_acting(*_: Any) -> bool:
+def journal_after_acting(*_: object) -> bool:
     return True
 
 
 @MUTANTS.patch(AttemptTable, "__init__")
-def attempts_reused(original: Any, self: Any, job_state: JobState) -> None:
+def attempts_reused(original: Any, self: AttemptTable, job_state: JobState) -> None:
     """Start the attempt numbers of every coordinator at the same value."""
     original(self, job_state)
     self._last_number = 0
 
 
 @MUTANTS.patch(Scheduler, "_drop_run")
-def dropped_run_forgotten(_: Any, self: Any, number: int, text: str) -> None:
+def dropped_run_forgotten(_: object, self: Scheduler, number: int, text: str) -> None:
     """Drop a damaged run without reading its splits again."""
     self._write_journal(RunDropped(number))
 
 
 @MUTANTS.patch(Scheduler, "_write_journal")
-def skipped_keys_forgotten(original: Any, self: Any, record: Any) -> Any:
+def skipped_keys_forgotten(original: Any, self: Scheduler, record: object) -> Any:
     """Omit the skipped keys of an output from the journal."""
     return self._outbox.ticket if isinstance(record, KeysSkipped) else original(self, record)
 
 
 @MUTANTS.patch(FailureTracker, "skipped_records")
-def bad_keys_retried(original: Any, self: Any, kind: str, item: int) -> Any:
+def bad_keys_retried(original: Any, self: FailureTracker, kind: str, item: int) -> Any:
     """Reassign a key that crashes its workers."""
     return () if kind == REDUCE else original(self, kind, item)
 
 
 @MUTANTS.patch(FailureTracker, "record_exit")
-def good_record_skipped(*_: Any) -> int:
+def good_record_skipped(*_: object) -> int:
     """Skip a record after a single exit."""
     return EXITS_MAX
 
 
 @MUTANTS.patch(JobState, "job_counters")
-def dropped_files_counted(_: Any, self: Any) -> dict[str, int]:
+def dropped_files_counted(_: object, self: JobState) -> dict[str, int]:
     """Sum all counters in the journal, also those of files that were dropped or never accepted."""
     sums: Counter[str] = Counter()
     for counters in self._job_counters.values():
@@ -169,7 +176,7 @@ def dropped_files_counted(_: Any, self: Any) -> dict[str, int]:
 
 
 @MUTANTS.patch(Scheduler, "_write_journal")
-def counters_not_journaled(original: Any, self: Any, record: Any) -> Any:
+def counters_not_journaled(original: Any, self: Scheduler, record: object) -> Any:
     """Keep the job's counters only in memory."""
     if not isinstance(record, JobCounted):
         return original(self, record)
@@ -178,41 +185,41 @@ def counters_not_journaled(original: Any, self: Any, record: Any) -> Any:
 
 
 @MUTANTS.patch(Dispatcher, "_is_overdue")
-def no_copies(*_: Any) -> bool:
+def no_copies(*_: object) -> bool:
     return False
 
 
 @MUTANTS.patch(Dispatcher, "_is_overdue")
-def healthy_worker_copied(*_: Any) -> bool:
+def healthy_worker_copied(*_: object) -> bool:
     """Copy the last tasks, whatever their workers do."""
     return True
 
 
 @MUTANTS.patch(StragglerDetector, "_is_starved")
-def taken_core_ignored(*_: Any) -> bool:
+def taken_core_ignored(*_: object) -> bool:
     return False
 
 
 @MUTANTS.patch(AttemptTable, "find_live")
-def both_copies_accepted(_: Any, self: AttemptTable, *attempt: Any) -> Attempt | None:
+def both_copies_accepted(_: object, self: AttemptTable, *attempt: Any) -> Attempt | None:
     return self.find_owned(*attempt)
 
 
 @MUTANTS.patch(AttemptTable, "_release_if_abandoned")
-def copied_task_freed(_: Any, self: AttemptTable, attempt: Attempt) -> None:
+def copied_task_freed(_: object, self: AttemptTable, attempt: Attempt) -> None:
     """Free the task of every attempt that ends without success, even if another one is live."""
     self.release(attempt.kind, attempt.item)
 
 
 @MUTANTS.patch(AttemptTable, "_supersede")
-def rest_of_lost_run_forgotten(_: Any, self: Any, attempt: Attempt) -> None:
+def rest_of_lost_run_forgotten(_: object, self: AttemptTable, attempt: Attempt) -> None:
     """Do not read again the other splits of a run that has lost one split to a copy."""
     self._retire(attempt, "superseded")
     self.superseded.add(attempt.number)
 
 
 @MUTANTS.patch(Scheduler, "_advance_phase")
-def waits_for_loser(original: Any, self: Any) -> None:
+def waits_for_loser(original: Any, self: Scheduler) -> None:
     if not self.attempts.current:
         original(self)
 
@@ -226,17 +233,20 @@ def next_input_taken_as_empty(original: Any, self: SplitQueue, first: int, end: 
 
 
 @MUTANTS.patch(Dispatcher, "on_scanned")
-def lost_chunks_taken_as_empty(original: Any, self: Any, now: int, report: Any) -> None:
+def lost_chunks_taken_as_empty(original: Any, self: Dispatcher, now: int, report: Scanned) -> None:
     """Take all free splits of a stream as empty at its end, also earlier ones."""
     original(self, now, report)
     attempts = self._attempts
     if report.attempt in attempts.empty_splits:
         stream = self.router.stream_of(attempts.current[report.attempt].item)
+        assert stream is not None
         attempts.empty_splits[report.attempt] += attempts.free_splits.remove_range(*stream)
 
 
 @MUTANTS.patch(AttemptTable, "_retire")
-def empty_splits_forgotten(original: Any, self: Any, attempt: Attempt, outcome: str) -> None:
+def empty_splits_forgotten(
+    original: Any, self: AttemptTable, attempt: Attempt, outcome: str
+) -> None:
     """Do not free the splits after the end of a stream when the attempt that found it is lost."""
     self.empty_splits.pop(attempt.number, None)
     original(self, attempt, outcome)
@@ -250,19 +260,19 @@ def copied_chunk_buffered(original: Any, *arguments: Any) -> bool:
 
 
 @MUTANTS.patch(Dispatcher, "on_scanned")
-def empty_chunks_left_on_disk(original: Any, self: Any, now: int, report: Any) -> None:
+def empty_chunks_left_on_disk(original: Any, self: Dispatcher, now: int, report: Scanned) -> None:
     original(self, now, report)
     files = self._outbox._files_to_delete
     files[:] = [path for path in files if not path.startswith(CHUNK_PREFIX)]
 
 
 @MUTANTS.patch(StreamRouter, "_needs_chunks")
-def buffer_unbounded(_: Any, self: Any) -> bool:
+def buffer_unbounded(_: object, self: StreamRouter) -> bool:
     return len(self._usable) > 1
 
 
 @MUTANTS.patch(StreamRouter, "_needs_chunks")
-def chunks_not_shared(*_: Any) -> bool:
+def chunks_not_shared(*_: object) -> bool:
     return False
 
 
@@ -273,24 +283,26 @@ def buffer_not_read(original: Any, *arguments: Any) -> Any:
 
 
 @MUTANTS.patch(StreamRouter, "_unread_split")
-def every_worker_decodes(_: Any, self: Any, worker: WorkerState) -> Any:
+def every_worker_decodes(_: object, self: StreamRouter, worker: WorkerState) -> Any:
     """Assign a chunk like any other split, although its stream has a reader."""
     return self._free.first_from(0)
 
 
 @MUTANTS.patch(StreamRouter, "begin_step")
-def dead_reader_awaited(original: Any, self: Any, usable: list[WorkerState]) -> None:
+def dead_reader_awaited(original: Any, self: StreamRouter, usable: list[WorkerState]) -> None:
     original(self, usable + [worker for worker in self._usable if worker.dead])
 
 
 @MUTANTS.patch(Dispatcher, "_request_commits")
-def waiting_worker_never_commits(original: Any, self: Any, usable: list[WorkerState]) -> None:
+def waiting_worker_never_commits(
+    original: Any, self: Dispatcher, usable: list[WorkerState]
+) -> None:
     """Let the lease of a worker expire while it waits for chunks."""
     original(self, [one for one in usable if one.contested or not self._attempts.free_splits.size])
 
 
 @MUTANTS.patch(Scheduler, "_write_journal")
-def notes_not_journaled(original: Any, self: Any, record: Any) -> Any:
+def notes_not_journaled(original: Any, self: Scheduler, record: object) -> Any:
     if not isinstance(record, InputsNoted):
         return original(self, record)
     self.job_state.apply(record)
@@ -298,7 +310,7 @@ def notes_not_journaled(original: Any, self: Any, record: Any) -> Any:
 
 
 @MUTANTS.patch(JobState, "notes")
-def dropped_notes_reported(_: Any, self: Any) -> Any:
+def dropped_notes_reported(_: object, self: JobState) -> Any:
     """Report all notes in the journal, also those of runs that were dropped."""
     return tuple(note for notes in self._notes.values() for note in notes)
 

@@ -48,7 +48,7 @@ class SimulatedCoordinator(Process):
 
     cluster: CoordinatorHost
 
-    def __init__(self, cluster: CoordinatorHost, records: list[Any], resumed: bool) -> None:
+    def __init__(self, cluster: CoordinatorHost, records: list[object], resumed: bool) -> None:
         self.records = records
         self._last_ticket = 0
         self._synced_at: Nanos = 0
@@ -157,7 +157,7 @@ class SimulatedCoordinator(Process):
 HEADER = Struct(">IBI")
 
 
-def encode_record(record: Any) -> bytes:
+def encode_record(record: object) -> bytes:
     kind, body = encode(record)
     data = HEADER.pack(0, kind, len(body))[4:] + body
     return crc32(data).to_bytes(4, "big") + data
@@ -165,7 +165,7 @@ def encode_record(record: Any) -> bytes:
 
 def decode_records(data: bytes) -> tuple[list[Any], int]:
     """Return (the records before the first invalid one, their size in bytes)."""
-    records: list[Any] = []
+    records: list[object] = []
     offset = 0
     while offset + HEADER.size <= len(data):
         crc, kind, size = HEADER.unpack_from(data, offset)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 from zlib import crc32
 
 from engine.mapreduce.messages import (
@@ -54,7 +54,7 @@ class WorkerHost(Protocol):
     bad_records: BadRecords
     heartbeat_interval: Nanos
 
-    def report(self, worker: SimulatedWorker, message: Any) -> None: ...
+    def report(self, worker: SimulatedWorker, message: object) -> None: ...
     def on_progress(self, worker: SimulatedWorker) -> None: ...
     def on_worker_exit(self, worker: SimulatedWorker, exit_code: int) -> None: ...
     def on_stop_message(self, worker: SimulatedWorker, task: Stop) -> None: ...
@@ -87,7 +87,7 @@ class SimulatedWorker:
         self.crawling_state = ""
         """State of its process while it crawls: "T" (mostly stopped) or "R" (its core is taken)."""
         self.position: tuple[int, ...] = (0,) * PAGE_WORDS
-        self._inbox: deque[Any] = deque()
+        self._inbox: deque[object] = deque()
         self._table: list[tuple[Map, Records]] = []
         self._cursor = Cursor(host.inputs, host.on_decoded)
         self._busy = False
@@ -105,7 +105,7 @@ class SimulatedWorker:
         self._inbox.clear()
         self.join()
 
-    def deliver(self, message: Any) -> None:
+    def deliver(self, message: object) -> None:
         self._inbox.append(message)
         self._handle_next()
 
@@ -177,7 +177,7 @@ class SimulatedWorker:
 
     # --- tasks -----------------------------------------------------------------------------------
 
-    def _handle(self, task: Any) -> None:
+    def _handle(self, task: object) -> None:
         if isinstance(task, JobConfig):
             self._table, self._cursor = [], Cursor(self.host.inputs, self.host.on_decoded)
         elif isinstance(task, Map) and task.chunk_bytes:
@@ -305,7 +305,7 @@ class SimulatedWorker:
         report = Reduced(task.attempt, path, *sizes, skipped, (), (("reduced", len(counts)),))
         self._write_and_report(path, data, report)
 
-    def _write_and_report(self, path: str, data: bytes, report: Any) -> None:
+    def _write_and_report(self, path: str, data: bytes, report: object) -> None:
         if self.host.disk.job_ended:
             return
         self.host.disk.append(path, data)

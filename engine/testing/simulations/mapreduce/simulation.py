@@ -53,7 +53,7 @@ FIRST_JOINED_NODE = 1_000_000
 EVENTS_MAX = 200_000
 """Limit of events in a run; more means a livelock."""
 
-SHAPE: dict[str, Sequence[Any]] = {
+SHAPE: dict[str, Sequence[object]] = {
     "tasks": (1, 2, 4, 8, 12, 16),
     "streams": (0, 0, 1, 1, 2),
     "only_streams": (False, True),
@@ -66,7 +66,7 @@ SHAPE: dict[str, Sequence[Any]] = {
     "record": (MILLISECOND // 4, MILLISECOND, 4 * MILLISECOND),
     "lease": (20 * MILLISECOND, 60 * MILLISECOND),
 }
-FAULTS: dict[str, Sequence[Any]] = {
+FAULTS: dict[str, Sequence[object]] = {
     "loss": (0.0, 0.01, 0.05),
     "duplicate": (0.0, 0.05, 0.3),
     "reorder": (0.0, 0.05, 0.3),
@@ -247,7 +247,7 @@ class MapReduceCluster(CoordinatorHost):
             self.stream_checker.on_deliver(event)
             self.coordinator.deliver(event)
 
-    def send(self, source: Process, link: Link, message: Any) -> None:
+    def send(self, source: Process, link: Link, message: object) -> None:
         self.queue.log("coordinator", "sends", link.node, message)
         self.checker.on_send(message)
         if self.coordinator is not None:
@@ -301,7 +301,7 @@ class MapReduceCluster(CoordinatorHost):
         self._reset_pipes(worker.node)
         worker.reconnect(self._new_link(worker.node))
 
-    def report(self, worker: SimulatedWorker, message: Any) -> None:
+    def report(self, worker: SimulatedWorker, message: object) -> None:
         self.queue.log(f"worker {worker.node}", "sends", message)
         if self.coordinator is not None and self.workers.get(worker.node) is worker:
             self.network.send(("up", worker.node), self.deliver, Received(worker.link, message))

@@ -11,7 +11,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
 
 from engine.mapreduce.inputs.splits import REST
 from engine.mapreduce.messages import Decoded, Map
@@ -51,7 +50,7 @@ class StreamChecker:
             self._counters["decoded again"] += 1
             require(not self._counters["no faults"], "chunk {} of {} decoded twice", chunk, path)
 
-    def on_send(self, scheduler: Scheduler, message: Any) -> None:
+    def on_send(self, scheduler: Scheduler, message: object) -> None:
         if not isinstance(message, Map) or not message.chunk_bytes:
             return
         if message.buffer_path:

@@ -11,14 +11,14 @@ from engine.labs.primary_backup.store_server import StoreServer
 from engine.labs.sessions import NEW, SessionTable
 from engine.labs.views.messages import NO_SERVER, Ping, View
 from engine.labs.views.view_service import ViewService
-from engine.sansio import Nanos, Send
+from engine.sansio import Link, Nanos, Send
 from engine.testing.simulator.mutation import MutantTable
 
 MUTANTS = MutantTable()
 
 
 @MUTANTS.patch(StoreServer, "_handle_request")
-def split_brain_gets(original: Any, self: Any, link: Any, operation: Operation) -> None:
+def split_brain_gets(original: Any, self: StoreServer, link: Link, operation: Operation) -> None:
     """Serve a get from the primary's local state, without forwarding it to the backup."""
     new = self.key_table.sessions.classify(operation.client, operation.sequence) == NEW
     if self.primary and operation.verb == GET and new:
@@ -29,7 +29,7 @@ def split_brain_gets(original: Any, self: Any, link: Any, operation: Operation) 
 
 
 @MUTANTS.patch(StoreServer, "_replicate")
-def split_brain_alone(original: Any, self: Any, now: Nanos) -> None:
+def split_brain_alone(original: Any, self: StoreServer, now: Nanos) -> None:
     """Let the primary treat a backup that does not respond as dead."""
     retry_due = self._queue.retry_at is not None and now >= self._queue.retry_at
     if retry_due and self._current_chunk is None and self.view.backup != NO_SERVER:
@@ -38,7 +38,7 @@ def split_brain_alone(original: Any, self: Any, now: Nanos) -> None:
 
 
 @MUTANTS.patch(StoreServer, "_replicate")
-def response_before_acknowledgement(original: Any, self: Any, now: Nanos) -> None:
+def response_before_acknowledgement(original: Any, self: StoreServer, now: Nanos) -> None:
     """Respond as soon as the operation is forwarded."""
     original(self, now)
     if self._current_chunk is None and self.acknowledged_view == self.view.number:
@@ -46,7 +46,7 @@ def response_before_acknowledgement(original: Any, self: Any, now: Nanos) -> Non
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def incomplete_backup_promoted(original: Any, self: Any) -> None:
+def incomplete_backup_promoted(original: Any, self: ViewService) -> None:
     """Promote a backup that may lack the data; neither the view service nor the backup checks
     it."""
     self.ready_backup = True
@@ -54,11 +54,13 @@ def incomplete_backup_promoted(original: Any, self: Any) -> None:
 
 
 @MUTANTS.patch(StoreServer, "_replicate")
-def transfer_races_with_forward(original: Any, self: Any, now: Nanos) -> None:
+def transfer_races_with_forward(original: Any, self: StoreServer, now: Nanos) -> None:
     """Apply operations during a transfer, without including them in it."""
     if self._current_chunk is not None and self.acknowledged_view == self.view.number:
         self._apply_acknowledged(len(self._queue))
-        self._current_chunk = self._current_chunk._replace(number=self.key_table.applied_count)
+        self._current_chunk = self._current_chunk._replace(
+            applied_count=self.key_table.applied_count
+        )
     original(self, now)
 
 
@@ -69,7 +71,7 @@ def sessions_not_transferred(original: Any, self: KeyTable, chunk: CopyChunk) ->
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def view_without_acknowledgement(original: Any, self: Any) -> None:
+def view_without_acknowledgement(original: Any, self: ViewService) -> None:
     """Change the view even if its primary has not acknowledged it."""
     self.acknowledged = self.ready_backup = True
     original(self)
@@ -96,7 +98,9 @@ def _claim_data(original: Any, self: Any, view: View) -> None:
 
 
 @MUTANTS.patch(StoreServer, "_apply_forwarded")
-def forward_of_any_view_accepted(original: Any, self: Any, link: Any, forward: Forward) -> None:
+def forward_of_any_view_accepted(
+    original: Any, self: StoreServer, link: Link, forward: Forward
+) -> None:
     """Accept forwarded operations of any view and in any role."""
     if self.complete_view:
         for operation in forward.operations:
@@ -107,13 +111,13 @@ def forward_of_any_view_accepted(original: Any, self: Any, link: Any, forward: F
 
 
 @MUTANTS.patch(StoreServer, "_is_serving")
-def served_before_acknowledgement(_: Any, self: StoreServer) -> bool:
+def served_before_acknowledgement(_: object, self: StoreServer) -> bool:
     """Serve before the view service has recorded the primary's acknowledgement."""
     return self.primary
 
 
 @MUTANTS.patch(SessionTable, "classify")
-def duplicate_request_executed(*_: Any) -> str:
+def duplicate_request_executed(*_: object) -> str:
     """Execute repeated requests again."""
     return NEW
 

@@ -29,14 +29,14 @@ DEADLINE: Nanos = 20 * SECOND
 """Time by which every client must have all its responses."""
 VIEW_SERVICE = "views"
 
-SHAPE: dict[str, Sequence[Any]] = {
+SHAPE: dict[str, Sequence[object]] = {
     "servers": (2, 3, 3, 4),
     "clients": (1, 2, 3),
     "steps": (5, 15, 30),
     "keys": (1, 2),
     "think": (5 * MILLISECOND, 50 * MILLISECOND, 200 * MILLISECOND),
 }
-FAULTS: dict[str, Sequence[Any]] = {
+FAULTS: dict[str, Sequence[object]] = {
     "loss": (0.0, 0.02, 0.2, 0.5),
     "duplicate": (0.0, 0.05, 0.3),
     "reorder": (0.0, 0.05, 0.3),

@@ -14,12 +14,18 @@ simulation checks 11: a read sees everything that was acknowledged before it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 from engine.kernels.checksum import crc32c
 from engine.raft.leader import Leader
 from engine.raft.membership import Configuration, decode_configuration
-from engine.raft.messages import AppendEntries, AppendReply, InstallSnapshot, VoteReply, VoteRequest
+from engine.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    InstallSnapshot,
+    Message,
+    VoteReply,
+    VoteRequest,
+)
 from engine.storage.entries import (
     COMMAND,
     CONFIG,
@@ -27,6 +33,7 @@ from engine.storage.entries import (
     Entry,
     HardState,
     LogEnd,
+    LogWrite,
     RecoveredLog,
     SnapshotMarker,
 )
@@ -83,7 +90,7 @@ class ExpectedDisk:
 
     def __init__(self) -> None:
         self.durable = ExpectedLog(0, 0, 0, 0, ())
-        self.pending: list[tuple[int, list[Any]]] = []
+        self.pending: list[tuple[int, list[LogWrite]]] = []
         self.damaged = False
         """True if bits were flipped since the last recovery."""
         self.promised: ExpectedLog | None = None
@@ -120,7 +127,7 @@ class InvariantChecker:
 
     # --- disk ------------------------------------------------------------------------------------
 
-    def on_write(self, node: SimulatedNode, records: list[Any]) -> None:
+    def on_write(self, node: SimulatedNode, records: list[LogWrite]) -> None:
         """Record that a group of writes has begun."""
         disk = self.disk(node.member_id)
         ticket = disk.pending[-1][0] + 1 if disk.pending else node.raft.write_ticket
@@ -136,7 +143,9 @@ class InvariantChecker:
             elif type(record) is SnapshotMarker and self._discards_log(disk, records[:at], record):
                 node.last_written_index = record.last
 
-    def _discards_log(self, disk: ExpectedDisk, previous: list[Any], base: SnapshotMarker) -> bool:
+    def _discards_log(
+        self, disk: ExpectedDisk, previous: list[LogWrite], base: SnapshotMarker
+    ) -> bool:
         """Return whether this snapshot replaces the whole log, because the log has another entry at
         its index."""
         log = disk.durable.copy()
@@ -250,14 +259,15 @@ class InvariantChecker:
 
     # --- messages --------------------------------------------------------------------------------
 
-    def on_sent(self, node: SimulatedNode, message: Any) -> None:
+    def on_sent(self, node: SimulatedNode, message: object) -> None:
         """Check invariant 7: terms, votes and acknowledgements are durable before the sender
         mentions them."""
-        kind, log = type(message), self.disk(node.member_id).durable
-        self.cluster.counters[kind.__name__] += 1
-        if kind in (VoteRequest, VoteReply) and message.pre:
+        assert isinstance(message, Message), message
+        log = self.disk(node.member_id).durable
+        self.cluster.counters[type(message).__name__] += 1
+        if isinstance(message, (VoteRequest, VoteReply)) and message.pre:
             return
-        if kind in (AppendEntries, InstallSnapshot) and message.term < node.replied_term:
+        if type(message) in (AppendEntries, InstallSnapshot) and message.term < node.replied_term:
             raise InvariantViolation(
                 f"1: {node} still leads after a reply with term {node.replied_term}"
             )
@@ -267,13 +277,13 @@ class InvariantChecker:
             )
         if message.term < log.term:
             return  # it was true when the message was created
-        if kind is VoteRequest:
+        if type(message) is VoteRequest:
             self._check_campaign(node, message, log)
-        if kind is VoteReply and message.granted:
+        if type(message) is VoteReply and message.granted:
             self.cluster.last_voter = node.name
             if log.vote != message.to:
                 raise InvariantViolation(f"7: {node} grants a vote that is not durable")
-        if kind is AppendReply and message.accepted and message.match > log.last:
+        if type(message) is AppendReply and message.accepted and message.match > log.last:
             raise InvariantViolation(f"7: {node} acknowledges {message.match}, but has {log.last}")
 
     def _check_campaign(self, node: SimulatedNode, request: VoteRequest, log: ExpectedLog) -> None:

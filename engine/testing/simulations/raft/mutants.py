@@ -12,14 +12,15 @@ from engine.raft.follower import Follower
 from engine.raft.leader import Leader
 from engine.raft.membership import LEAVING, Membership
 from engine.raft.membership_change import MembershipChange
-from engine.raft.messages import AppendEntries, AppendReply, VoteReply, VoteRequest
+from engine.raft.messages import AppendEntries, AppendReply, Message, VoteReply, VoteRequest
 from engine.raft.node import Raft
 from engine.raft.progress import Progress
 from engine.raft.read_index import ReadIndexQueue
 from engine.raft.snapshots import SnapshotTracker
 from engine.raft.vote_requests import VoteRequestHandler
 from engine.replica.snapshots import SnapshotTaker
-from engine.sansio import Nanos
+from engine.sansio import Link, Nanos
+from engine.storage.entries import HardState
 from engine.storage.recovery import Recovery
 from engine.testing.simulations.raft.cluster import NodeGroup
 from engine.testing.simulations.raft.faults import FaultSchedule
@@ -36,8 +37,8 @@ def vote_not_persisted(original: Any, self: Raft) -> Any:
     return tuple([w._replace(record=_without_vote(w.record)) for w in original(self)])
 
 
-def _without_vote(record: Any) -> Any:
-    return record._replace(vote=0) if hasattr(record, "vote") else record
+def _without_vote(record: object) -> object:
+    return record._replace(vote=0) if isinstance(record, HardState) else record
 
 
 @MUTANTS.patch(NodeGroup, "replace_disk")
@@ -50,7 +51,7 @@ def wiped_node_keeps_id(original: Any, self: NodeGroup, name: str) -> None:
 
 
 @MUTANTS.patch(FaultSchedule, "_kill_node", "wiped_node_keeps_id")
-def lose_disk_with_process(_: Any, self: FaultSchedule) -> None:
+def lose_disk_with_process(_: object, self: FaultSchedule) -> None:
     """Lose disks often enough that a vote is among what is lost."""
     self._wipe_disk()
 
@@ -65,26 +66,26 @@ def term_not_persisted(original: Any, self: Raft, term: int, vote: int) -> None:
 
 
 @MUTANTS.patch(Raft, "state_is_synced")
-def term_persisted_after_reply(*_: Any) -> bool:
+def term_persisted_after_reply(*_: object) -> bool:
     """Send replies before the new term is synced."""
     return True
 
 
 @MUTANTS.patch(VoteRequestHandler, "is_up_to_date")
-def no_up_to_date_check(*_: Any) -> bool:
+def no_up_to_date_check(*_: object) -> bool:
     """Grant votes to candidates with any log."""
     return True
 
 
 @MUTANTS.patch(VoteRequestHandler, "is_up_to_date")
-def length_before_term(_: Any, self: VoteRequestHandler, request: VoteRequest) -> bool:
+def length_before_term(_: object, self: VoteRequestHandler, request: VoteRequest) -> bool:
     """Compare logs by their length first, and by the last term second."""
     log = self.raft.log
     return (request.last_index, request.last_term) >= (log.last, log.last_term)
 
 
 @MUTANTS.patch(Raft, "_receive")
-def later_term_in_reply_ignored(original: Any, self: Raft, link: Any, message: Any) -> None:
+def later_term_in_reply_ignored(original: Any, self: Raft, link: Link, message: Message) -> None:
     """Ignore a later term in the replies that candidates and leaders receive."""
     refused = type(message) is VoteReply and not message.granted
     if (type(self.role) is Candidate and refused) or type(message) is AppendReply:
@@ -93,7 +94,7 @@ def later_term_in_reply_ignored(original: Any, self: Raft, link: Any, message: A
 
 
 @MUTANTS.patch(Raft, "_reply_to_stale_term")
-def stale_leader_accepted(original: Any, self: Raft, link: Any, message: Any) -> None:
+def stale_leader_accepted(original: Any, self: Raft, link: Link, message: Message) -> None:
     """Accept a leader of an earlier term."""
     if type(message) is AppendEntries and type(self.role) is Follower:
         self.role._on_leader_message(message.sender)
@@ -111,25 +112,25 @@ def vote_forgotten(original: Any, self: VoteRequestHandler, candidate: int) -> N
 
 
 @MUTANTS.patch(Leader, "_advance_commit")
-def commit_old_term_by_counting(_: Any, self: Leader) -> None:
+def commit_old_term_by_counting(_: object, self: Leader) -> None:
     """Commit entries of earlier terms by counting replicas (figure 8 of the Raft paper)."""
     self.raft.commit_to(self.raft.membership.quorum_index(self.match_index))
 
 
 @MUTANTS.patch(Follower, "_matching_count")
-def matching_tail_truncated(*_: Any) -> int:
+def matching_tail_truncated(*_: object) -> int:
     """Truncate the log at every AppendEntries, even if the entries are equal."""
     return 0
 
 
 @MUTANTS.patch(Follower, "_log_matches")
-def no_previous_term_check(_: Any, self: Follower, request: AppendEntries) -> bool:
+def no_previous_term_check(_: object, self: Follower, request: AppendEntries) -> bool:
     """Accept entries without comparing the term of the previous entry."""
     return request.previous <= self.raft.log.last
 
 
 @MUTANTS.patch(Follower, "_new_commit_index")
-def commit_past_matched(_: Any, self: Follower, request: AppendEntries, verified: int) -> int:
+def commit_past_matched(_: object, self: Follower, request: AppendEntries, verified: int) -> int:
     """Advance the commit index to the end of the log, past the verified entries."""
     return min(request.commit, self.raft.log.last)
 
@@ -141,7 +142,7 @@ def leader_counts_itself_unsynced(original: Any, self: Leader, member: int) -> A
 
 
 @MUTANTS.patch(Progress, "probe")
-def next_index_underflows(_: Any, self: Progress, first: int) -> None:
+def next_index_underflows(_: object, self: Progress, first: int) -> None:
     """Decrement the next index below its lower bound."""
     self.state, self.next, self.paused = "probe", first - 1, False
     self.in_flight.clear()
@@ -154,7 +155,7 @@ def applied_before_commit(original: Any, self: Raft) -> Any:
 
 
 @MUTANTS.patch(Raft, "send_after_sync")
-def acknowledged_before_fsync(original: Any, self: Raft, link: Any, message: Any) -> None:
+def acknowledged_before_fsync(original: Any, self: Raft, link: Link, message: Message) -> None:
     """Acknowledge entries on a follower before they are synced."""
     if type(message) is AppendReply:
         self.send_now(link, message)
@@ -174,14 +175,14 @@ def stale_reply_moves_match(
 
 
 @MUTANTS.patch(Membership, "quorum_index", "half_counts_as_quorum")
-def _commit_with_half(_: Any, self: Membership, value: Any) -> int:
+def _commit_with_half(_: object, self: Membership, value: Any) -> int:
     halves = [half for half in (self.voters, self.outgoing) if half]
     matches = [sorted(map(value, half), reverse=True)[(len(half) - 1) // 2] for half in halves]
     return int(min(matches))
 
 
 @MUTANTS.patch(Membership, "has_quorum", "half_counts_as_quorum")
-def _elect_with_half(_: Any, self: Membership, agreeing: Any) -> bool:
+def _elect_with_half(_: object, self: Membership, agreeing: Any) -> bool:
     halves = [half for half in (self.voters, self.outgoing) if half]
     return bool(halves) and all(2 * sum(map(agreeing, half)) >= len(half) for half in halves)
 
@@ -213,7 +214,7 @@ def removed_leader_counts_itself(original: Any, self: Membership) -> None:
 
 
 @MUTANTS.patch(MembershipChange, "_pending_change_reason")
-def change_before_own_term(_: Any, self: MembershipChange) -> str:
+def change_before_own_term(_: object, self: MembershipChange) -> str:
     """Let a new leader change members before it has committed an entry of its own term."""
     raft = self._leader.raft
     members = raft.membership
@@ -246,25 +247,25 @@ def log_kept_after_install(original: Any, self: Raft, index: int, term: int, con
 
 
 @MUTANTS.patch(SnapshotTracker, "_restart_after")
-def suffix_discarded_at_install(_: Any, self: SnapshotTracker, snapshot: Any) -> None:
+def suffix_discarded_at_install(_: object, self: SnapshotTracker, snapshot: Any) -> None:
     """Discard the whole log when a snapshot is installed, even entries after it that match."""
     self.raft.reset_log(snapshot.last, snapshot.term, snapshot.config)
     self.raft.restore_snapshot(snapshot.last)
 
 
 @MUTANTS.patch(SnapshotTracker, "_is_stale")
-def stale_snapshot_accepted(*_: Any) -> bool:
+def stale_snapshot_accepted(*_: object) -> bool:
     """Install a snapshot even if later entries are committed."""
     return False
 
 
 @MUTANTS.patch(Recovery, "_classify_tail")
-def damage_treated_as_torn_write(*_: Any) -> None:
+def damage_treated_as_torn_write(*_: object) -> None:
     """Treat damage in the middle of the log as a torn write at its end."""
 
 
 @MUTANTS.patch(Progress, "chunk_retry_at")
-def lost_chunk_resent_late(_: Any, self: Progress, heartbeat: Nanos) -> Nanos:
+def lost_chunk_resent_late(_: object, self: Progress, heartbeat: Nanos) -> Nanos:
     """Resend a lost snapshot chunk only after a heartbeat interval without other messages."""
     return self.last_sent_at + heartbeat
 
@@ -273,7 +274,7 @@ def lost_chunk_resent_late(_: Any, self: Progress, heartbeat: Nanos) -> Nanos:
 
 
 @MUTANTS.patch(ReadIndexQueue, "start_round")
-def read_without_quorum(_: Any, self: ReadIndexQueue) -> None:
+def read_without_quorum(_: object, self: ReadIndexQueue) -> None:
     """Serve reads on a leader without confirming its leadership."""
     for context in self._waiting:
         self._leader.raft.confirm_read(context, self._leader.raft.commit_index)

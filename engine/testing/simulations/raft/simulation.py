@@ -44,7 +44,7 @@ LIVENESS_ELECTIONS = 40
 """Multiple of `election_max` within which a healed cluster must commit: ten elections, and the
 backoff that earlier failed campaigns have added to the first of them."""
 
-SHAPE: dict[str, Sequence[Any]] = {
+SHAPE: dict[str, Sequence[object]] = {
     "members": (1, 2, 3, 3, 3, 4, 5),
     "spares": (0, 0, 1, 2),
     "clients": (1, 2, 4),
@@ -59,7 +59,7 @@ SHAPE: dict[str, Sequence[Any]] = {
     "disk": (MILLISECOND // 5, MILLISECOND // 5, 5 * MILLISECOND),
     "target": ("any", "leader", "leader", "candidate", "voter"),
 }
-FAULTS: dict[str, Sequence[Any]] = {
+FAULTS: dict[str, Sequence[object]] = {
     "loss": (0.0, 0.02, 0.1, 0.3),
     "duplicate": (0.0, 0.05, 0.3),
     "reorder": (0.0, 0.05, 0.3),
@@ -98,8 +98,8 @@ class RaftCluster(NodeGroup):
     """Nodes, faults and clients of one seed."""
 
     fault_probability = 0.2
-    shape: Mapping[str, Sequence[Any]] = SHAPE
-    faults: Mapping[str, Sequence[Any]] = FAULTS
+    shape: Mapping[str, Sequence[object]] = SHAPE
+    faults: Mapping[str, Sequence[object]] = FAULTS
     fault_period: Nanos = FAULT_PERIOD
 
     def __init__(

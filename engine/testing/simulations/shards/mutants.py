@@ -12,7 +12,7 @@ from engine.kv.client.watches.store_watch import StoreWatch
 from engine.kv.sharding import ShardConfiguration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX
-from engine.sansio import SECOND, Nanos
+from engine.sansio import SECOND, Link, Nanos
 from engine.shards.admission import ControllerStore
 from engine.shards.group import group_answers
 from engine.shards.group.conversion import Conversion
@@ -156,7 +156,7 @@ def foreign_controller_followed(original: Any, self: ControllerFollower) -> Any:
 
 
 @MUTANTS.patch(group_answers, "accepted_request")  # type: ignore[arg-type]
-def foreign_group_answers(original: Any, state: GroupState, message: Any) -> Any:
+def foreign_group_answers(original: Any, state: GroupState, message: object) -> Any:
     """Answer requests that are meant for another group."""
     return message.request if isinstance(message, Addressed) else message
 
@@ -263,7 +263,7 @@ def _digest_ignored(original: Any, self: GroupState, command: LoadShard) -> None
 
 @MUTANTS.patch(ShardMover, "_on_fetch")
 def groups_wait_for_each_other(
-    original: Any, self: ShardMover, link: Any, request: FetchShard
+    original: Any, self: ShardMover, link: Link, request: FetchShard
 ) -> None:
     """Hand over no shard while shards of this group's own are arriving."""
     if self._state.arriving:

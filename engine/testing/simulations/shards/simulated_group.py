@@ -82,7 +82,7 @@ class ShardGroup(StoreGroup):
 
     node_class = ShardNode
     fault_period: Nanos = 3 * SECOND
-    faults: Mapping[str, Sequence[Any]] = {"term_length": (0, SECOND // 2, SECOND)}
+    faults: Mapping[str, Sequence[object]] = {"term_length": (0, SECOND // 2, SECOND)}
     """Faults that a group draws for itself; it has the others from its host's plan."""
 
     def __init__(self, host: ShardHost, number: int, *, is_impostor: bool = False) -> None:

@@ -50,7 +50,7 @@ LOSS_SHARE, LOSS = 0.5, 0.03
 SEARCH_STEPS_MAX = 20_000
 """Limit of configurations per key in the linearizability search."""
 
-SHAPE: Mapping[str, Sequence[Any]] = {
+SHAPE: Mapping[str, Sequence[object]] = {
     **KV_SHAPE,
     "members": (1, 1, 3),
     "groups": (2, 2, 3),
@@ -66,7 +66,7 @@ SHAPE: Mapping[str, Sequence[Any]] = {
     "snapshot_every": (0, 3, 10, 40),
     "chunk_bytes": (4096,),
 }
-FAULTS: Mapping[str, Sequence[Any]] = {
+FAULTS: Mapping[str, Sequence[object]] = {
     **{name: values for name, values in KV_FAULTS.items() if name not in ("change", "wipe")},
     "kill": (0, 1, 3),
     "power": (0, 1, 3),
