@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError
-from engine.raft.messages import Appended, ChangeMembers
+from engine.raft.messages import Appended, ChangeMembers, RaftEvent, RequestRefused
 from engine.replica.address_messages import FindMember, GroupReplaced, MemberFound
 from engine.replica.address_tracker import AddressSettings, AddressTracker
 from engine.replica.bootstrap import is_wildcard
@@ -38,22 +39,22 @@ class AddressHandler:
         self._tracker = AddressTracker(replica.raft, settings)
         self._old_members_log = ThrottledLog()
 
-    def filter_events(self, events: list[Any], now: Nanos) -> list[Any]:
+    def filter_events(self, events: Sequence[RaftEvent], now: Nanos) -> list[RaftEvent]:
         """Return the events for the rest of the replica, with a membership change if one is due.
 
         Raises RefusedError if this process must not take part in the group.
         """
-        tracker, passed = self._tracker, []
+        tracker = self._tracker
+        passed: list[RaftEvent] = []
         for event in events:
-            kind = type(event)
-            if kind is Received and event.link.role not in CLIENT_ROLES:
+            if type(event) is Received and event.link.role not in CLIENT_ROLES:
                 if self._former_member and getattr(event.message, "to", 0) == self._former_member:
                     self._turn_away(*event)
                     continue
                 if type(event.message) in _MESSAGES:
                     self._on_message(event.link, event.message, now)
                     continue
-            elif kind is LinkChanged and event.up and event.link.role == PEER:
+            elif type(event) is LinkChanged and event.up and event.link.role == PEER:
                 tracker.due_at = now  # earlier probes were lost
             passed.append(event)
         if now >= tracker.due_at:
@@ -63,7 +64,7 @@ class AddressHandler:
                 passed.append(ChangeMembers(context, members))
         return passed
 
-    def _on_message(self, link: Link, message: Any, now: Nanos) -> None:
+    def _on_message(self, link: Link, message: object, now: Nanos) -> None:
         tracker, raft = self._tracker, self._replica.raft
         if type(message) is FindMember:
             if (reply := tracker.on_find(message, now)) is not None:
@@ -73,7 +74,11 @@ class AddressHandler:
             while tracker.notices:
                 text, is_warning = tracker.notices.pop(0)
                 (log_warning if is_warning else log_info)(text)
-        elif message.to == raft.node_id and message.sender in raft.membership.peers:
+        elif (
+            type(message) is GroupReplaced
+            and message.to == raft.node_id
+            and message.sender in raft.membership.peers
+        ):
             raise RefusedError(
                 f"The group of member {raft.node_id} was replaced with --force-new-cluster at "
                 f"{link.principal}: keep this data directory aside, and add a new member with an "
@@ -88,7 +93,9 @@ class AddressHandler:
             "--force-new-cluster; stop it"
         )
 
-    def _on_result(self, result: Any, members: tuple[tuple[int, str, bool], ...]) -> None:
+    def _on_result(
+        self, result: Appended | RequestRefused, members: tuple[tuple[int, str, bool], ...]
+    ) -> None:
         """Log a change that was appended; a refused one is requested again."""
         if type(result) is Appended:
             addresses = ",".join([f"{member}={address}" for member, address, _ in members])

@@ -8,7 +8,7 @@ is read into a new state on another thread, while the current state remains unch
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import DamagedData
 from engine.record import Record
@@ -71,7 +71,7 @@ class Applier:
             self.applied_bytes += len(entry.body)
         self.has_backlog = self.applied_index < self._committed_index
 
-    def read_snapshot(self, work: ReadSnapshot) -> Any:
+    def read_snapshot(self, work: ReadSnapshot) -> object:
         """Read a snapshot, on any thread. Raises DamagedData or OSError."""
         chunks = snapshot_chunks(self.snapshots, work.last)
         return self.state.read_snapshot(self._count_bytes(chunks))
@@ -81,7 +81,7 @@ class Applier:
             self.loaded_bytes += len(chunk)
             yield chunk
 
-    def restore(self, work: ReadSnapshot, state: Any) -> bool:
+    def restore(self, work: ReadSnapshot, state: object) -> bool:
         """Replace the state by the one just read; return False if a later snapshot was installed
         meanwhile."""
         if not self.awaits_snapshot or self._snapshot_index != work.last:

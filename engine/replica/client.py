@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Unpack
+from typing import Any, Protocol, Unpack
 
 from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError, UsageError
 from engine.replica.client_messages import (
@@ -81,7 +81,7 @@ class LeaderCache:
         return False
 
 
-class LeaderCall(RetryingCall[Any]):
+class LeaderCall(RetryingCall[Count | int]):
     """Request sent to the leader, with leader redirect: a rejection names the member to try next. A
     command is not sent again after the leader may have received it, since it could be executed
     twice."""
@@ -106,18 +106,18 @@ class LeaderCall(RetryingCall[Any]):
         if server := cache.choose_server():
             self.send(server, self.request, read_only=self.repeatable)
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
-        kind, number = type(message), self.request.number
-        if kind not in (Submitted, Count, Rejected):
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
+        number = self.request.number
+        if not isinstance(message, (Submitted, Count, Rejected)):
             return
         self.leader_cache.addresses[message.sender] = link.principal
-        if kind is Count and message.number == number:
+        if type(message) is Count and message.number == number:
             self.finish(message)
-        elif kind is Submitted:
+        elif type(message) is Submitted:
             for request_number, command_number in message.done:
                 if request_number == number:
                     self.finish(command_number)
-        elif kind is Rejected and number in message.numbers:
+        elif type(message) is Rejected and number in message.numbers:
             self._handle_rejection(now, message)
 
     def _handle_rejection(self, now: Nanos, message: Rejected) -> None:
@@ -173,11 +173,18 @@ class CommandClient(Client):
         return self._runner.run(LeaderCall(self._leader_cache, request, self._runner.timeout_ns))
 
 
+class AdminRequest(Protocol):
+    """Request whose reply has the same number; each state machine adds its own."""
+
+    @property
+    def number(self) -> int: ...
+
+
 class AdminCall(RetryingCall[Any]):
     """Request to one replica."""
 
     def __init__(
-        self, address: str, connected: set[str], request: Any, timeout: Nanos | None
+        self, address: str, connected: set[str], request: AdminRequest, timeout: Nanos | None
     ) -> None:
         super().__init__(timeout, connected)
         self.address, self.request = address, request
@@ -187,7 +194,7 @@ class AdminCall(RetryingCall[Any]):
         if kind is not Start or not self.maybe_executed:  # a command is sent only once
             self.send(self.address, self.request, read_only=kind not in MUTATING_REQUESTS)
 
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
         if getattr(message, "number", None) == self.request.number:
             self.finish(message)
 
@@ -235,12 +242,12 @@ class AdminClient(Client):
         can."""
         self._run_command(RequestTransfer(self._next_number(), target))
 
-    def _run_command(self, request: Any) -> None:
+    def _run_command(self, request: AdminRequest) -> None:
         answer: AdminReply = self._request(request)
         if answer.reason:
             raise RefusedError(f"{self.address} refused: {answer.reason}.")
 
-    def _request(self, request: Any) -> Any:
+    def _request(self, request: AdminRequest) -> Any:
         call = AdminCall(self.address, self._connected, request, self._runner.timeout_ns)
         return self._runner.run(call)
 

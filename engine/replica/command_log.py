@@ -18,12 +18,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.checksum import crc32c
-from engine.raft.messages import Appended, Propose, RequestReadIndex, RequestRefused
+from engine.raft.messages import Appended, Propose, RaftEvent, RequestReadIndex, RequestRefused
 from engine.replica.client_messages import (
     COMMAND_BYTES_MAX,
     SUBMIT,
@@ -130,17 +129,16 @@ class CommandLogHandler(RequestHandler):
             entry = encode_commands(commands)
             yield self.make_proposal(entry, self.on_batch_appended, requests)
 
-    def handle_request(self, link: Link, request: Any) -> list[Any]:
-        kind = type(request)
-        if kind is GetCount:
+    def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
+        if type(request) is GetCount:
             context = self.add_callback(self._on_count_confirmed, (link, request.number))
             return [RequestReadIndex(context)]
         if link.role == "client":
-            if kind is Submit:
+            if type(request) is Submit:
                 self.malformed += 1  # valid ones arrive in bulk
-        elif kind is ReadApplied:
+        elif type(request) is ReadApplied:
             self._waiting_readers[link] = request
-        elif kind is Start:
+        elif type(request) is Start:
             body = encode_commands([request.command])
             return [self.make_proposal(body, self._on_start_result, (link, request.number))]
         return []

@@ -74,6 +74,7 @@ from engine.raft.messages import (
     AppendReply,
     InstallSnapshot,
     Message,
+    RaftEvent,
     RequestReadIndex,
     SnapshotReply,
     SnapshotSaved,
@@ -82,8 +83,9 @@ from engine.raft.messages import (
     VoteRequest,
 )
 from engine.replica.server import RaftServer
-from engine.sansio import ApplyRange, Nanos, Ready, Received, Send, Synced
-from engine.storage.entries import CONFIG, Append, Entry, HardState
+from engine.replica.state_machine import StateMachine
+from engine.sansio import ApplyRange, Environment, Event, Nanos, Ready, Received, Send, Synced
+from engine.storage.entries import CONFIG, Append, Entry, HardState, SnapshotMarker
 
 VERSION = 1
 MESSAGE_FIELDS: dict[type, tuple[str, ...]] = {
@@ -117,7 +119,7 @@ class Trace:
         """Start an iteration of the event loop: later events have the current time."""
         self.at = self.clock()
 
-    def note(self, event: str, **fields: Any) -> None:
+    def note(self, event: str, **fields: object) -> None:
         """Add an event; it is in the file after the next `flush`."""
         row = {"at": self.at, "event": event, **fields}
         self._lines.append(json.dumps(row, separators=(",", ":")))
@@ -166,10 +168,10 @@ class _Recorder:
         self._step, self._ready = self.raft.step, self.raft.ready
         self._become_leader = self.raft.become_leader
         self._initial_restore = self.raft.initial_restore
-        self._role: Any = None
-        self._membership: Any = None
+        self._role: tuple[str, int, int] | None = None
+        self._membership: tuple[int, tuple[int, ...], tuple[int, ...]] | None = None
         self._commit_index = self.raft.commit_index
-        self._waiting_sends: dict[int, tuple[Any, int]] = {}
+        self._waiting_sends: dict[int, tuple[object, int]] = {}
         """Messages that wait for a sync, by their identity, with the ticket they wait for."""
 
     def note_start(self) -> None:
@@ -204,17 +206,16 @@ class _Recorder:
         )
         self.trace.flush()
 
-    def step(self, now: Nanos, events: Sequence[Any]) -> None:
+    def step(self, now: Nanos, events: Sequence[RaftEvent]) -> None:
         """Record the relevant input of the node, then run its step."""
         raft, latest = self.raft, 0
         for event in events:
-            kind = type(event)
-            if kind is RequestReadIndex:
+            if type(event) is RequestReadIndex:
                 self.trace.note("ask", context=event.context)
-            elif kind is SnapshotSaved:
+            elif type(event) is SnapshotSaved:
                 self.trace.note("taken", last=event.last)
-            elif kind is Received and type(event.message) in TERM_BINDING:
-                message = event.message
+            elif type(event) is Received and type(message := event.message) in TERM_BINDING:
+                assert isinstance(message, Message)
                 if message.to == raft.node_id != message.sender:
                     latest = max(latest, message.term)
         if latest > raft.term:
@@ -288,13 +289,13 @@ class _Recorder:
 class _TracedEnvironment:
     """Wrapper of the server's environment that records messages."""
 
-    def __init__(self, environment: Any, recorder: _Recorder) -> None:
+    def __init__(self, environment: Environment, recorder: _Recorder) -> None:
         self._environment, self._recorder, self._trace = environment, recorder, recorder.trace
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._environment, name)
 
-    def poll(self, frames: int, size: int) -> Any:
+    def poll(self, frames: int, size: int) -> list[Event]:
         events = self._environment.poll(frames, size)
         self._trace.tick()
         for event in events:
@@ -318,7 +319,7 @@ class _TracedEnvironment:
 class _TracedStateMachine:
     """Wrapper of the server's state machine that records applied entries."""
 
-    def __init__(self, state: Any, trace: Trace) -> None:
+    def __init__(self, state: StateMachine, trace: Trace) -> None:
         self._state, self._trace = state, trace
 
     def __getattr__(self, name: str) -> Any:
@@ -332,21 +333,20 @@ class _TracedStateMachine:
 
     def snapshot_chunks(self) -> Iterator[bytes]:
         self._trace.note("take")
-        chunks: Iterator[bytes] = self._state.snapshot_chunks()
-        return chunks
+        return self._state.snapshot_chunks()
 
 
-def _record(record: Any) -> list[Any]:
+def _record(record: object) -> list[object]:
     """Return a written record in the form of the grammar."""
-    kind = type(record)
-    if kind is HardState:
+    if type(record) is HardState:
         return ["state", record.term, record.vote]
-    if kind is Append:
+    if type(record) is Append:
         return ["append", record.first, [_entry(entry) for entry in record.entries]]
+    assert type(record) is SnapshotMarker
     return ["base", record.last, record.term, *_voter_sets(decode_configuration(record.config))]
 
 
-def _entry(entry: Entry) -> list[Any]:
+def _entry(entry: Entry) -> list[object]:
     config = _voter_sets(decode_configuration(entry.body)) if entry.kind == CONFIG else ()
     return [entry.term, entry.kind, entry.crc, *config]
 

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from engine import __version__
 from engine.errors import EngineError
 from engine.raft.config import MILLISECOND, RaftConfig
 from engine.raft.leader import Leader
+from engine.raft.messages import RaftEvent
+from engine.raft.role import Role
 from engine.raft.validation import ValidatingRaft
 from engine.replica.address_handler import AddressHandler
 from engine.replica.apply_loop import snapshot_chunks
@@ -85,8 +87,8 @@ class ReplicaProcess(ReplicaServer):
     iterations = slow_iterations = elections_won = 0
     _check_at: Nanos = 0
     _error_check_at: Nanos = 0
-    _links: Any = None
-    _role: Any = None
+    _links: dict[int, Link] | None = None
+    _role: Role | None = None
     _leader = 0
     _may_busy_poll = True
 
@@ -125,7 +127,7 @@ class ReplicaProcess(ReplicaServer):
         if not is_waiting and (acks := deferrable_acks(self.raft)):
             self.environment.defer_wakeup(peers=acks == ALL_ACKS)
 
-    def filter_events(self, events: list[Any]) -> list[Any]:
+    def filter_events(self, events: Sequence[RaftEvent]) -> list[RaftEvent]:  # type: ignore[override]
         now = self.environment.now()
         return super().filter_events(self.address_handler.filter_events(events, now))
 

@@ -11,11 +11,11 @@ skips the Raft node and all timers. There are two kinds:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
 
 from engine.raft.leader import Leader
-from engine.raft.messages import AppendEntries, AppendReply
+from engine.raft.messages import AppendEntries, AppendReply, RaftEvent
 from engine.raft.read_probes import FIRST_ROUND, ReadProbes
 from engine.replica.config import ServerLimits
 from engine.replica.request_handler import CLIENT_ROLES
@@ -72,21 +72,25 @@ class ReplicaServer(RaftServer):
         """Format level that the data directory demands of a release: see `reserve_level`."""
         self._idle_until: Nanos = 0
         """Time at which the next full iteration is due."""
-        self._postponed: list[Event] = []
+        self._postponed: list[RaftEvent] = []
 
     def run_once(self) -> Nanos | None:
         environment, handler, probes = self.environment, self.request_handler, self.probes
         events = environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX)
         now = environment.now()
-        is_synced = len(events) == 1 and type(events[0]) is Synced
-        if is_synced and now < self._idle_until and self._can_postpone_synced():
+        if (
+            len(events) == 1
+            and type(events[0]) is Synced
+            and now < self._idle_until
+            and self._can_postpone_synced()
+        ):
             return self._postpone_synced(events[0], now)
         others, only_requests = self._handle_probes(events, now)
         if now >= probes.deadline:
             others.append(probes.expire(now))
         elif events and only_requests and now < self._idle_until:
             for batch in others:
-                handler.on_requests(batch.requests, now)
+                handler.on_requests(batch.requests, now)  # type: ignore[union-attr]
             others = []
             writes_due_at = handler.writes_due_at(now)
             if writes_due_at > now and (wake_at := self._start_reads(now)) is not None:
@@ -113,7 +117,7 @@ class ReplicaServer(RaftServer):
             return len(raft.membership.voters) > 1
         return True
 
-    def _postpone_synced(self, synced: Any, now: Nanos) -> Nanos:
+    def _postpone_synced(self, synced: Synced, now: Nanos) -> Nanos:
         """Run a short iteration for a finished sync, and return the time of the next one."""
         self.log.write_watermark()  # must precede messages that depend on the sync
         self._release_sends(synced.ticket)
@@ -122,10 +126,11 @@ class ReplicaServer(RaftServer):
         self._idle_until = min(self._idle_until, now + SYNCED_DELAY_MAX)
         return min(self._idle_until, self.probes.deadline)
 
-    def _handle_probes(self, events: list[Any], now: Nanos) -> tuple[list[Any], bool]:
+    def _handle_probes(self, events: list[Event], now: Nanos) -> tuple[list[RaftEvent], bool]:
         """Handle probes and their replies. Return the other events, and whether all of those are
         batches of requests."""
-        others, only_requests = [], True
+        others: list[RaftEvent] = []
+        only_requests = True
         for event in events:
             if type(event) is RequestBatch:
                 others.append(event)
@@ -145,16 +150,16 @@ class ReplicaServer(RaftServer):
             only_requests = False
         return others, only_requests
 
-    def _handle_probe(self, link: Link, message: Any, now: Nanos) -> bool:
+    def _handle_probe(self, link: Link, message: AppendEntries | AppendReply, now: Nanos) -> bool:
         """Handle a probe or its reply; return False if the node has to handle it."""
-        if type(message) is AppendEntries:
+        if isinstance(message, AppendEntries):
             if (reply := self.probes.reply_to(message)) is not None:
                 self.environment.send((Send(link, reply),))
             return reply is not None
         self.probes.on_reply(message)
         if (read := self.probes.result()) is not None:
             self.request_handler.on_reads_probed(read, now)
-        return bool(message.term <= self.raft.term)
+        return message.term <= self.raft.term
 
     def _start_reads(self, now: Nanos) -> Nanos | None:
         """Start a round of probes if one is due. Return the time of the next iteration, or None if
@@ -172,7 +177,7 @@ class ReplicaServer(RaftServer):
             handler.on_reads_probed(read, now)
         return None if handler.has_responses else min(self._idle_until, probes.deadline)
 
-    def filter_events(self, events: list[Event]) -> list[Event]:
+    def filter_events(self, events: Sequence[RaftEvent]) -> list[RaftEvent]:  # type: ignore[override]
         now = self.environment.now()
         return super().filter_events(self.request_handler.translate_events(events, now))
 

@@ -8,7 +8,7 @@ executed. If this member loses leadership first, the outcome is unknown.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from engine.kernels.checksum import crc32c
@@ -16,6 +16,7 @@ from engine.raft.messages import (
     Appended,
     ChangeMembers,
     Propose,
+    RaftEvent,
     RequestRefused,
     TransferLeadership,
 )
@@ -123,11 +124,11 @@ class RequestHandler(StateMachine):
         """Queue requests that arrived in bulk."""
         self._queued_requests += batch
 
-    def handle_request(self, link: Link, request: Any) -> list[Any]:
+    def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
         """Handle another request of a client or administrator; return events for the Raft node."""
         return []
 
-    def handle_reader_request(self, link: Link, request: Any) -> list[Any]:
+    def handle_reader_request(self, link: Link, request: object) -> list[RaftEvent]:
         """Handle a request of a client that may only read, or refuse it."""
         if type(request) in self.reader_message_classes:
             return self.handle_request(link, request)
@@ -135,11 +136,11 @@ class RequestHandler(StateMachine):
             self.send(link, Rejected(self.replica.raft.node_id, (number,), READ_ONLY_KEY, 0, False))
         return []
 
-    def periodic_events(self, now: Nanos) -> list[Any]:
+    def periodic_events(self, now: Nanos) -> list[RaftEvent]:
         """Return further events for the Raft node, in every iteration of the event loop."""
         return []
 
-    def on_peer_message(self, link: Link, message: Any) -> None:
+    def on_peer_message(self, link: Link, message: object) -> None:
         """Handle a message from another replica's request handler."""
 
     def on_connect(self, link: Link) -> None:
@@ -174,19 +175,18 @@ class RequestHandler(StateMachine):
 
     # --- requests --------------------------------------------------------------------------------
 
-    def translate_events(self, events: list[Any], now: Nanos) -> list[Any]:
+    def translate_events(self, events: Sequence[RaftEvent], now: Nanos) -> list[RaftEvent]:
         """Return the events for the Raft node, with requests replaced by proposals."""
-        translated: list[Any] = []
+        translated: list[RaftEvent] = []
         for event in events:
-            kind = type(event)
-            if kind is RequestBatch:
+            if type(event) is RequestBatch:
                 self.add_requests(event.requests)
-            elif kind is Received and event.link.role in CLIENT_ROLES:
+            elif type(event) is Received and event.link.role in CLIENT_ROLES:
                 translated += self._handle_request(event.link, event.message)
-            elif kind is Received and type(event.message) in self.peer_message_classes:
+            elif type(event) is Received and type(event.message) in self.peer_message_classes:
                 self.on_peer_message(event.link, event.message)
             else:
-                if kind is LinkChanged:
+                if type(event) is LinkChanged:
                     (self.on_connect if event.up else self.on_disconnect)(event.link)
                 translated.append(event)
         if self._queued_requests and self.batch_ready(now):
@@ -234,22 +234,21 @@ class RequestHandler(StateMachine):
         self._callbacks[self._context] = callback, argument
         return self._context
 
-    def _handle_request(self, link: Link, request: Any) -> list[Any]:
-        kind = type(request)
-        if kind is FromReader:
+    def _handle_request(self, link: Link, request: object) -> list[RaftEvent]:
+        if type(request) is FromReader:
             return self.handle_reader_request(link, request.message)
         if link.role == "admin":
-            if kind is GetStatus:
+            if type(request) is GetStatus:
                 self.send(link, self.status(request.number))
                 return []
-            if kind is Reconfigure:
+            if type(request) is Reconfigure:
                 origin = link, request.number
                 if origin in self._pending_changes:
                     return []  # a retry of a pending request
                 self._pending_changes.add(origin)
                 context = self.add_callback(self._on_admin_result, origin)
                 return [ChangeMembers(context, request.members)]
-            if kind is RequestTransfer:
+            if type(request) is RequestTransfer:
                 context = self.add_callback(self._on_admin_result, (link, request.number))
                 self._pending_transfers.append(context)
                 return [TransferLeadership(context, request.target)]
@@ -327,7 +326,7 @@ class RequestHandler(StateMachine):
 
     # --- end of an iteration ---------------------------------------------------------------------
 
-    def send(self, link: Link, message: Any) -> None:
+    def send(self, link: Link, message: object) -> None:
         self._sends.append(Send(link, message))
 
     def take_sends(self) -> list[Send]:

@@ -7,8 +7,7 @@ thread: never on the event loop, and never on the thread that syncs the log.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Iterable, Sequence
 
 from engine.errors import DamagedData
 from engine.kernels.wal_records import record_size
@@ -17,6 +16,7 @@ from engine.raft.messages import (
     DiskSpace,
     FinishSnapshot,
     Propose,
+    RaftEvent,
     SnapshotSaved,
     StoreChunk,
     WithChunk,
@@ -38,7 +38,6 @@ from engine.replica.snapshots import (
 from engine.replica.state_machine import StateMachine
 from engine.sansio import (
     Environment,
-    Event,
     Job,
     JobFinished,
     Nanos,
@@ -120,9 +119,9 @@ class RaftServer(Server):
         """Return whether committed entries remain to be applied."""
         return self.applier.has_backlog
 
-    def iterate(self, events: list[Event]) -> Nanos | None:
+    def iterate(self, events: Sequence[RaftEvent]) -> Nanos | None:
         """Run one iteration; return the current time while there are entries to apply."""
-        wake_at = super().iterate(events)
+        wake_at = super().iterate(events)  # type: ignore[arg-type]  # `Raft` has more events
         if self.applier.has_backlog and not self.applier.awaits_snapshot:
             return self.environment.now()
         chunk_due_at = self.taker.chunk_due_at
@@ -130,19 +129,17 @@ class RaftServer(Server):
 
     # --- input -----------------------------------------------------------------------------------
 
-    def filter_events(self, events: list[Event]) -> list[Event]:
-        passed: list[Any] = []
+    def filter_events(self, events: Sequence[RaftEvent]) -> list[RaftEvent]:  # type: ignore[override]
+        passed: list[RaftEvent] = []
         need = 0  # the maximal number of bytes that the events add to the log
-        event: Any
         for event in events:
-            kind = type(event)
-            if kind is Received:
+            if type(event) is Received:
                 if type(event.message) is AppendEntries and (entries := event.message.entries):
                     need += _entry_bytes(entries)
-            elif kind is Propose:
+            elif type(event) is Propose:
                 for _, body in event.commands:
                     need += record_bytes(len(body))
-            elif kind is JobFinished and event.job < 0:
+            elif type(event) is JobFinished and event.job < 0:
                 passed += self._on_job_finished(event)
                 continue
             passed.append(event)
@@ -219,7 +216,7 @@ class RaftServer(Server):
             if taker.has_applied_enough():
                 taker.check_at = now
         for answer in ready.results:
-            self.state.on_proposal_result(answer)
+            self.state.on_proposal_result(answer)  # type: ignore[arg-type]
         if ready.reads or self._pending_reads:
             self._serve_reads(ready.reads)
         if ready.writes:
@@ -235,7 +232,7 @@ class RaftServer(Server):
         if now >= taker.check_at or taker.chunk_due_at is not None:
             taker.take_if_due(now)
 
-    def restore_newest_snapshot(self, state: Any = None) -> None:
+    def restore_newest_snapshot(self, state: object = None) -> None:
         """Restore the newest snapshot, if there is one, before this member takes part in anything.
 
         `state` is the result of the state machine's `read_snapshot`, if it was called before.
@@ -244,7 +241,7 @@ class RaftServer(Server):
         if apply_range is not None and (work := self.applier.add((apply_range,))) is not None:
             self._restore(work, self.applier.read_snapshot(work) if state is None else state)
 
-    def _restore(self, work: ReadSnapshot, state: Any) -> None:
+    def _restore(self, work: ReadSnapshot, state: object) -> None:
         if self.applier.restore(work, state):
             self.taker.on_state_replaced()
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
+    from engine.raft.messages import Appended, RequestRefused
     from engine.sansio import ReadState
     from engine.storage.entries import Entry
 
@@ -23,7 +24,7 @@ class StateMachine(Protocol):
     def snapshot_chunks(self) -> Iterator[bytes]:
         """Return the current state in chunks; later changes must not affect them."""
 
-    def read_snapshot(self, chunks: Iterator[bytes]) -> Any:
+    def read_snapshot(self, chunks: Iterator[bytes]) -> object:
         """Return the state that these chunks encode, for `restore`. Called on another thread, so it
         must not change anything else."""
 
@@ -33,5 +34,5 @@ class StateMachine(Protocol):
     def on_read_ready(self, read: ReadState) -> None:
         """Answer a confirmed read; all entries that it must see are applied."""
 
-    def on_proposal_result(self, answer: Any) -> None:
-        """Handle the result of a proposal: `Appended` or `RequestRefused`."""
+    def on_proposal_result(self, answer: Appended | RequestRefused) -> None:
+        """Handle the result of a proposal."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.kv.admin.cluster_control import current_leader
 from engine.record import Record
@@ -148,11 +148,13 @@ class ClusterSample(Record):
 
     replicas: Sequence[PolledReplica]
     statuses: Mapping[int, Status]
-    processes: Mapping[int, Any]
+    processes: Mapping[int, object]
 
 
 def format_metrics(
-    replicas: Sequence[PolledReplica], statuses: Mapping[int, Status], processes: Mapping[int, Any]
+    replicas: Sequence[PolledReplica],
+    statuses: Mapping[int, Status],
+    processes: Mapping[int, object],
 ) -> str:
     """Return the metrics text of a cluster: see `ClusterSample`."""
     return format_group_metrics({"": ClusterSample(replicas, statuses, processes)})

@@ -54,7 +54,7 @@ from engine.kv.server.slowlog import SlowLog
 from engine.kv.server.watchers import Watchers, WatchMessage
 from engine.kv.sharding import NO_GROUP, UNSHARDED
 from engine.kv.state.state_machine import KvStateMachine
-from engine.raft.messages import ChangeMembers, Propose, RequestReadIndex, RequestRefused
+from engine.raft.messages import ChangeMembers, Propose, RaftEvent, RequestReadIndex, RequestRefused
 from engine.raft.node import NO_NODE
 from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import Rejected, Status
@@ -137,7 +137,7 @@ class KvRequestHandler(RequestHandler):
 
     # --- requests ---------------------------------------------------------------------------------
 
-    def translate_events(self, events: list[Any], now: Nanos) -> list[Any]:
+    def translate_events(self, events: Sequence[RaftEvent], now: Nanos) -> list[RaftEvent]:
         self.slowlog.now = now
         return super().translate_events(events, now)
 

@@ -10,10 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from time import monotonic, time_ns
-from typing import Any
 
 from engine.kv.messages import RESTART_PENDING, STARTED_MS
-from engine.replica.client_messages import AdminReply, PrepareRestart
+from engine.replica.client_messages import AdminReply, PrepareRestart, Restart
 from engine.runtime.self_restart import DOES_NOT_START, RestartRequested, StartCheck
 from engine.runtime.stderr_log import log_error, log_info
 from engine.sansio import Link
@@ -39,7 +38,7 @@ class RestartHandler:
         self._expire()
         return {STARTED_MS: self._started_ms, RESTART_PENDING: int(self._holder is not None)}
 
-    def handle_request(self, link: Link, request: Any) -> AdminReply | None:
+    def handle_request(self, link: Link, request: PrepareRestart | Restart) -> AdminReply | None:
         """Return the reply, or None while the check runs: the operator repeats the request. Raises
         RestartRequested."""
         self._expire()

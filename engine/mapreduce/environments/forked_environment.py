@@ -30,14 +30,17 @@ from engine.mapreduce.execution.task_runner import (
     start_heartbeat,
     tune_gc,
 )
+from engine.mapreduce.job import Job
+from engine.mapreduce.outputs.output_committer import OutputDirectory
+from engine.mapreduce.planner import Plan
 from engine.runtime.forks import fork_safe_threads
 from engine.runtime.interpreter import has_exited, has_pidfd, pidfd_open
 from engine.runtime.limits import peak_memory_of
 from engine.runtime.supervised_fork import SupervisedFork
 from engine.runtime.termination import flush_streams
 from engine.sansio import Event, Link, Nanos, ProcessExited, ProgressChanged, Received, Send
-from engine.static_typing import Any
 from engine.storage.files import write_all
+from engine.storage.journal import Journal
 from engine.wire.codec import decode, encode
 
 EXIT_TIMEOUT_MS = 5_000
@@ -77,7 +80,7 @@ class _Child:
         self.buffer = bytearray()
         self.position: tuple[int, ...] = ()
 
-    def receive(self) -> list[Any]:
+    def receive(self) -> list[object]:
         """Return the messages that have arrived; never blocks."""
         try:
             while data := os.read(self.reports, 1 << 16):
@@ -116,7 +119,7 @@ class _Child:
         self.close_tasks()
 
 
-def _frame(message: Any) -> bytes:
+def _frame(message: object) -> bytes:
     kind, body = encode(message)
     return _HEADER.pack(len(body), kind) + body
 
@@ -124,8 +127,8 @@ def _frame(message: Any) -> bytes:
 class ForkedEnvironment(JobEnvironment):
     """Implements `engine.sansio.Environment` with child processes, and replaces those that die."""
 
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
+    def __init__(self, plan: Plan, journal: Journal, output: OutputDirectory) -> None:
+        super().__init__(plan, journal, output)
         self._children: dict[int, _Child] = {}
 
     def poll(self, frames: int, size: int) -> list[Event]:
@@ -222,13 +225,13 @@ class ForkedEnvironment(JobEnvironment):
             self._reap(process)
 
 
-def _run_tasks(tasks: int, reports: int, page: memoryview, job: Any) -> None:
+def _run_tasks(tasks: int, reports: int, page: memoryview, job: Job) -> None:
     """Run tasks in the child until its pipe closes."""
     start_heartbeat(page)
     tune_gc()
     received = os.fdopen(tasks, "rb")
 
-    def receive() -> Any:
+    def receive() -> object:
         with _exit_if_pipe_closed(page):
             head = received.read(_HEADER.size)
             if len(head) < _HEADER.size:
@@ -236,7 +239,7 @@ def _run_tasks(tasks: int, reports: int, page: memoryview, job: Any) -> None:
             size, kind = _HEADER.unpack(head)
             return decode(kind, received.read(size))
 
-    def send(report: Any) -> None:
+    def send(report: messages.Report) -> None:
         flush_streams()  # after the last report the child may be killed
         with _exit_if_pipe_closed(page):
             write_all(reports, _frame(report))
