@@ -225,7 +225,7 @@ def test_member_at_its_former_address_does_not_undo_a_recorded_move(network: Net
     network.leader.inbox.append(ChangeMembers(0, members))
     network.run(4)
     assert network.leader.recorded == "abz"
-    assert "--add 3=c" in network.leader.warnings
+    assert "member move 3=c" in network.leader.warnings
     network.move("c", "z")
     network.run(1)
     assert network.recorded == {"abz"}
