@@ -13,6 +13,7 @@ import gc
 import os
 import shutil
 import signal
+import tarfile
 import tempfile
 import uuid
 from collections.abc import Generator, Iterator
@@ -60,6 +61,10 @@ hypothesis.settings.register_profile(
     "untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
 )
 hypothesis.settings.load_profile("untimed")
+
+if not hasattr(tarfile, "data_filter"):  # Python 3.11.2 of Debian 12; the archives are our own
+    _extract = tarfile.TarFile.extractall
+    tarfile.TarFile.extractall = lambda archive, path, **_: _extract(archive, path)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

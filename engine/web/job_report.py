@@ -40,7 +40,7 @@ def check_report_path(path: str, out: str) -> None:
         )
     folder = os.path.dirname(real)
     if not os.path.isdir(folder) and os.path.commonpath([folder, output]) != folder:
-        raise UsageError(f"--report {path}: there is no directory {folder}; make it first.")
+        raise UsageError(f"--report {path}: there is no folder {folder}; make it first.")
     if os.path.lexists(path) and not is_replaceable(path, HEAD, _JSON_HEAD):
         raise UsageError(f"{path} exists and is not a report; name another file with --report.")
 

@@ -146,7 +146,7 @@ def test_refused_command_and_idle_resume_keep_the_report():
     [
         ("in/a", "is not a report"),
         ("out/r.html", "outside of --out"),
-        ("missing/r.html", "no directory"),
+        ("missing/r.html", "no folder"),
         ("in", "a local file"),
         ("s3://bucket/r.html", "a local file"),
     ],
