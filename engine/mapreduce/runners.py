@@ -24,7 +24,7 @@ from engine.mapreduce.request import (
 )
 from engine.runtime.limits import own_peak_memory, usable_cores
 from engine.sansio import SECOND
-from engine.static_typing import TYPE_CHECKING, Any
+from engine.static_typing import TYPE_CHECKING
 from engine.storage.files import remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
 
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from engine.mapreduce.job import Job
     from engine.mapreduce.loading.program_state import ProgramState
     from engine.mapreduce.scheduling.scheduler import JobResult
+    from engine.wire.listener import Listener
 
 Runner = Callable[[Request, OutputDirectory, bool, float], Summary]
 """(request, locked output directory, whether to resume, start time) -> summary"""
@@ -233,7 +234,7 @@ def _create_token(output: OutputDirectory, request: Request) -> str | None:
     return path
 
 
-def _print_join_flags(request: Request, listener: Any, token: str | None) -> None:
+def _print_join_flags(request: Request, listener: Listener, token: str | None) -> None:
     credentials = " --keys KEYS" if request.keys else f" --token {token}" if token else ""
     address = request.advertise or listener.address
     print(f"engine: join with --join {address}{credentials}", file=sys.stderr, flush=True)

@@ -26,7 +26,7 @@ from engine.redis.acl import Acl
 from engine.redis.commands import keyspace_commands, multi
 from engine.redis.commands.command_table import EVAL_COMMANDS, Command, unknown_command
 from engine.redis.commands.connection_commands import run_connection_command
-from engine.redis.commands.pending_command import PendingCommand
+from engine.redis.commands.pending_command import ResponseReceiver
 from engine.redis.commands.scan import ScanCommands
 from engine.redis.commands.script_commands import ScriptCommands
 from engine.redis.commands.simple_commands import StoreRequest
@@ -197,7 +197,7 @@ class Gateway:
     def _on_batch_done(
         self,
         clients: list[Client],
-        calls: list[tuple[PendingCommand, bytes | None]],
+        calls: list[tuple[ResponseReceiver, bytes | None]],
         truncated: list[tuple[Client, CommandBatch]],
         reply: bytes,
     ) -> None:

@@ -8,7 +8,6 @@ the hello.
 from __future__ import annotations
 
 from time import monotonic_ns
-from typing import Any
 
 import zmq
 
@@ -54,7 +53,7 @@ class CurveClient:
             )
         return servers
 
-    def configure_socket(self, socket: Any) -> None:
+    def configure_socket(self, socket: zmq.Socket[bytes]) -> None:
         """Set the socket options for the next connection."""
         self.reconnect_at = self.server = None
         set_curve_options(socket, self.keyring.key_pair, self._candidate.key)

@@ -19,7 +19,6 @@ import sys
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
 from time import monotonic
-from typing import Any
 
 import zmq
 
@@ -44,8 +43,6 @@ FAILED = (
 )
 """Events of failed handshakes; each has one bit."""
 MONITORED_EVENTS = FAILED | zmq.EVENT_ACCEPTED
-
-Socket = Any
 
 
 class Sender(Record):
@@ -117,7 +114,7 @@ class CurveServer:
 
     # --- socket setup ----------------------------------------------------------------------------
 
-    def install_on(self, socket: Socket) -> None:
+    def install_on(self, socket: zmq.Socket[bytes]) -> None:
         """Configure a socket that is not bound yet, and test it. Raises RefusedError if it accepts
         unknown keys, or rejects ours."""
         self.zap = socket.context.socket(zmq.REP)
@@ -140,13 +137,13 @@ class CurveServer:
         """Return the descriptor that becomes readable when a client authenticates."""
         return int(self.zap.getsockopt(zmq.FD))
 
-    def _self_test(self, socket: Socket) -> None:
+    def _self_test(self, socket: zmq.Socket[bytes]) -> None:
         """Check that an allowed key is accepted, and that an unknown key and no key are
         rejected."""
         with _self_test_address() as address:
             self._test_at(socket, address)
 
-    def _test_at(self, socket: Socket, address: str) -> None:
+    def _test_at(self, socket: zmq.Socket[bytes], address: str) -> None:
         unknown = tuple(bytes.fromhex(half) for half in new_key_pair())
         tests = (
             ("our own key is refused", self.keyring.key_pair, True),
@@ -166,7 +163,12 @@ class CurveServer:
         finally:
             self._test_key = ""
 
-    def _can_connect(self, context: Any, address: str, key_pair: tuple[bytes, ...] | None) -> bool:
+    def _can_connect(
+        self,
+        context: zmq.Context[zmq.Socket[bytes]],
+        address: str,
+        key_pair: tuple[bytes, ...] | None,
+    ) -> bool:
         with context.socket(zmq.DEALER) as dealer:
             dealer.setsockopt(zmq.LINGER, 0)
             if key_pair is not None:
@@ -268,7 +270,9 @@ class CurveServer:
                 self.count_refused("unproven")
         self._closed_fds.clear()
 
-    def with_senders(self, messages: Iterable[Any]) -> Iterator[tuple[bytes, bytes]]:
+    def with_senders(
+        self, messages: Iterable[tuple[bytes, bytes, bytes, bytes]]
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Yield (route, frame) of each message; `sender` is set while it is handled."""
         for route, frame, user, fd in messages:
             self.sender = Sender(user.decode(), int(fd or b"-1"))
@@ -367,7 +371,7 @@ class CurveServer:
                 return  # it is another connection, or is closed already
 
 
-def set_curve_options(socket: Socket, key_pair: tuple[bytes, ...], server: str) -> None:
+def set_curve_options(socket: zmq.Socket[bytes], key_pair: tuple[bytes, ...], server: str) -> None:
     """Configure a socket to connect with this key pair, and only to this server."""
     socket.setsockopt(zmq.CURVE_PUBLICKEY, key_pair[0])
     socket.setsockopt(zmq.CURVE_SECRETKEY, key_pair[1])

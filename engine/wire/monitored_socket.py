@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import TypeVar, TypeVarTuple
 
 import zmq
 
@@ -13,6 +13,7 @@ from engine.kernels.zmq_frames import FrameSocket
 from engine.wire import envelope
 
 T = TypeVar("T")
+Args = TypeVarTuple("Args")
 
 HEARTBEAT_MS = 2_000
 HEARTBEAT_TIMEOUT_MS = 15_000
@@ -32,7 +33,7 @@ QUEUE_MESSAGES = 4096
 """High-water mark of each direction of each connection."""
 
 
-def retry_interrupted(call: Callable[..., T], *arguments: Any) -> T:
+def retry_interrupted(call: Callable[[*Args], T], *arguments: *Args) -> T:
     """Call a function of pyzmq and retry it after a signal, which pyzmq does not always do."""
     while True:
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from time import monotonic, thread_time, time
 from typing import TYPE_CHECKING, Any
 
@@ -340,7 +340,7 @@ def _span_json(span: Span) -> Status:
     return span._asdict() | {"start": round(span.start, 4), "end": round(span.end, 4)}
 
 
-def _first_counters(counters: Any) -> dict[str, int]:
+def _first_counters(counters: Mapping[str, int]) -> dict[str, int]:
     return {name: counters[name] for name in sorted(counters)[:COUNTERS_MAX]}
 
 

@@ -5,7 +5,7 @@ It follows the scheduler without changing it. The progress line and the monitor 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import DamagedData
 from engine.mapreduce import messages, progress
@@ -65,9 +65,11 @@ class ProgressMeter:
     def observe(self, now: float, events: Sequence[Event], ready: Ready) -> None:
         """Take note of one iteration of the scheduler: its inputs and its outputs."""
         for record, report in accepted_reports(events, ready):
-            if isinstance(report, messages.Committed):
+            if isinstance(record, messages.RunAccepted):
+                assert isinstance(report, messages.Committed), report
                 self._add_run(record.tasks, report.partition_bytes)
             else:
+                assert isinstance(report, messages.Reduced), report
                 self._reduce_seconds += now - self._reduce_started_at.pop(report.attempt, now)
                 self._reduced_weight += self._weight(record.partition)
         for event in events:
@@ -195,7 +197,9 @@ class ProgressMeter:
 
 def accepted_reports(
     events: Sequence[Event], ready: Ready
-) -> list[tuple[Any, messages.Committed | messages.Reduced]]:
+) -> list[
+    tuple[messages.RunAccepted | messages.OutputAccepted, messages.Committed | messages.Reduced]
+]:
     """Return the journal record and the worker's report of each file that the iteration accepts."""
     if not ready.writes:
         return []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -15,6 +15,13 @@ ResponsesCallback = Callable[[list[Any] | EncodedReply], None]
 Submit = Callable[[int, "PendingCommand", list[bytes]], None]
 """Sends requests to the store in one frame. Arguments: `WRITE` or `READ`, the `PendingCommand`, and
 the packed requests."""
+
+
+class ResponseReceiver(Protocol):
+    """Owner of submitted requests: it receives each packed response, or an error reply."""
+
+    def on_response(self, raw: bytes, /) -> None: ...
+    def on_error(self, reply: EncodedReply, /) -> None: ...
 
 
 class PendingCommand:

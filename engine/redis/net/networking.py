@@ -13,7 +13,7 @@ import re
 import select
 import socket
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, UsageError
 from engine.kernels.resp import CommandBatch, RespStream
@@ -22,6 +22,7 @@ from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.tcp_ports import bind_socket
 
 if TYPE_CHECKING:
+    from engine.redis.lua.jobs import LuaCall
     from engine.redis.users import User
 
 READ_BYTES = 1 << 16
@@ -83,7 +84,7 @@ class Client:
 
     def end_transaction(self) -> None:
         """Forget the watched keys and the queued commands."""
-        self.queue: list[Any] | None = None
+        self.queue: list[tuple[Command | LuaCall, Sequence[bytes]]] | None = None
         """Commands queued since MULTI; None outside of a transaction."""
         self.queue_failed = False
         """A command was refused while being queued, so EXEC will fail."""

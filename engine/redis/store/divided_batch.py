@@ -16,6 +16,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.resp import CommandBatch
 from engine.kv.commands import TOO_LARGE
 from engine.kv.messages import READ, WRITE
+from engine.redis.commands.pending_command import ResponseReceiver
 from engine.redis.replies import CommandError, pack_error_reply
 from engine.redis.store.request_buffers import FRAME_BYTES, FRAME_REQUESTS_MAX
 
@@ -24,7 +25,7 @@ RESPONSE_BYTES_MAX = 8 << 20
 the client has read these replies."""
 TRUNCATED: bytes = msgpack.packb((TOO_LARGE, "answer"))
 
-SubmitToShard = Callable[[int, int, Any, list[bytes]], None]
+SubmitToShard = Callable[[int, int, ResponseReceiver, list[bytes]], None]
 """Sends requests to a shard in one frame. Arguments: the shard, `WRITE` or `READ`, the receiver of
 the responses, and the packed requests."""
 

@@ -29,7 +29,7 @@ from engine.kv.messages import (
 )
 from engine.kv.sharding import number_for
 from engine.raft.node import NO_NODE
-from engine.redis.commands.pending_command import PendingCommand
+from engine.redis.commands.pending_command import PendingCommand, ResponseReceiver
 from engine.redis.replies import EncodedReply
 from engine.redis.store.group_connections import GroupConnections
 from engine.redis.store.in_flight_frame import NO_LEADER_BACKOFF, RETRY_AFTER, InFlightFrame
@@ -62,7 +62,7 @@ class ShardQueue:
         """Number of times that another group was tried because one could not answer."""
         self.sessions_valid_until: Nanos = 0
         """Time until which new sessions can begin with the known replicated time of the shard."""
-        self.postponed_writes: list[tuple[Any, list[bytes]]] = []
+        self.postponed_writes: list[tuple[ResponseReceiver, list[bytes]]] = []
         """Writes that wait for the replicated time."""
 
     def backoff(self) -> Nanos:
@@ -110,7 +110,7 @@ class ShardForwarder:
 
     # --- requests ---------------------------------------------------------------------------------
 
-    def submit(self, shard: int, mode: int, owner: Any, packed: list[bytes]) -> None:
+    def submit(self, shard: int, mode: int, owner: ResponseReceiver, packed: list[bytes]) -> None:
         """Add requests to one frame for a shard: see `RequestBuffer.submit`."""
         queue, now = self._queue(shard), self._replica.environment.now()
         queue.buffer.now = now / SECOND

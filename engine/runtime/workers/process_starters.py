@@ -121,7 +121,7 @@ def _run_spawned(pipe: int, parent: int | None, title: str, target: str, call: b
     child_setup.run_target(entry, *unpack(call))
 
 
-def pack(*fields: Any) -> bytes:
+def pack(*fields: object) -> bytes:
     """Encode plain values for another process of this program."""
     packet: bytes = msgpack.packb(fields, unicode_errors="surrogateescape")
     return packet

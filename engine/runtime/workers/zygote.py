@@ -99,7 +99,7 @@ class ZygoteStarter:
     def reap(self, node: int) -> None:
         self._request("reap", node)
 
-    def _request(self, *fields: Any) -> None:
+    def _request(self, *fields: object) -> None:
         packet = pack(*fields)
         assert len(packet) <= PACKET_MAX, "arguments are few and small: pass a path"
         self._unsent.append(packet)

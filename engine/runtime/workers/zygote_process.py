@@ -114,7 +114,7 @@ class _Zygote:
         peak = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss * 1024
         self._send("exited", node, code, peak)
 
-    def _send(self, *answer: Any, fd: int | None = None) -> None:
+    def _send(self, *answer: object, fd: int | None = None) -> None:
         try:
             if fd is None:
                 self._channel.send(pack(*answer))

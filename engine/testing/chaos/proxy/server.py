@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
 from time import monotonic_ns
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVarTuple
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -56,6 +56,8 @@ down only if no connection is accepted.
 
 LogRow = tuple[Nanos, str, str, str, tuple[Nanos, ...]]
 
+Args = TypeVarTuple("Args")
+
 
 class ProxyServer:
     """The epoll loop with all links and connections."""
@@ -70,7 +72,7 @@ class ProxyServer:
         """The connection and the direction of each of its descriptors."""
         self._accept_handlers: dict[int, Callable[[], None]] = {}
         """Handlers of descriptors whose events may create new ones, so they run last in a batch."""
-        self._timers: list[tuple[Nanos, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._timers: list[tuple[Nanos, int, Callable[..., None], tuple[object, ...]]] = []
         self._timer_count = self._connection_count = 0
         self._log: deque[LogRow] = deque(maxlen=LOG_MAX)
         self._log_snapshot: list[LogRow] = []
@@ -99,7 +101,7 @@ class ProxyServer:
             return None
         return max(0, self._timers[0][0] - monotonic_ns()) / 1e9
 
-    def _schedule(self, delay: Nanos, action: Callable[..., None], *arguments: Any) -> None:
+    def _schedule(self, delay: Nanos, action: Callable[[*Args], None], *arguments: *Args) -> None:
         self._timer_count += 1
         heappush(self._timers, (monotonic_ns() + delay, self._timer_count, action, arguments))
 
@@ -367,7 +369,7 @@ class ProxyServer:
             raise UsageError(f"There is no link from {source} to {destination}: create it first.")
         link.drop_next_reply(hide)
 
-    def _send(self, *packet: Any) -> None:
+    def _send(self, *packet: object) -> None:
         try:
             self._control.send(msgpack.packb(packet))
         except (BrokenPipeError, ConnectionResetError):

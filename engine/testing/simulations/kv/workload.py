@@ -17,6 +17,7 @@ from engine.kv.client import operations
 from engine.kv.client.core import ClientCore
 from engine.kv.client.operations import CompareFailed, PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.client.watches.watch import Event as WatchEvent
 from engine.kv.client.watches.watch import WatchState
 from engine.kv.commands import OK, prefix_end
 from engine.kv.messages import READ
@@ -386,7 +387,7 @@ class SimulatedWatcher:
             self.watch = self.core.watch_registry.start(*self.range, revision)
             self.position = self.cluster.store_checker.event_index_after(revision)
 
-    def _check_event(self, event: Any) -> None:
+    def _check_event(self, event: WatchEvent) -> None:
         """Check that this is the next event of the range."""
         checker, counters = self.cluster.store_checker, self.cluster.counters
         counters["watched"] += 1

@@ -92,7 +92,7 @@ def restart_ignored(original: Any, self: ViewService, now: Nanos, ping: Ping) ->
     "view_without_acknowledgement",
     "restart_ignored",
 )
-def _claim_data(original: Any, self: Any, view: View) -> None:
+def _claim_data(original: Any, self: StoreServer, view: View) -> None:
     self.complete_view = self.complete_view or 1
     original(self, view)
 

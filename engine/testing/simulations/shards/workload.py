@@ -12,6 +12,7 @@ from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import RoutingCore
 from engine.kv.client.watches.store_watch import StoreWatch
+from engine.kv.client.watches.watch import Event as WatchEvent
 from engine.kv.commands import OK
 from engine.kv.sharding import shard_of
 from engine.record import Record
@@ -259,7 +260,7 @@ class ShardWatcher:
         if self.core.pending:
             self.process.wake()
 
-    def _check_event(self, event: Any) -> None:
+    def _check_event(self, event: WatchEvent) -> None:
         """Check that this is the next event of its shard."""
         self.cluster.counters["watched"] += 1
         shard = shard_of(event.key, len(self.positions))
