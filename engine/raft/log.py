@@ -1,7 +1,12 @@
 """Raft's view of the log: the term and size of each entry, without its data.
 
 Indexes start at 1. Entries up to `base` are covered by a snapshot; only the term of the last one is
-known. Terms never decrease along a log, so searches by term are binary.
+known.
+
+Invariants, which `check` asserts:
+
+* There is one term and one size for each index from `base` + 1 to `last`.
+* Terms never decrease from `base_term` on, so searches by term are binary.
 """
 
 from __future__ import annotations
@@ -101,3 +106,9 @@ class LogView:
     def size_after(self, index: int) -> int:
         """Return the total size of the entries after this index."""
         return sum(self.sizes[index - self.base :] if index > self.base else self.sizes)
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        terms = self.terms
+        assert len(self.sizes) == len(terms) == self.last - self.base, "the log has a wrong length"
+        assert not terms or (self.base_term <= terms[0] and terms == sorted(terms)), "a term falls"

@@ -39,6 +39,15 @@ class GroupIndex:
 
     `known_after` is the base, or a later index if entries in between are unknown: a *gap*, left
     only by damage or by a segment that a later snapshot made unnecessary.
+
+    Invariants, which `check` asserts:
+
+    * Each known entry has a position, a size, a term and a place in `cached`; none is known at or
+      before the base.
+    * Positions increase with the index, so the first one is the oldest that the group needs.
+    * A cached entry has the term and the size of its index.
+    * `configs` are known entries, in order.
+    * The last pin keeps the segment of the first entry.
     """
 
     def __init__(self, number: int) -> None:
@@ -173,6 +182,19 @@ class GroupIndex:
     def to_recovered_log(self) -> RecoveredLog:
         entries = list(self.terms), list(self.sizes), list(self.configs)
         return RecoveredLog(self.term, self.vote, self.base, *entries, self.missing_until)
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        positions, configs = list(self.positions), [index for index, _ in self.configs]
+        lengths = {len(positions), len(self.sizes), len(self.terms), len(self.cached)}
+        assert len(lengths) == 1, "the columns differ in length"
+        assert self.base.last < self.first, "an entry is known before the base"
+        assert positions == sorted({*positions}), "positions do not increase"
+        for entry, term, size in zip(self.cached, self.terms, self.sizes, strict=True):
+            assert not entry or (entry.term, len(entry.body)) == (term, size), "a stale cache"
+        known = sorted({index for index in configs if self.first <= index <= self.last})
+        assert configs == known, "a configuration is not a known entry"
+        assert not positions or self.pins[-1][1] <= positions[0], "the first entry is not pinned"
 
     # --- records in segments ---------------------------------------------------------------------
 

@@ -8,6 +8,11 @@ Every open begins a new segment, whose first records have the complete state of 
 with the entries that were not known to be durable: after a failed fsync, data that was read may be
 only in the page cache. The segment is renamed to its final name when it is durable, so that a crash
 while opening changes nothing.
+
+Invariants, which `check` asserts with those of each `GroupIndex`:
+
+* No record claims more to be durable than is, and no more is durable than was appended.
+* Every known entry lies in a segment that is still open.
 """
 
 from __future__ import annotations
@@ -510,6 +515,14 @@ class WriteAheadLog:
             oldest = min(self._segments)
             needed = any(group.has_entries_in(oldest) for group in self._groups.values())
             return oldest < segment_of(self._end) and not needed
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        assert self._written_watermark <= self._durable <= self._end, "a wrong durable mark"
+        for group in self._groups.values():
+            group.check()
+            needed = set(map(segment_of, group.positions))
+            assert needed <= self._segments.keys(), "the segment of an entry is missing"
 
     def close(self) -> None:
         """Close the files without syncing; a second call does nothing."""

@@ -188,6 +188,7 @@ def run_random_writes(writer: LogWriter, rng: random.Random, rounds: int) -> Non
             else:
                 writes.append(SnapshotMarker(number, end + 3, term, b""))
         writer.append(*writes)
+        writer.log.check()
         if rng.random() < 0.7:
             writer.sync()
         while rng.random() < 0.7 and writer.log.maintain():

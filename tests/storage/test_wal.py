@@ -17,7 +17,7 @@ from engine.errors import EngineError
 from engine.storage.entries import CONFIG, Append, HardState, LogEnd, SnapshotMarker
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.log_format import STATE_BYTES, segment_of
-from engine.storage.log_index import encoded_size
+from engine.storage.log_index import GroupIndex, encoded_size
 from engine.storage.wal import DiskFull, WalConfig, WriteAheadLog
 
 
@@ -35,6 +35,22 @@ def test_empty_log_has_no_groups() -> None:
     log.close()
     log.close()
     assert opened(folder).recovered == {}
+
+
+@pytest.mark.parametrize(
+    ("column", "message"), [("cached", "columns differ"), ("configs", "not a known entry")]
+)
+def test_check_finds_a_column_that_a_snapshot_has_not_trimmed(monkeypatch, column, message):
+    trim = GroupIndex._trim
+
+    def trim_others(index, last):
+        kept = getattr(index, column)[:]
+        trim(index, last)
+        setattr(index, column, kept)
+
+    monkeypatch.setattr(GroupIndex, "_trim", trim_others)
+    with pytest.raises(AssertionError, match=message):
+        run_random_writes(LogWriter(opened(MemoryDirectory())), random.Random(1), 100)
 
 
 def test_appended_entries_are_read_and_recovered() -> None:

@@ -4,4 +4,7 @@
 primitive changes; it consists of `key_table.py`, `leases.py`, `sessions.py`, `event_history.py` and
 `limits.py`. `writes.py`, `reads.py` and `txn.py` implement the commands, and `snapshot_codec.py`
 the snapshot format. `old_revisions.py` finds the records that keys had at an earlier revision.
+
+The state and each of its tables list their invariants, and assert them in `check`. That takes time
+in proportion to the state, so only simulations and tests call it.
 """

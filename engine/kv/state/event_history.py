@@ -3,6 +3,9 @@
 The history contains complete revisions only; earlier ones are *compacted*. A watch reads the events
 after a revision, and learns up to which revision they are complete, so it never examines an event
 twice. If the events that it needs are compacted, the client has to read the keys again.
+
+Invariants, which `EventHistory.check` asserts: the events are in the order of their revisions,
+which are after `compacted` and not after that of the state, and `bytes` is their size.
 """
 
 from __future__ import annotations
@@ -155,3 +158,12 @@ class EventHistory:
         for revision, _, key, record in added:
             if not record:
                 self.deletions.add(revision, key, self._compacted)
+
+    def check(self, revision: int) -> None:
+        """Assert the invariants, for a state at this revision."""
+        events = self.events[self.head :]
+        revisions = [self.compacted + 1, *[event[0] for event in events]]
+        assert revisions == sorted(revisions), "an event is out of order, or compacted"
+        assert (events[-1][0] if events else self.compacted) <= revision, "a future revision"
+        size = sum([len(key) + len(record) for _, _, key, record in events])
+        assert self.bytes == size, "the size of the history is wrong"

@@ -13,6 +13,13 @@ which Python's garbage collector would scan again and again, for 30 ms each time
 
 Leases are kept in buckets, each for a short span of deadlines. A keep-alive moves a lease to
 another bucket in constant time, and only the leases in the next bucket to expire are sorted.
+
+Invariants, which `LeaseTable.check` asserts:
+
+* Each lease is in the bucket of its deadline and in no other, and each bucket is in the heap.
+* Keys are attached only to leases that exist.
+* The store never chooses an id that is in use: none is above `greatest_id`, except those of leases
+  for all shards.
 """
 
 from __future__ import annotations
@@ -263,3 +270,15 @@ class LeaseTable:
         """Add leases of a snapshot."""
         for lease in leases:
             self._insert(lease)
+
+    def check(self, leased: Mapping[int, list[bytes]]) -> None:
+        """Assert the invariants. `leased` has the sorted keys whose records name each lease."""
+        expected = [(row >> _TTL_BITS + BUCKET_BITS, lease) for lease, row in self.rows.items()]
+        found = [(at, lease) for at, bucket in self._buckets.items() for lease in bucket.ids]
+        assert sorted(found) == sorted(expected), "a lease is not in the bucket of its deadline"
+        assert sorted(self._bucket_heap) == sorted(self._buckets), "a bucket is not in the heap"
+        attached = {lease: sorted(self.attached_keys(lease)) for lease in self._keys}
+        assert attached == leased, "the attached keys differ from the records"
+        assert attached.keys() <= self.rows.keys(), "a key has outlived its lease"
+        own = [lease for lease in self.rows if lease < ALL_SHARDS_LEASE]
+        assert max(own, default=0) <= self.greatest_id, "the id of a lease may be chosen again"

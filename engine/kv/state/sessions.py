@@ -9,12 +9,15 @@ the session's birth, even if the client has ended the session.
 
 Expired rows are removed by a sweep that examines a few rows for every entry.
 
+Invariants, which `SessionTable.check` asserts: each row is in the sweep once, `bytes` is the size
+of all ids and rows, and no row was last used before the birth of its session.
+
 Grammar of a row, little-endian; a single bytes object, as the records of `key_table`::
 
     row = last:u64 used:u64 answer
 
-The highest bit of `last` (`ENDED`) marks an ended session. `used` is never before the birth. Worked
-example: the answer [OK, 7, 1] to request 3, at time 9::
+The highest bit of `last` (`ENDED`) marks an ended session. Worked example: the answer [OK, 7, 1]
+to request 3, at time 9::
 
     03 00 00 00 00 00 00 00  09 00 00 00 00 00 00 00  93 00 07 01
 """
@@ -123,3 +126,12 @@ class SessionTable:
         self.rows |= added
         self.sweep_order.extend(added)
         self.bytes += sum(map(len, added)) + sum(map(len, added.values()))
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        rows = self.rows
+        assert sorted(self.sweep_order) == sorted(rows), "the sweep differs from the sessions"
+        size = sum(map(len, rows)) + sum(map(len, rows.values()))
+        assert self.bytes == size, "the size of the sessions is wrong"
+        for session, row in rows.items():
+            assert ROW_HEAD.unpack_from(row)[1] >= session_birth(session), "used before its birth"

@@ -2,6 +2,14 @@
 
 All changes of one request share the next revision. The first operation of a request advances the
 revision of the state; a request that changes nothing does not.
+
+Invariants, which `check` asserts with those of the tables. They hold between two entries, but not
+while a snapshot is partly loaded:
+
+* For each key, 0 < create <= mod <= revision, and it has at most one version for each revision.
+* A key is attached to the lease that its record names, and to no other.
+* The last event of a key in the history has its current record, and a key that was written after
+  the compacted revision has an event.
 """
 
 from __future__ import annotations
@@ -153,3 +161,22 @@ class StoreState:
         if is_due or replaced.bytes > limits.history_bytes:
             replaced.compact(history.compacted)
             replaced.trim(limits.history_events, limits.history_bytes)
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        records, history = self.key_table.records, self.history
+        self.sessions.check()
+        history.check(self.revision)
+        self.replaced.check(self.revision)
+        latest = {key: record for _, _, key, record in history.events[history.head :]}
+        for key, record in latest.items():
+            assert (records.get(key) or b"") == record, f"the last event of {key!r} is stale"
+        leased: dict[int, list[bytes]] = {}
+        for key in records:
+            create, mod, version, lease = self.key_table.head(key)
+            assert 0 < create <= mod <= self.revision, f"{key!r} has wrong revisions"
+            assert 0 < version <= mod - create + 1, f"{key!r} has a wrong version"
+            assert mod <= history.compacted or key in latest, f"{key!r} has no event"
+            if lease:
+                leased.setdefault(lease, []).append(key)
+        self.leases.check(leased)

@@ -29,7 +29,7 @@ from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore
 from engine.testing.simulations.kv.invariants import StoreInvariantChecker
 from engine.testing.simulations.raft.cluster import MemberList
-from engine.testing.simulations.raft.simulated_node import GROUP, SimulatedNode
+from engine.testing.simulations.raft.simulated_node import CHECK_INTERVAL, GROUP, SimulatedNode
 from engine.testing.simulations.raft.simulation import RaftCluster
 from engine.testing.simulator.event_queue import EventQueue, SimulatedClock
 from engine.testing.simulator.runner import InvariantViolation
@@ -104,6 +104,7 @@ class CheckedRequestHandler(KvRequestHandler):
         if index == len(cluster.store_checker.fingerprints):  # no replica has applied it before
             cluster.store_checker.on_answered(entry.body, responses)
         cluster.store_checker.on_applied(self._node, index, self.state_machine)
+        self._node.check_state(index)
         return responses
 
     def restore(self, state: KvStateMachine) -> None:
@@ -202,6 +203,12 @@ class KvNode(SimulatedNode):
         digest = checker.applied_log[index][2] if index < len(checker.applied_log) else -1
         checker.on_snapshot_loaded(self, previous, index, digest)
         self.cluster.store_checker.on_snapshot_loaded(self, index, self.handler.state_machine)
+
+    def check_state(self, index: int) -> None:
+        """Check the state's own invariants after some entries, which differ between members."""
+        if self.cluster.checked and (index + self.member_id) % CHECK_INTERVAL == 0:
+            for machine in self.handler.served_machines().values():
+                machine.check()
 
     def on_quarantine(self, reason: str) -> None:
         """Report a quarantined replica as a violation."""

@@ -38,6 +38,8 @@ from engine.testing.simulator.network import LATE_DELAY
 GROUP = 1
 CHUNK_BYTES = 96
 """Size of a snapshot chunk: small, so that a snapshot has several."""
+CHECK_INTERVAL = 16
+"""Number of writes, or of applied entries, between two checks that read a whole log or state."""
 
 
 class NodeChecker(Protocol):
@@ -222,6 +224,9 @@ class SimulatedNode(Process):
         self.cluster.checker.on_write(self, records)
         position = self.log.append(records)
         self._log_ticket += 1
+        if self.cluster.checked and self._log_ticket % CHECK_INTERVAL == 1:  # also after recovery
+            self.log.check()
+            self.raft.log.check()
         self._appended = (self._log_ticket, position)
         if not self._syncing:
             self._start_sync()

@@ -52,6 +52,7 @@ class CheckedShardHandler(ShardRequestHandler):
         node.cluster.host.invariants.on_applied(
             node.name, node.cluster.label, index, self.state_machine, self.group_state
         )
+        node.check_state(index)
         return responses
 
 
