@@ -15,6 +15,7 @@ are linearizable (`engine.verify`) · 9 once all faults have ended, every client
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -34,11 +35,16 @@ from engine.kv.state.event_history import DELETE, matches
 from engine.kv.state.key_table import unpack_head, unpack_value
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Nanos
+from engine.testing.simulations.kv.model import KeyModel
 from engine.testing.simulator.cluster import Cluster, Process
 from engine.testing.simulator.runner import InvariantViolation
+from engine.verify.history import History
+from engine.verify.linearizable import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED, Limits, check
 
 LEASED_PREFIX = b"lease/"
 """Prefix of keys that are only deleted when their lease ends."""
+SEARCH_STEPS_MAX = 20_000
+"""Limit of configurations per key in the linearizability search."""
 KeyRecord = tuple[bytes, int, int, int, int]
 """(value, create revision, mod revision, version, lease)."""
 
@@ -71,6 +77,15 @@ def token_of(value: bytes) -> bytes:
     return value[value.rfind(b"<") :]
 
 
+def check_linearizability(history: History, counters: Counter[str]) -> None:
+    """Check invariant 8."""
+    for result in check(history.operations(), KeyModel(), Limits(None, SEARCH_STEPS_MAX)):
+        counters["linearizable"] += result.verdict == LINEARIZABLE
+        counters["search limit reached"] += result.verdict == UNDECIDED
+        if result.verdict == NOT_LINEARIZABLE:
+            raise InvariantViolation(f"8: the history of {result.key!r} is not linearizable")
+
+
 class ExpectedLease:
     """Lease as seen by the client that requested it."""
 
@@ -80,23 +95,58 @@ class ExpectedLease:
         self.ended_at: Nanos | None = None
 
 
-class StoreInvariantChecker:
-    """Invariant checker of one cluster."""
+class WriteChecker:
+    """Records of writes and leases, and invariants 4 and 5, which a sharded store has too."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
+        self.leases: dict[int, ExpectedLease] = {}
+        self.fastest_clock_rate = (1, 1)
+        """Fastest clock rate, as (seconds shown, seconds passed)."""
+        self._write_revisions: dict[bytes, int] = {}
+        self._failed_writes: set[bytes] = set()
+
+    def _on_token_written(self, token: bytes, revision: int) -> None:
+        """Check invariants 4 and 5."""
+        if token in self._write_revisions:
+            raise InvariantViolation(
+                f"4: {token!r} is written at {self._write_revisions[token]}, and at {revision}"
+            )
+        if token in self._failed_writes:
+            raise InvariantViolation(
+                f"5: {token!r} was reported as failed, but applied at {revision}"
+            )
+        self._write_revisions[token] = revision
+
+    def check_succeeded(self, client: str, token: bytes, revision: int) -> None:
+        """Check invariant 4 for an acknowledged write."""
+        written_at = self._write_revisions.get(token)
+        if written_at != revision:
+            raise InvariantViolation(
+                f"4: {client} received success for {token!r} at {revision}: {written_at}"
+            )
+
+    def check_failed(self, client: str, token: bytes) -> None:
+        """Check invariant 5 for a write that was reported as failed."""
+        if token in self._write_revisions:
+            raise InvariantViolation(
+                f"5: {client} received a failure for {token!r}, which was applied"
+            )
+        self._failed_writes.add(token)
+
+
+class StoreInvariantChecker(WriteChecker):
+    """Invariant checker of one cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
         self.fingerprints = [fingerprint(KvStateMachine())]
         """Fingerprints of the state by entry index."""
         self.events: list[Event] = []
         self.revision = self.compacted_revision = 0
         self.acknowledged_revision = 0
         """Latest revision in a response to any client, except responses to local reads."""
-        self.leases: dict[int, ExpectedLease] = {}
-        self.fastest_clock_rate = (1, 1)
-        """Fastest clock rate, as (seconds shown, seconds passed)."""
         self._key_history: dict[bytes, tuple[list[int], list[KeyRecord | None]]] = {}
-        self._write_revisions: dict[bytes, int] = {}
-        self._failed_writes: set[bytes] = set()
         self._answers: dict[tuple[bytes, int], tuple[Any, ...]] = {}
         """First answer to each request, by session and sequence number."""
 
@@ -160,18 +210,6 @@ class StoreInvariantChecker:
         if new_events and new_events[0][0] != self.revision:
             raise InvariantViolation(f"6: revision {self.revision} ends with {new_events[0]}")
 
-    def _on_token_written(self, token: bytes, revision: int) -> None:
-        """Check invariants 4 and 5."""
-        if token in self._write_revisions:
-            raise InvariantViolation(
-                f"4: {token!r} is written at {self._write_revisions[token]}, and at {revision}"
-            )
-        if token in self._failed_writes:
-            raise InvariantViolation(
-                f"5: {token!r} was reported as failed, but applied at {revision}"
-            )
-        self._write_revisions[token] = revision
-
     def key_at(self, key: bytes, revision: int) -> KeyRecord | None:
         """Return the record of a key at a revision."""
         revisions, records = self._key_history.get(key, ([0], [None]))
@@ -222,22 +260,6 @@ class StoreInvariantChecker:
             raise InvariantViolation(
                 f"3: {client} gets {actual} at {response[1]}, and there was {expected}"
             )
-
-    def check_succeeded(self, client: str, token: bytes, revision: int) -> None:
-        """Check invariant 4 for an acknowledged write."""
-        if self._write_revisions.get(token) != revision:
-            written_at = self._write_revisions.get(token)
-            raise InvariantViolation(
-                f"4: {client} received success for {token!r} at {revision}: {written_at}"
-            )
-
-    def check_failed(self, client: str, token: bytes) -> None:
-        """Check invariant 5 for a write that was reported as failed."""
-        if token in self._write_revisions:
-            raise InvariantViolation(
-                f"5: {client} received a failure for {token!r}, which was applied"
-            )
-        self._failed_writes.add(token)
 
     # --- watchers --------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ loaded.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from engine.kv.messages import CLIENT_REQUEST
@@ -27,10 +27,11 @@ from engine.replica.server import RaftServer
 from engine.sansio import Event, Job, Link, Nanos, ReadState, Received, RequestBatch, Send
 from engine.storage.entries import Entry
 from engine.storage.snapshots import SnapshotStore
-from engine.testing.simulations.kv.invariants import StoreInvariantChecker
+from engine.testing.simulations.kv.invariants import StoreInvariantChecker, WriteChecker
 from engine.testing.simulations.raft.cluster import MemberList
 from engine.testing.simulations.raft.simulated_node import CHECK_INTERVAL, GROUP, SimulatedNode
 from engine.testing.simulations.raft.simulation import RaftCluster
+from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import EventQueue, SimulatedClock
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
@@ -43,6 +44,23 @@ value of 1024."""
 
 class StoreGroup(RaftCluster):
     """Base class of a group of replicas, with the admin requests that faults need."""
+
+    store_checker: WriteChecker
+
+    def set_clock_rate(self, name: str, numerator: int, denominator: int) -> None:
+        """Set the clock rate of a computer, and record the fastest one: leases expire by the
+        leader's clock."""
+        super().set_clock_rate(name, numerator, denominator)
+        shown, passed = self.store_checker.fastest_clock_rate
+        if numerator * passed > shown * denominator:
+            self.store_checker.fastest_clock_rate = numerator, denominator
+
+    def stop_node(self, process: Process, *, power: bool, downtime: Nanos | None = None) -> None:
+        was_alive = process.alive
+        super().stop_node(process, power=power, downtime=downtime)
+        clock = self.clocks.get(process.name)
+        if was_alive and power and isinstance(clock, UptimeClock):
+            clock.reboot()
 
     def transfer_leadership(self) -> None:
         leader = self.leader()
@@ -156,12 +174,13 @@ class KvNode(SimulatedNode):
 
     cluster: CheckedCluster
     handler: CheckedRequestHandler
+    handler_class: Callable[[Any], Any] = CheckedRequestHandler
     probe_replies: frozenset[int] = frozenset()
     """Members that have replied to the last read probe."""
     _last_probe = (0, 0)
 
     def make_server(self, raft: Raft, store: SnapshotStore, limits: ServerLimits) -> RaftServer:
-        self.handler = CheckedRequestHandler(self)
+        self.handler = self.handler_class(self)
         server = SimulatedReplica(raft, self, self.log, store, self.handler, limits)
         server.node = self
         return server

@@ -19,8 +19,7 @@ from engine.kv.client import operations
 from engine.kv.state.limits import Limits
 from engine.raft.config import LAN_TIMEOUTS
 from engine.sansio import SECOND, Nanos
-from engine.testing.simulations.kv.invariants import StoreInvariantChecker
-from engine.testing.simulations.kv.model import KeyModel
+from engine.testing.simulations.kv.invariants import StoreInvariantChecker, check_linearizability
 from engine.testing.simulations.kv.mutants import MUTANTS, OLD_NAMES
 from engine.testing.simulations.kv.network import StoreNetwork
 from engine.testing.simulations.kv.simulated_replica import CheckedCluster, KvNode, UptimeClock
@@ -31,12 +30,9 @@ from engine.testing.simulations.kv.workload import (
     SimulatedWatcher,
 )
 from engine.testing.simulations.raft.simulation import FAULTS as RAFT_FAULTS
-from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
 from engine.verify.history import History
-from engine.verify.linearizable import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED, check
-from engine.verify.linearizable import Limits as Bounds
 
 LIVENESS_TIMEOUT: Nanos = 5 * SECOND
 """Time after the fault period within which everything must settle: ten elections, and the longest
@@ -47,8 +43,6 @@ ISOLATED_LEADER_SHARE = 0.3
 clients: stale reads only show while two nodes consider themselves leader."""
 SPLIT_TIMEOUT: Nanos = 2 * LAN_TIMEOUTS.election_max
 """Timeout of a request to a leader that is cut off; it steps down before."""
-SEARCH_STEPS_MAX = 20_000
-"""Limit of configurations per key in the linearizability search."""
 
 SHAPE: Mapping[str, Sequence[object]] = {
     "members": (3, 3, 3, 3, 5),
@@ -203,34 +197,19 @@ class KvCluster(CheckedCluster, StoreNetwork):
         while not client.idle:
             self.queue.run_until(self.queue.now + MILLISECOND)
 
-    def set_clock_rate(self, name: str, numerator: int, denominator: int) -> None:
-        """Set the clock rate of a computer, and record the fastest one: leases expire by the
-        leader's clock."""
-        super().set_clock_rate(name, numerator, denominator)
-        shown, passed = self.store_checker.fastest_clock_rate
-        if numerator * passed > shown * denominator:
-            self.store_checker.fastest_clock_rate = numerator, denominator
-
-    def stop_node(self, process: Process, *, power: bool, downtime: Nanos | None = None) -> None:
-        was_alive = process.alive
-        super().stop_node(process, power=power, downtime=downtime)
-        clock = self.clocks.get(process.name)
-        if was_alive and power and isinstance(clock, UptimeClock):
-            clock.reboot()
-
     # --- checks ----------------------------------------------------------------------------------
 
     def run(self) -> None:
         """Run until the fault period is over and everything has settled; then check what the
         clients observed."""
         self.queue.run_until(self.faults_end_at + self.plan["timing"].election_max)
-        if self._has_quorum():
+        if self.has_quorum():
             self._check_liveness()
         for client in self.clients:
             client.abandon_pending()
         for node in self.nodes():
             node.raft.check()
-        self._check_linearizability()
+        check_linearizability(self.history, self.counters)
 
     def _check_liveness(self) -> None:
         """Check invariant 9, and invariant 1 at the end. It only applies if a quorum still has its
@@ -283,15 +262,6 @@ class KvCluster(CheckedCluster, StoreNetwork):
         if len(states) > 1:
             raise InvariantViolation(f"1: there are {len(states)} states after entry {indexes}")
         return True
-
-    def _check_linearizability(self) -> None:
-        """Check invariant 8."""
-        operations = self.history.operations()
-        for result in check(operations, KeyModel(), Bounds(None, SEARCH_STEPS_MAX)):
-            self.counters["linearizable"] += result.verdict == LINEARIZABLE
-            self.counters["search limit reached"] += result.verdict == UNDECIDED
-            if result.verdict == NOT_LINEARIZABLE:
-                raise InvariantViolation(f"8: the history of {result.key!r} is not linearizable")
 
 
 SIMULATION = SimulationRunner("kv", KvCluster, MUTANTS, old_names=OLD_NAMES)

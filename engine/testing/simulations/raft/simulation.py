@@ -244,13 +244,13 @@ class RaftCluster(NodeGroup):
         one more command on all nodes."""
         election = self.plan["timing"].election_max
         self.queue.run_until(self.faults_end_at + election)
-        if self._has_quorum():
+        if self.has_quorum():
             self._commit_one_more(self.faults_end_at + LIVENESS_ELECTIONS * election)
             self.counters["liveness checked"] += 1
         for node in self.nodes():
             node.raft.check()
 
-    def _has_quorum(self) -> bool:
+    def has_quorum(self) -> bool:
         """Return whether enough voters of the latest configuration are running with undamaged
         logs."""
         undamaged = [node for node in self.nodes() if node.raft.missing_until is None]

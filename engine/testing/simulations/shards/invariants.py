@@ -28,12 +28,14 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Nanos
 from engine.shards.group.group_state import GroupState
 from engine.shards.registry import Registry
-from engine.testing.simulations.kv.invariants import ExpectedLease, token_of
+from engine.testing.simulations.kv.invariants import (
+    LEASED_PREFIX,
+    ExpectedLease,
+    WriteChecker,
+    token_of,
+)
 from engine.testing.simulator.cluster import Cluster
 from engine.testing.simulator.runner import InvariantViolation
-
-LEASED_PREFIX = b"lease/"
-"""Prefix of keys that are only deleted when their lease ends."""
 
 
 class ShardRecord:
@@ -46,25 +48,21 @@ class ShardRecord:
         self.events: list[Event] = []
 
 
-class ShardInvariantChecker:
+class ShardInvariantChecker(WriteChecker):
     """Invariant checker of a sharded store."""
 
     def __init__(
         self, cluster: Cluster, shard_count: int, configurations: Sequence[ShardConfiguration]
     ) -> None:
         """Create the checker. `configurations` are those of the store's controller."""
-        self.cluster, self._configurations = cluster, configurations
+        super().__init__(cluster)
+        self._configurations = configurations
         self.adopted: dict[int, int] = {}
         self.registries: dict[int, Registry] = {}
         """Number of the last configuration of each group, and its copy of the registry."""
         self.shards = [ShardRecord() for _ in range(shard_count)]
-        self.leases: dict[int, ExpectedLease] = {}
-        self.fastest_clock_rate = (1, 1)
-        """Fastest clock rate, as (seconds shown, seconds passed)."""
         self._fingerprints: dict[int, list[tuple[Any, ...]]] = {}
         """Fingerprints of each group's state by entry index."""
-        self._write_revisions: dict[bytes, int] = {}
-        self._failed_writes: set[bytes] = set()
         self._leased_keys: dict[bytes, int] = {}
 
     # --- replicas --------------------------------------------------------------------------------
@@ -146,32 +144,8 @@ class ShardInvariantChecker:
         if key.startswith(LEASED_PREFIX):
             self._leased_keys[key] = head.lease
         token = token_of(value)
-        if self._write_revisions.get(token, revision) != revision:
-            earlier = self._write_revisions[token]
-            raise InvariantViolation(f"4: {token!r} is written at {earlier}, and at {revision}")
-        if token in self._failed_writes:
-            raise InvariantViolation(
-                f"5: {token!r} was reported as failed, but applied at {revision}"
-            )
-        self._write_revisions[token] = revision
-
-    # --- clients ---------------------------------------------------------------------------------
-
-    def check_succeeded(self, client: str, token: bytes, revision: int) -> None:
-        """Check invariant 4 for an acknowledged write."""
-        written_at = self._write_revisions.get(token)
-        if written_at != revision:
-            raise InvariantViolation(
-                f"4: {client} received success for {token!r} at {revision}: {written_at}"
-            )
-
-    def check_failed(self, client: str, token: bytes) -> None:
-        """Check invariant 5 for a write that was reported as failed."""
-        if token in self._write_revisions:
-            raise InvariantViolation(
-                f"5: {client} received a failure for {token!r}, which was applied"
-            )
-        self._failed_writes.add(token)
+        if self._write_revisions.get(token) != revision:  # a transaction may write it twice
+            self._on_token_written(token, revision)
 
     # --- leases ----------------------------------------------------------------------------------
 

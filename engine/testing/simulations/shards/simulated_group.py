@@ -8,24 +8,18 @@ from typing import Any
 from engine.kv.sharding import GroupEndpoints
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.membership import encode_configuration, initial_configuration
-from engine.raft.node import Raft
-from engine.replica.config import ServerLimits
-from engine.replica.server import RaftServer
 from engine.sansio import SECOND, Nanos
 from engine.shards.group.request_handler import ShardRequestHandler
 from engine.storage.entries import Entry
-from engine.storage.snapshots import SnapshotStore
 from engine.testing.simulations.kv.network import StoreNetwork
 from engine.testing.simulations.kv.simulated_replica import (
     DIGEST_INTERVAL,
     KvNode,
-    SimulatedReplica,
     StoreGroup,
     UptimeClock,
 )
 from engine.testing.simulations.raft.simulated_node import GROUP
 from engine.testing.simulations.shards.invariants import ShardInvariantChecker, fingerprint
-from engine.testing.simulator.cluster import Process
 
 
 class ShardHost(StoreNetwork):
@@ -61,12 +55,7 @@ class ShardNode(KvNode):
 
     cluster: ShardGroup  # type: ignore[assignment]
     handler: CheckedShardHandler  # type: ignore[assignment]
-
-    def make_server(self, raft: Raft, store: SnapshotStore, limits: ServerLimits) -> RaftServer:
-        self.handler = CheckedShardHandler(self)
-        server = SimulatedReplica(raft, self, self.log, store, self.handler, limits)
-        server.node = self
-        return server
+    handler_class = CheckedShardHandler
 
     def on_snapshot_loaded(self, previous: int, index: int) -> None:
         checker, handler = self.cluster.checker, self.handler
@@ -88,7 +77,7 @@ class ShardGroup(StoreGroup):
 
     def __init__(self, host: ShardHost, number: int, *, is_impostor: bool = False) -> None:
         """Create a group. An impostor is a new one with the number of another."""
-        self.host, self.number = host, number
+        self.host, self.number, self.store_checker = host, number, host.invariants
         self.label = -number if is_impostor else number
         """Number by which the invariant checker tells the group from all others."""
         self.is_stopped = False
@@ -130,23 +119,3 @@ class ShardGroup(StoreGroup):
         leader = self.leader()
         assert leader is None or isinstance(leader, ShardNode)
         return leader
-
-    def has_quorum(self) -> bool:
-        """Return whether enough replicas run to elect a leader."""
-        return self._has_quorum()
-
-    def set_clock_rate(self, name: str, numerator: int, denominator: int) -> None:
-        """Set the clock rate of a computer, and record the fastest one: leases expire by the
-        leader's clock."""
-        super().set_clock_rate(name, numerator, denominator)
-        invariants = self.host.invariants
-        shown, passed = invariants.fastest_clock_rate
-        if numerator * passed > shown * denominator:
-            invariants.fastest_clock_rate = numerator, denominator
-
-    def stop_node(self, process: Process, *, power: bool, downtime: Nanos | None = None) -> None:
-        was_alive = process.alive
-        super().stop_node(process, power=power, downtime=downtime)
-        clock = self.clocks.get(process.name)
-        if was_alive and power and isinstance(clock, UptimeClock):
-            clock.reboot()

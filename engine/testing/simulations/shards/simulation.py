@@ -20,7 +20,7 @@ from engine.kv.sharding import ShardConfiguration, initial_sharding, shard_of
 from engine.sansio import SECOND, Link, Nanos, Received
 from engine.shards.configurations import assign_shard, join_groups, leave_groups, return_shards
 from engine.shards.messages import RequestSharding
-from engine.testing.simulations.kv.model import KeyModel
+from engine.testing.simulations.kv.invariants import check_linearizability
 from engine.testing.simulations.kv.simulation import FAULTS as KV_FAULTS
 from engine.testing.simulations.kv.simulation import SHAPE as KV_SHAPE
 from engine.testing.simulations.shards.invariants import ShardInvariantChecker
@@ -39,7 +39,6 @@ from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.network import pipe_faults
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
 from engine.verify.history import History
-from engine.verify.linearizable import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED, Limits, check
 
 LIVENESS_TIMEOUT: Nanos = 10 * SECOND
 """Time after the fault period within which everything must settle: ten elections, a few moves, and
@@ -47,8 +46,6 @@ the longest lease."""
 POLL_INTERVAL: Nanos = 20 * MILLISECOND
 LOSS_SHARE, LOSS = 0.5, 0.03
 """Share of the seeds with faults that lose at least this share of all messages."""
-SEARCH_STEPS_MAX = 20_000
-"""Limit of configurations per key in the linearizability search."""
 
 SHAPE: Mapping[str, Sequence[object]] = {
     **KV_SHAPE,
@@ -222,7 +219,7 @@ class ShardedCluster(OperatedStore):
         for group in self.groups.values():
             for node in group.nodes():
                 node.raft.check()
-        self._check_linearizability()
+        check_linearizability(self.history, self.counters)
 
     def _check_liveness(self) -> None:
         """Check invariant 10, and the final content of the store."""
@@ -316,14 +313,6 @@ class ShardedCluster(OperatedStore):
 
     def _all_idle(self) -> bool:
         return bool(self.clients) and all(client.pending is None for client in self.clients)
-
-    def _check_linearizability(self) -> None:
-        """Check invariant 8."""
-        for result in check(self.history.operations(), KeyModel(), Limits(None, SEARCH_STEPS_MAX)):
-            self.counters["linearizable"] += result.verdict == LINEARIZABLE
-            self.counters["search limit reached"] += result.verdict == UNDECIDED
-            if result.verdict == NOT_LINEARIZABLE:
-                raise InvariantViolation(f"8: the history of {result.key!r} is not linearizable")
 
 
 SIMULATION = SimulationRunner("shards", ShardedCluster, MUTANTS)

@@ -17,8 +17,8 @@ from engine.kv.commands import OK
 from engine.kv.sharding import shard_of
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
+from engine.testing.simulations.kv.invariants import LEASED_PREFIX
 from engine.testing.simulations.kv.model import ABSENT
-from engine.testing.simulations.shards.invariants import LEASED_PREFIX
 from engine.testing.simulations.shards.simulated_group import ShardHost
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation
