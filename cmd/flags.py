@@ -205,6 +205,17 @@ def int_between(first: int, last: int) -> Callable[[str], int]:
     return parse
 
 
+def float_between(first: float, last: float) -> Callable[[str], float]:
+    """Return a function that parses a number from `first`, which is positive, to `last`."""
+
+    def parse(text: str) -> float:
+        if not first <= (value := to_float(text)) <= last:
+            raise argparse.ArgumentTypeError(f"{text!r} is not a number from {first} to {last:,}")
+        return value
+
+    return parse
+
+
 def keyring_path(text: str) -> str:
     """Parse `--keys`: a key folder, or one of several keys in it."""
     if not os.path.isdir(text) and not os.path.isfile(f"{text}.secret"):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES
 from engine.errors import RefusedError, UsageError
-from engine_cmd.flags import Parser, connection_flags, int_between, to_float
+from engine_cmd.flags import Parser, connection_flags, float_between, int_between
 from engine_cmd.instruments.bench_report import print_report, show_progress
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def add_arguments(parser: Parser) -> None:
     help_text = f"the clients share at most so many connections (default: {CONNECTIONS})"
     option("--connections", "N", help_text, type=int_between(1, 10_000))
     help_text = "time of each row in each round (default: 0.5; with --rate or --kill-leader 2)"
-    option("--seconds", "S", help_text, type=_seconds)
+    option("--seconds", "S", help_text, type=float_between(0.01, 86_400))
     option("--rounds", "N", "rounds (default: 5)", type=int_between(1, 1000), default=5)
     parser.flag("--kill-leader", "kill the temporary store's leader in each round (default mix: A)")
     help_text = "replicas of each group of the temporary store (default: 3)"
@@ -65,7 +65,7 @@ def add_arguments(parser: Parser) -> None:
     option("--groups", "N", "shard the temporary store over N groups", type=int_between(1, 16))
     option("--dir", "DIR", "put the temporary store in this folder, to measure its disk")
     help_text = "timeout of a request in seconds (default: 10)"
-    option("--timeout", "S", help_text, type=_seconds, default=10.0)
+    option("--timeout", "S", help_text, type=float_between(0.01, 86_400), default=10.0)
     connection_flags(parser, "")
 
 
@@ -87,13 +87,6 @@ def _value_bytes(text: str) -> int:
     from engine.corpora.generate import parse_size
 
     return parse_size(text)
-
-
-def _seconds(text: str) -> float:
-    value = to_float(text)
-    if not 0.01 <= value <= 86_400:
-        raise ArgumentTypeError(f"{text!r} is not a number of seconds from 0.01 to 86400")
-    return value
 
 
 def _complete(flags: Namespace) -> None:

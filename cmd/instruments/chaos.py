@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from argparse import ArgumentTypeError, Namespace
+from argparse import Namespace
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
-from engine_cmd.flags import Parser, int_between, non_negative_int, print_json, to_float
+from engine_cmd.flags import Parser, float_between, int_between, non_negative_int, print_json
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ def _parser() -> Parser:
     help_text = "inject only these faults; those of shards imply --sharded"
     parser.option("--only", "KIND,…", help_text, default="")
     help_text = "with a COMMAND: longest duration of a fault (default: 1)"
-    parser.option("--fault-seconds", "S", help_text, type=_fault_seconds)
+    parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
     parser.option("--plan", "FILE", "replay the faults of another run", default="")
     parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
     parser.flag("--i-am-testing", "required with --unsafe")
@@ -130,21 +130,7 @@ def _parser() -> Parser:
 
 def patience_flag(parser: Parser) -> None:
     help_text = "multiply all timeouts by X, from 1 to 100"
-    parser.option("--patience", "X", help_text, type=_factor, default=1.0)
-
-
-def _fault_seconds(text: str) -> float:
-    value = to_float(text)
-    if not 0.1 <= value <= 600:
-        raise ArgumentTypeError(f"{text!r} is not a number from 0.1 to 600")
-    return value
-
-
-def _factor(text: str) -> float:
-    value = to_float(text)
-    if not 1 <= value <= 100:
-        raise ArgumentTypeError(f"{text!r} is not a number from 1 to 100")
-    return value
+    parser.option("--patience", "X", help_text, type=float_between(1, 100), default=1.0)
 
 
 def _config(flags: Namespace) -> RunConfig:

@@ -214,9 +214,9 @@ def _extension(code: int, items: list[Any] | dict[Any, Any]) -> Any:
     return msgpack.ExtType(code, pack_exactly(items))
 
 
-def exact_packer(buffer_bytes: int = 256) -> Any:
+def exact_packer() -> Any:
     """Return a `msgpack.Packer` that keeps lists and tuples apart."""
-    return msgpack.Packer(default=to_extension, strict_types=True, buf_size=buffer_bytes)
+    return msgpack.Packer(default=to_extension, strict_types=True, buf_size=256)
 
 
 def pack_exactly(value: Any) -> bytes:

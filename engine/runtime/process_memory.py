@@ -45,12 +45,12 @@ def _below_rlimits(figures: dict[str, int]) -> int:
 
 
 @contextmanager
-def within_available_memory(root: str = "") -> Iterator[None]:
+def within_available_memory() -> Iterator[None]:
     """Let allocations in the block raise MemoryError before the kernel would kill the process for
     exceeding the memory of its cgroup or of the machine. Only Linux supports this."""
     before = soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
-    if used := own_memory_figures(root).get("VmData:"):
-        limit = used + max(ALLOWANCE_MIN, available_memory(root) * 15 // 16)
+    if used := own_memory_figures().get("VmData:"):
+        limit = used + max(ALLOWANCE_MIN, available_memory() * 15 // 16)
         resource.setrlimit(resource.RLIMIT_DATA, (limit if soft < 0 else min(limit, soft), hard))
     try:
         yield

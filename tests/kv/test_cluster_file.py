@@ -26,7 +26,7 @@ from engine.kv.hosts.first_start import (
 )
 from engine.kv.hosts.folders import create_cluster, host_folders
 from engine.kv.hosts.keys import key_folder, update_allowed
-from engine.kv.hosts.replica import listen_address, open_host_folder
+from engine.kv.hosts.replica import host_replica, listen_address, read_host_folder
 from engine.raft.config import RaftConfig
 from engine.raft.membership import JOINING, VOTER, Configuration, Member, encode_configuration
 from engine.raft.node import Raft
@@ -60,7 +60,7 @@ def test_each_folder_has_only_its_own_secret(cluster: ClusterFile) -> None:
     ]
     assert len({text.split()[3] for text in secrets.values()}) == 6
     for number, folder in host_folders(cluster).items():
-        assert open_host_folder(folder)[1] == cluster.replica(number)
+        assert host_replica(read_host_folder(folder)) == cluster.replica(number)
     assert read_cluster_file(cluster.folder) == cluster
     assert cluster.replica(3).admin == f"tcp://[fd00::3]:{7002}"
 

@@ -13,7 +13,7 @@ from engine.mapreduce.inputs.blocks import Block, reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile, file_identity
 from engine.mapreduce.outputs.output_committer import OutputDirectory
-from engine.mapreduce.outputs.pair_files import read_pairs
+from engine.mapreduce.outputs.pair_files import decode_pairs
 
 
 class Collect(Job):
@@ -52,9 +52,8 @@ def request(*inputs, skip_bad=0, resume=False, encoding="", **options) -> Reques
 
 def collected() -> list:
     """Return the pairs that `Collect` has written."""
-    return list(
-        read_pairs("out/mr-out-0.pairs" if Path("out/mr-out-0.pairs").exists() else "out/mr-out-0")
-    )
+    path = Path("out/mr-out-0.pairs")
+    return decode_pairs((path if path.exists() else Path("out/mr-out-0")).read_bytes())
 
 
 def records(*inputs, **options) -> list:

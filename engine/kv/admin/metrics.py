@@ -151,15 +151,6 @@ class ClusterSample(Record):
     processes: Mapping[int, object]
 
 
-def format_metrics(
-    replicas: Sequence[PolledReplica],
-    statuses: Mapping[int, Status],
-    processes: Mapping[int, object],
-) -> str:
-    """Return the metrics text of a cluster: see `ClusterSample`."""
-    return format_group_metrics({"": ClusterSample(replicas, statuses, processes)})
-
-
 def format_group_metrics(groups: Mapping[str, ClusterSample]) -> str:
     """Return the metrics text of the groups of a sharded store by name; the name "" is that of a
     store that is not sharded."""

@@ -39,12 +39,6 @@ def read_host_folder(folder: str) -> ClusterFile:
     return cluster
 
 
-def open_host_folder(folder: str) -> tuple[ClusterFile, HostReplica]:
-    """Return the cluster file in the folder of a host, and its only replica. Raises EngineError."""
-    cluster = read_host_folder(folder)
-    return cluster, host_replica(cluster)
-
-
 def host_replica(cluster: ClusterFile, number: int = 0) -> HostReplica:
     """Return the replica of the host beside a cluster file; in a sharded store that with this id.
     Raises EngineError."""

@@ -7,7 +7,7 @@ C1 01, and then the newline by C1 02.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -17,7 +17,6 @@ from engine.mapreduce.job import Pair
 
 PAIR_START = b"\x92"
 """First byte of a line: msgpack's array of two."""
-_CHUNK_BYTES = 1 << 20
 
 
 def pair_encoder() -> Callable[[Any, Any], bytes]:
@@ -42,10 +41,3 @@ def decode_pairs(lines: bytes) -> list[Pair]:
     if len(pairs) != lines.count(b"\n"):
         raise ValueError("a line is not one pair")
     return pairs
-
-
-def read_pairs(path: str) -> Iterator[Pair]:
-    """Yield the pairs of a file, with about a megabyte of it in memory."""
-    with open(path, "rb") as file:
-        while data := file.read(_CHUNK_BYTES):
-            yield from decode_pairs(data if data.endswith(b"\n") else data + file.readline())

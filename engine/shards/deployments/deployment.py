@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
-from engine.errors import ConnectionFailed, EngineError
+from engine.errors import ConnectionFailed
 from engine.kv.admin.cluster_control import current_leader
 from engine.kv.admin.endpoints import ClusterEndpoints
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
@@ -123,15 +123,3 @@ class Deployment(ABC):
         """Return the newest configuration that a group follows; None if no group answers."""
         found = self.ask_groups(GroupClient.configuration).values()
         return max(filter(None, found), key=lambda one: one.number, default=None)
-
-    def newest_configuration(self) -> tuple[ShardConfiguration, bool]:
-        """Return the newest configuration, and whether it comes from the controller; otherwise it
-        is the newest that a group follows. Raises EngineError if no part answers."""
-        try:
-            with self.connect_controller(ANSWER_SECONDS) as controller:
-                return controller.query(), True
-        except EngineError:
-            configuration = self.adopted_configuration()
-            if configuration is None:
-                raise
-            return configuration, False

@@ -16,17 +16,12 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from random import Random
 
 from engine.record import Record
 from engine.testing.simulator.event_queue import Crashed
 from engine.testing.simulator.inode import Inode, split_by_sector, survival_odds
-
-Hook = Callable[[str, str], None]
-"""Function that is called before each operation with the operation's name and the name of its file
-("" for the directory)."""
-
 
 PartialWrite = tuple[bytes, OSError | None]
 """(the data to write, the error to raise after writing it)"""
@@ -106,8 +101,8 @@ class SimulatedDisk:
     """Flat directory on a disk of its own with `capacity` bytes; `rng` is its only source of
     randomness.
 
-    Armed faults (`fail`, `crash_at`, `set_hook`) survive process exits and power losses. They stay
-    until they happen or `clear_faults` removes them.
+    Armed faults (`fail`, `crash_at`) survive process exits and power losses. They stay until they
+    happen or `clear_faults` removes them.
     """
 
     def __init__(self, rng: Random, capacity: int | None = None) -> None:
@@ -120,7 +115,6 @@ class SimulatedDisk:
         self.armed = False
         """True if a hook or a fault is set. Without one, callers skip `inject_faults`."""
         self._rng = rng
-        self._hook: Hook | None = None
         self._crash_countdown = 0
         self._failures: dict[str, int] = {}
         self._crash: Crashed | None = None
@@ -247,20 +241,13 @@ class SimulatedDisk:
         self._crash_countdown = nth
         self._update_armed()
 
-    def set_hook(self, hook: Hook | None) -> None:
-        """Call `hook` before every operation except `size` and `close`; its exceptions
-        propagate."""
-        self._hook = hook
-        self._update_armed()
-
     def clear_faults(self) -> None:
         """Remove all armed faults; the disk may still be full."""
-        self._failures, self._crash_countdown, self._hook = {}, 0, None
+        self._failures, self._crash_countdown = {}, 0
         self._update_armed()
 
     def _update_armed(self) -> None:
-        armed = self._hook is not None or self._crash is not None
-        self.armed = armed or bool(self._failures) or self._crash_countdown > 0
+        self.armed = self._crash is not None or bool(self._failures) or self._crash_countdown > 0
 
     def inject_faults(self, operation: str, name: str) -> None:
         """Trigger the armed faults. After a crash, every further operation of that process raises
@@ -269,16 +256,11 @@ class SimulatedDisk:
             return
         if self._crash is not None:
             raise self._crash
-        try:
-            if self._hook is not None:
-                self._hook(operation, name)
-            if self._crash_countdown and operation not in ("read", "open"):
-                self._crash_countdown -= 1
-                if not self._crash_countdown:
-                    raise Crashed(f"{operation} {name}".rstrip())
-        except Crashed as crash:
-            self._crash = crash
-            raise
+        if self._crash_countdown and operation not in ("read", "open"):
+            self._crash_countdown -= 1
+            if not self._crash_countdown:
+                self._crash = Crashed(f"{operation} {name}".rstrip())
+                raise self._crash
         left = self._failures.get(operation, 0)
         if left == 1:
             del self._failures[operation]

@@ -20,7 +20,6 @@ from engine.kv.admin.metrics import (
     SHARD_GAUGES,
     ClusterSample,
     format_group_metrics,
-    format_metrics,
     metric_names,
 )
 from engine.replica.client_messages import Status
@@ -32,7 +31,7 @@ ALL = dict.fromkeys(COUNTERS, 3) | {"clients_refused_token": 2}
 
 
 def text(poll: ClusterStatus) -> str:
-    return format_metrics(poll.members, poll.statuses, poll.processes)
+    return format_group_metrics({"": ClusterSample(poll.members, poll.statuses, poll.processes)})
 
 
 def parse_metrics(poll: ClusterStatus) -> dict[str, dict[tuple[tuple[str, str], ...], float]]:
@@ -119,7 +118,7 @@ def test_unreachable_replicas_report_only_up() -> None:
     poll = parse_metrics(cluster_status())
     assert poll.keys() == {PREFIX + "up", PREFIX + "host_info"}
     assert set(poll[PREFIX + "up"].values()) == {0}
-    assert format_metrics((), {}, {}) == "\n"
+    assert format_group_metrics({"": ClusterSample((), {}, {})}) == "\n"
 
 
 @pytest.mark.parametrize("terms", [(4, 5), (5, 4)])

@@ -28,7 +28,7 @@ from engine.kv.client import Store
 from engine.kv.cluster_file import PORTS, parse_hosts, read_cluster_file
 from engine.kv.hosts.data import needs_first_start, run_first_start
 from engine.kv.hosts.folders import host_folders
-from engine.kv.hosts.replica import host_config, open_host_folder
+from engine.kv.hosts.replica import host_config, host_replica, read_host_folder
 from engine.replica.config import ReplicaConfig
 from engine.storage.wal import WalConfig
 
@@ -163,7 +163,8 @@ def test_backup_is_restored_to_a_data_directory_on_another_disk(
 ) -> None:
     cluster.kv("snapshot", backup := str(tmp_path / "backup"))
     file = restore_for_hosts(backup, str(tmp_path / "cluster"), parse_hosts(free_address()))
-    file, replica = open_host_folder(folder := host_folders(file)[1])
+    file = read_host_folder(folder := host_folders(file)[1])
+    replica = host_replica(file)
     (snapshot,) = Path(folder, "restored").iterdir()
     content, rename = snapshot.read_bytes(), os.rename
 

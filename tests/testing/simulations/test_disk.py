@@ -597,24 +597,6 @@ def test_crash_leaves_earlier_writes_unsynced() -> None:
     assert seen == {b"..", b"a.", b"\0."}
 
 
-def test_hook_is_called_before_each_operation() -> None:
-    disk = make_disk()
-    calls: list[tuple[str, str, list[str]]] = []
-    disk.set_hook(lambda operation, name: calls.append((operation, name, disk.names())))
-    rewrite(disk)
-    assert calls == [
-        ("create", "private", []),
-        ("write", "private", ["private"]),
-        ("write", "private", ["private"]),
-        ("sync", "private", ["private"]),
-        ("rename", "private", ["private"]),
-        ("sync", "", ["log"]),
-    ]
-    disk.clear_faults()
-    disk.remove("log")
-    assert len(calls) == 6
-
-
 # --- corruption ----------------------------------------------------------------------------------
 
 
