@@ -9,9 +9,11 @@ _MOVES = {
     "store_server",
     ("engine.kv.client", "engine.kv.client.watches"): "store_watch watch watch_registry",
     ("engine.locks", "engine.kv.locks"): "child_command event_command fenced lease_renewal "
-    "locked_command signals terminal",
+    "locked_command signals terminal=child_command",
     ("engine.locks", "engine.labs.locks"): "client lock_server messages process",
     ("engine.locks", "engine.testing.simulations"): "trial=locks",
+    ("engine.mapreduce", "engine.mapreduce"): "job_loop=environments.job_environment "
+    "scheduling.output_comparison=scheduling.scheduler",
     ("engine.mapreduce.inputs", "engine.mapreduce.inputs.decoding"): "malformed_text "
     "text_encodings",
     ("engine.mapreduce.inputs", "engine.mapreduce.inputs.records"): "csv_records parquet_records",
@@ -26,6 +28,8 @@ _MOVES = {
     ("engine.redis", "engine.redis.store"): "divided_batch divided_command expire "
     "group_connections in_flight_frame leader_forwarder optimistic_batches request_buffers "
     "shard_forwarder shard_leases sharded_store store_access store_part whole_store",
+    ("engine.replica", "engine.replica"): "readiness=reporting",
+    ("engine.runtime", "engine.runtime"): "gc_control=server_loop",
     ("engine.runtime", "engine.runtime.workers"): "process_starters progress_pages supervisor "
     "zygote zygote_process",
     ("engine.shards", "engine.labs"): "disk_replica",
@@ -33,9 +37,13 @@ _MOVES = {
     ("engine.shards", "engine.shards.deployments"): "local_store",
     ("engine.shards", "engine.shards.group"): "group_snapshot group_state log_commands mover "
     "request_handler shard_watchers",
-    ("engine.testing", "engine.playground"): "playground=server playground_counts=counts "
+    ("engine.testing", "engine.playground"): "playground=server playground_counts=rounds "
     "playground_job=job playground_replicas=replicas playground_rounds=rounds "
     "playground_writes=writes",
+    ("engine.testing", "engine.testing"): "chaos.corruption=chaos.nemesis "
+    "chaos.report=chaos.runner simulations.kv.network=simulations.kv.simulated_replica "
+    "simulations.mapreduce.bad_records=simulations.mapreduce.job_inputs "
+    "simulator.swarm_testing=simulator.cluster",
     ("engine.testing.simulations.backup", "engine.testing.simulations.primary_backup"): "mutants "
     "simulation",
     ("engine.views", "engine.labs.views"): "client messages process view_service",
@@ -148,7 +156,7 @@ RENAMED = {
     f"{_CHAOS}.fault_plan:plan_to_json": "accidents=faults",
     f"{_CHAOS}.fault_plan:schedule": "longest=max_seconds",
     "engine.faults.chaos": "BROKEN=FATAL_LOG_MESSAGES CUTS=PARTITION_FAULTS Chaos=ChaosRun "
-    f"Settings=RunConfig Tell=OnProgress versions={_CHAOS}.report:versions "
+    "Settings=RunConfig Tell=OnProgress "
     "AGREE_SECONDS=CONVERGENCE_SECONDS ALIVE_SECONDS=RECOVERY_SECONDS "
     "CUT_SECONDS=PARTITION_SECONDS_MIN FREE=UNPINNED_CLIENTS LOGS_KEPT=LOGS_MAX "
     "LOOK_SECONDS=POLL_SECONDS SPARE=SPARE_REPLICAS TIED_WATCHERS=PINNED_WATCHERS "

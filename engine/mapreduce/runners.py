@@ -268,7 +268,7 @@ def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
 
 
 def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> JobResult:
-    from engine.mapreduce.job_loop import run_to_end
+    from engine.mapreduce.environments.job_environment import run_to_end
     from engine.mapreduce.scheduling.scheduler import Scheduler, SchedulerConfig
 
     plan = environment.plan

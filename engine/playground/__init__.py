@@ -1,5 +1,5 @@
 """Playground: a store and a word count on real processes, and a web page that disturbs them.
 
 `server` serves the page. `replicas` and `writes` are the store and its client; `rounds` runs `job`
-again and again, and `counts` checks each output.
+again and again and checks each output.
 """

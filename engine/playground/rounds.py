@@ -27,7 +27,6 @@ from engine.corpora.generate import generate
 from engine.errors import JobFailed, RefusedError
 from engine.kernels.process import parent_death_signal
 from engine.kv.admin.supervisor import last_error_message, replica_environment
-from engine.playground import counts
 from engine.playground.job import BYTES_PER_SECOND
 from engine.playground.replicas import ALLOWED_ACTIONS, signal_process
 from engine.testing.process_group import DOWN, PAUSED, process_state
@@ -40,6 +39,7 @@ RETRY_SECONDS = 3.0
 """Pause after a round that has failed."""
 STOP_SECONDS = 3.0
 HISTORY_ROUNDS = 3
+OUTPUT_FILES = "mr-out-*"
 
 
 class JobProcess:
@@ -118,7 +118,7 @@ class Rounds(Closeable):
         job.process.wait()
         if error := (result := job.result())["error"]:
             raise JobFailed(f"The undisturbed word count failed: {error}")
-        self._reference = counts.read_output(job.output)
+        self._reference = read_output(job.output)
         self._text = {name: result[name] for name in ("bytes", "words", "distinct")}
 
     def close(self) -> None:
@@ -164,7 +164,7 @@ class Rounds(Closeable):
         self._compared += 1
         if self._is_loss_pending:
             self._is_loss_pending = False
-            self._log(counts.remove_one_word(job.output))
+            self._log(remove_one_word(job.output))
         self._compare()
         if entry["result"] == "identical":
             self._log(f"Round {self._number} has the same counts as the undisturbed run.")
@@ -173,7 +173,7 @@ class Rounds(Closeable):
         if self._finished is None or self._finished[1]["round"] in self._differences:
             return
         output, entry = self._finished
-        if difference := counts.find_difference(counts.read_output(output), self._reference):
+        if difference := find_difference(read_output(output), self._reference):
             entry["result"] = "different"
             sentence = f"Round {entry['round']} differs from the undisturbed run: {difference}."
             self._differences[entry["round"]] = sentence
@@ -213,7 +213,7 @@ class Rounds(Closeable):
                 self._is_loss_pending = True
                 return "There is no output yet: a count will be altered when this round ends."
             try:
-                return counts.remove_one_word(self._finished[0])
+                return remove_one_word(self._finished[0])
             except (OSError, ValueError):
                 raise RefusedError("The output is already damaged: repair it first.") from None
 
@@ -222,7 +222,7 @@ class Rounds(Closeable):
         with self._lock:
             if not self._differences or self._finished is None:
                 return 0
-            counts.restore_output(self._finished[0], self._reference)
+            restore_output(self._finished[0], self._reference)
             for entry in self._history:
                 if entry["round"] in self._differences:
                     entry["result"] = "repaired"
@@ -268,3 +268,57 @@ class Rounds(Closeable):
         if self._is_loss_pending:
             return "A count will be altered when this round ends."
         return ""
+
+
+# --- comparison with the output of an undisturbed run ---------------------------------------------
+
+
+def read_output(folder: Path) -> dict[str, bytes]:
+    """Return the content of a job's output files by name, without those that cannot be read."""
+    files = {}
+    for path in sorted(folder.glob(OUTPUT_FILES)):
+        try:
+            files[path.name] = path.read_bytes()
+        except OSError:
+            continue
+    return files
+
+
+def find_difference(output: dict[str, bytes], reference: dict[str, bytes]) -> str:
+    """Return the first difference between two outputs as a phrase, or "" if they are identical."""
+    for name in sorted(output.keys() | reference.keys()):
+        if name not in output or name not in reference:
+            return f"{name} is {'missing' if name in reference else 'an additional file'}"
+        if output[name] == reference[name]:
+            continue
+        found, expected = _counts(output[name]), _counts(reference[name])
+        for word in (*expected, *found):
+            if found.get(word) != expected.get(word):
+                counts = f"{found.get(word, '0'):.20} instead of {expected.get(word, '0')}"
+                return f"the count of {word[:40]!r} is {counts}"
+        return f"{name} has repeated or reordered lines"
+    return ""
+
+
+def _counts(content: bytes) -> dict[str, str]:
+    lines = [line.partition(" ") for line in content.decode(errors="replace").splitlines()]
+    return {word: count for word, _, count in lines}
+
+
+def remove_one_word(folder: Path) -> str:
+    """Subtract 1 from the largest count in an output file, and return a sentence about it. Raises
+    OSError, or ValueError if the file has no counts."""
+    path = min(folder.glob(OUTPUT_FILES))
+    counts = _counts(path.read_bytes())
+    word = max(counts, key=lambda word: int(counts[word]))
+    counts[word] = str(int(counts[word]) - 1)
+    path.write_bytes("".join(f"{word} {count}\n" for word, count in counts.items()).encode())
+    return f"Planted a loss: subtracted 1 from the count of {word!r} in {folder.name}/{path.name}."
+
+
+def restore_output(folder: Path, reference: dict[str, bytes]) -> None:
+    """Replace an output with the files of the undisturbed run. Raises OSError."""
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
+    for name, content in reference.items():
+        (folder / name).write_bytes(content)

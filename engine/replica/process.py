@@ -28,9 +28,8 @@ from engine.replica.client_messages import MemberStatus, Status
 from engine.replica.command_log import CommandLogHandler
 from engine.replica.config import GROUP, ReplicaConfig
 from engine.replica.event_log import EventLog, log_findings
-from engine.replica.readiness import Readiness
 from engine.replica.replica_server import ReplicaServer
-from engine.replica.reporting import Reporting, reporting
+from engine.replica.reporting import Readiness, Reporting, reporting
 from engine.replica.request_handler import RequestHandler
 from engine.replica.server import recover
 from engine.runtime.durable_environment import DurableEnvironment

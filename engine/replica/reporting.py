@@ -1,15 +1,54 @@
-"""Reports of a replica process to the outside: HTTP probes and systemd."""
+"""Readiness of a replica process, and its reports to the outside: HTTP probes and systemd."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
+from engine.raft.follower import Follower
+from engine.raft.leader import Leader
+from engine.raft.node import LONG_AGO, Raft
 from engine.record import Record
 from engine.replica.config import ReplicaConfig
 from engine.runtime.health import Health
 from engine.runtime.probe_server import ProbeServer
 from engine.runtime.systemd import SystemdNotifier
+from engine.sansio import SECOND, Nanos
+
+LAG_MAX: Nanos = SECOND
+"""A replica is ready if it has applied what was committed this long ago. Under load it never has
+all that is committed right now."""
+
+
+class Readiness:
+    """Readiness check: decides from regular samples whether a replica can serve."""
+
+    def __init__(self, raft: Raft) -> None:
+        self._raft = raft
+        self._sample = (0, LONG_AGO)
+        """A commit index that is not known to be applied, and the time when it was seen."""
+        self._current_as_of = LONG_AGO
+        """Time of the latest sample that is applied."""
+
+    def check(self, applied: int, now: Nanos) -> tuple[bool, str]:
+        """Return whether the replica is ready, and one line with its role or the reason why not."""
+        raft, role = self._raft, self._raft.role
+        if raft.membership.current.member(raft.node_id) is None:
+            return False, "not a member of a group"
+        if raft.missing_until is not None:
+            return False, "log damaged: waiting for entries from the leader"
+        # A leader without a quorum steps down, and a follower without contact forgets its leader.
+        if isinstance(role, Leader):
+            commit, name = max(raft.commit_index, role.term_start_index), "leader"
+        elif isinstance(role, Follower) and raft.leader and role.leader_commit is not None:
+            commit, name = max(raft.commit_index, role.leader_commit), "follower"
+        else:
+            return False, "no leader"
+        if applied >= self._sample[0]:
+            self._current_as_of, self._sample = self._sample[1], (commit, now)
+        if applied < commit and now - self._current_as_of > LAG_MAX:
+            return False, "catching up: committed entries are not applied yet"
+        return True, f"ready: {name}"
 
 
 class Reporting(Record):

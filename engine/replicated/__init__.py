@@ -15,11 +15,10 @@ The object is the state machine of a replica of the store, so sessions, retries,
 snapshots, members, keys and the supervisor are the store's.
 
 `definition.py` finds and checks a class, and `fingerprint.py` the code on which its commands
-depend, with `imports.py`; `last_digest.py` checks a replay.
-`values.py` encodes values, and `calls.py` calls and their outcomes. In a replica,
-`request_handler.py` runs `state_machine.py`, and compares the digests of `trail.py`. `client.py`,
-`aio.py` and `replicas.py` are for programs, `text_values.py` for the shell, and `model.py` with
-`outside_state.py` for the linearizability checker.
+depend; `last_digest.py` checks a replay. `values.py` encodes values, and `calls.py` calls and their
+outcomes. In a replica, `request_handler.py` runs `state_machine.py`, and compares the digests of
+`trail.py`. `client.py`, `aio.py` and `replicas.py` are for programs, `text_values.py` for the
+shell, and `model.py` with `outside_state.py` for the linearizability checker.
 """
 
 from __future__ import annotations

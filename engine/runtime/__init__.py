@@ -2,7 +2,7 @@
 
 * `environment`: `SocketEnvironment`, the clock and the sockets of a server loop;
   `durable_environment` adds a write-ahead log, an fsync thread and a `background_thread`
-* `server_loop`: runs a server until SIGTERM, with the garbage collection of `gc_control`;
+* `server_loop`: runs a server until SIGTERM, and schedules its garbage collection;
   `blocking_client`: runs one client call at a time
 * `workers`: starts and supervises worker processes; `interpreter` starts fresh interpreters and
   sets hash seeds, `child_setup` runs first in each process; `supervised_fork` runs one function

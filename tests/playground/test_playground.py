@@ -20,7 +20,7 @@ from playground.running_playground import RunningPlayground
 from support import ci_or_full, engine, eventually, is_running
 
 from engine.errors import OutcomeUnknown
-from engine.playground.counts import find_difference
+from engine.playground.rounds import find_difference
 from engine.playground.writes import WriteLedger
 
 pytestmark = pytest.mark.processes

@@ -15,8 +15,9 @@ from support import import_or_skip
 from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis import replies
-from engine.redis.commands import multi_key_writes, simple_commands
+from engine.redis.commands import simple_commands
 from engine.redis.commands.scan import ScanCommands
+from engine.redis.commands.simple_commands import write_answers
 from engine.redis.internal_errors import INTERNAL_ERROR
 from engine.redis.lua import process as lua_process
 from engine.redis.replies import PARTLY_WRITTEN, CommandError
@@ -120,7 +121,7 @@ def test_error_in_a_later_part_of_del_is_reported_as_partial(
     def refuse_short_frame(responses: list[Any]) -> list[Any]:
         if len(responses) == 1:
             raise CommandError("OOM nothing was executed")
-        return multi_key_writes.write_answers(responses)
+        return write_answers(responses)
 
     assert client.call("mset", *pairs(900)) == OK
     monkeypatch.setattr(simple_commands, "write_answers", refuse_short_frame)

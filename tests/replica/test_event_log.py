@@ -7,7 +7,7 @@ from raft.cluster import Cluster
 
 from engine.raft.config import MILLISECOND
 from engine.replica.event_log import EventLog, log_findings
-from engine.replica.readiness import Readiness
+from engine.replica.reporting import Readiness
 from engine.sansio import SECOND
 from engine.storage.recovery import Finding
 

@@ -19,8 +19,14 @@ import pytest
 from support import scaled_timeout
 
 from engine.runtime.environment import WAIT_MS_MAX
-from engine.runtime.gc_control import ADDED_NANOS, GC_GROWTH_FACTOR, GC_PAUSE_MAX, GcControl
-from engine.runtime.server_loop import new_incarnation, run
+from engine.runtime.server_loop import (
+    ADDED_NANOS,
+    GC_GROWTH_FACTOR,
+    GC_PAUSE_MAX,
+    GcControl,
+    new_incarnation,
+    run,
+)
 from engine.sansio import Event, Nanos, Ready, Server
 from engine.wire.endpoint import Dialer
 

@@ -2,6 +2,6 @@
 
 `fenced` has `FencedLock` and `Election`, `fenced_aio` has them for asyncio, and `fenced_protocol`
 the logic of both. `locked_command` runs a command under such a lock, with `child_command`,
-`lease_renewal`, `signals` and `terminal`. `event_command` runs the command of a watch, with the
-same handling of signals.
+`lease_renewal` and `signals`. `event_command` runs the command of a watch, with the same handling
+of signals.
 """

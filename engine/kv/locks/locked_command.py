@@ -10,11 +10,10 @@ from contextlib import ExitStack
 from time import monotonic
 from typing import Self
 
-from engine.kv.locks.child_command import ChildCommand
+from engine.kv.locks.child_command import ChildCommand, Terminal, is_piped
 from engine.kv.locks.fenced import FencedLock, LockLost
 from engine.kv.locks.lease_renewal import LeaseRenewer
 from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue, StoppedBySignal
-from engine.kv.locks.terminal import Terminal, is_piped
 
 TERM_SHARE = 1 / 3
 """SIGTERM is sent when only this share of the lease is left because renewals have failed."""

@@ -29,7 +29,6 @@ from engine.kv.messages import (
     WatchProgress,
     watch_checksum,
 )
-from engine.kv.server.watch_gaps import KEYS_MAX, unchanged_until
 from engine.kv.server.watch_index import (
     RECENT_KEYS_MIN,
     ClientWatches,
@@ -40,7 +39,9 @@ from engine.kv.server.watch_index import (
 )
 from engine.kv.state.event_history import DELETE, Compacted, HistoryEvent
 from engine.kv.state.key_table import unpack_head, unpack_value
+from engine.kv.state.old_revisions import changed_records
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.store_state import StoreState
 from engine.sansio import Link
 
 EVENTS_MAX = 1000
@@ -69,6 +70,8 @@ REPORT_REVISIONS_MIN = 64
 
 WatchMessage: TypeAlias = WatchEvents | WatchProgress
 WireEvent: TypeAlias = tuple[int, bytes, bool, bytes, int, int]
+GAP_KEYS_MAX = 10_000
+"""Maximum number of keys in a range that `unchanged_until` examines."""
 
 
 class Notification:
@@ -356,7 +359,7 @@ class Watchers:
         steps = KEY_STEPS * (last - first)
         steps += EVENT_STEPS * state.history.deletions.count_after(watch.after)
         is_cheaper = steps < EVENT_STEPS * (state.revision - watch.after)
-        if last - first <= KEYS_MAX and (is_cheaper or watch.after < state.history.compacted):
+        if last - first <= GAP_KEYS_MAX and (is_cheaper or watch.after < state.history.compacted):
             self._steps_left -= steps
             watch.after = unchanged_until(state, watch.after, watch.start, watch.end)
         return watch.after >= self._dispatched_revision
@@ -458,3 +461,27 @@ def _wire_event(event: HistoryEvent) -> WireEvent:
         return revision, key, True, b"", 0, 0
     head = unpack_head(record)
     return revision, key, False, unpack_value(record), head.create, head.version
+
+
+# --- proof that a watch has missed nothing, from the keys instead of the history ------------------
+
+# Under heavy writes the history covers a fraction of a second, less than a watch may need to resume
+# on another replica. Such a watch continues if its range has not changed in the compacted gap.
+
+
+def unchanged_until(state: StoreState, after: int, start: bytes, end: bytes | None) -> int:
+    """Return a revision up to which a range has certainly not changed since `after`: the current
+    one, the last compacted one, or `after` itself."""
+    table, deletions, compacted = state.key_table, state.history.deletions, state.history.compacted
+    modified = {key: table.head(key).mod for key in table.keys_at(*table.positions(start, end))}
+    is_unwritten = max(modified.values(), default=0) <= after
+    if is_unwritten and not deletions.may_include(start, end, after, state.revision):
+        return state.revision
+    if after >= compacted or deletions.may_include(start, end, after, compacted):
+        return after
+    try:
+        changed = changed_records(state, compacted, start, end)
+    except Compacted:
+        return after
+    modified |= {key: unpack_head(record).mod if record else 0 for key, record in changed.items()}
+    return compacted if max(modified.values(), default=0) <= after else after

@@ -1,4 +1,4 @@
-"""Base class of the environments in which the scheduler of a job runs.
+"""Base class of the environments in which the scheduler of a job runs, and its main loop.
 
 Where a job runs decides how its workers get tasks and how the journal is synced. Files, publishing
 and the clock are the same everywhere.
@@ -7,17 +7,23 @@ and the clock are the same everywhere.
 from __future__ import annotations
 
 import errno
+import sys
 from collections import deque
 from collections.abc import Sequence
-from time import monotonic_ns
+from time import monotonic, monotonic_ns
 
 from engine.errors import JobFailed
 from engine.mapreduce import messages
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
-from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Synced, Write
+from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Ready, Server, Synced, Write
+from engine.static_typing import TYPE_CHECKING
 from engine.storage.files import is_disk_full, remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
+
+if TYPE_CHECKING:
+    from engine.mapreduce.monitoring.monitor import Monitor
+    from engine.mapreduce.scheduling.scheduler import JobResult, Scheduler
 
 PAGE_SAMPLE_NS = 50_000_000
 """Interval between reads of the progress pages: leases last seconds, and the progress bar is drawn
@@ -164,3 +170,63 @@ def poll_timeout(deadline: Nanos | None, timeout_max: int) -> int:
     if deadline is None:
         return timeout_max
     return min(timeout_max, max(0, -(-(deadline - monotonic_ns()) // 1_000_000)))
+
+
+# --- main loop of a job ---------------------------------------------------------------------------
+
+
+def run_to_end(scheduler: Scheduler, environment: JobEnvironment) -> JobResult:
+    """Return the result of the job, and show its progress meanwhile if that is requested."""
+    request = environment.plan.request
+    if not request.progress and request.monitor is None:
+        return _run(Server(scheduler, environment), scheduler, environment)
+    server = _ObservedServer(scheduler, environment)
+    try:
+        return _run(server, scheduler, environment)
+    finally:
+        server.close()
+
+
+def _run(server: Server, scheduler: Scheduler, environment: JobEnvironment) -> JobResult:
+    while scheduler.outcome is None:
+        wake_at = server.run_once()
+        if scheduler.outcome is None:
+            environment.wait(wake_at)
+    return scheduler.outcome
+
+
+class _ObservedServer(Server):
+    """Server that passes the inputs and outputs of each iteration to the job's observers."""
+
+    def __init__(self, scheduler: Scheduler, environment: JobEnvironment) -> None:
+        from engine.mapreduce.monitoring.progress_bar import ProgressBar
+        from engine.mapreduce.monitoring.progress_meter import ProgressMeter
+
+        super().__init__(scheduler, environment)
+        request, now = environment.plan.request, monotonic()
+        self._events: list[Event] = []
+        self._meter = ProgressMeter(scheduler, environment.plan, now)
+        draws = request.progress and sys.stderr is not None
+        self._bar = ProgressBar(self._meter, now) if draws else None
+        self._monitor: Monitor | None = request.monitor
+        if self._monitor is not None:
+            self._monitor.begin_step(self._meter, environment.bytes_read, environment.is_local)
+
+    def filter_events(self, events: list[Event]) -> list[Event]:
+        self._events = events
+        return events
+
+    def apply_ready(self, ready: Ready) -> None:
+        now = monotonic()
+        self._meter.observe(now, self._events, ready)
+        if self._monitor is not None:
+            self._monitor.observe(self._events, ready)
+        if self._bar is not None:
+            self._bar.update(now)
+
+    def close(self) -> None:
+        """End the observation while the environment is still open."""
+        if self._bar is not None:
+            self._bar.close()
+        if self._monitor is not None:
+            self._monitor.end_step()

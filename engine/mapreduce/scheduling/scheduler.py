@@ -5,8 +5,7 @@ completed journal syncs and process exits. Its outputs are messages, journal rec
 (start or kill a process, publish, delete files). Its parts: `job_state` (accepted runs and
 outputs), `attempts` (which worker has which task), `dispatcher` (which worker gets which task),
 `split_queue` and `stream_router` (which split is next), `stragglers` (which worker is slow),
-`worker_pool` (processes and leases), `failure_tracker` (deaths and bad records),
-`output_comparison`, `outbox`.
+`worker_pool` (processes and leases), `failure_tracker` (deaths and bad records), `outbox`.
 
 Phases of a job
 
@@ -50,12 +49,12 @@ from collections.abc import Sequence
 
 from engine import sansio
 from engine.mapreduce import messages
+from engine.mapreduce.messages import Reduced
 from engine.mapreduce.scheduling.attempts import MAP, REDUCE, AttemptTable, WorkerState
 from engine.mapreduce.scheduling.dispatcher import Dispatcher
 from engine.mapreduce.scheduling.failure_tracker import BAD_FILES_MAX
-from engine.mapreduce.scheduling.job_state import JobState
+from engine.mapreduce.scheduling.job_state import NOTE_PREFIX, JobState
 from engine.mapreduce.scheduling.outbox import Outbox
-from engine.mapreduce.scheduling.output_comparison import OutputComparison
 from engine.mapreduce.scheduling.scheduler_types import (
     JobProgress,
     JobResult,
@@ -73,6 +72,33 @@ __all__ = ["JobProgress", "JobResult", "RecoveredJob", "Scheduler", "SchedulerCo
 
 SAMPLES_MAX = 10
 """Skipped records that are kept as examples for the report."""
+
+
+class OutputComparison:
+    """Size and digest of the first output of each partition, and the partitions that differed."""
+
+    def __init__(self) -> None:
+        self._first: dict[tuple[int, int, frozenset[str]], tuple[int, int]] = {}
+        self._differing: set[int] = set()
+
+    def add(self, partition: int, report: Reduced) -> None:
+        """Compare an output, accepted or not, with earlier ones of the same skips and layout."""
+        content = (report.size, report.digest)
+        notes = frozenset(name for name, _ in report.job_counters if name.startswith(NOTE_PREFIX))
+        if self._first.setdefault((partition, report.skipped, notes), content) != content:
+            self._differing.add(partition)
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return one sentence if any outputs have differed."""
+        if not self._differing:
+            return ()
+        others = len(self._differing) - 1
+        more = f" and of {others} more" if others else ""
+        return (
+            f"two attempts of partition {min(self._differing)}{more} wrote different outputs, of "
+            "which one was kept: the job is not deterministic; check whether it uses random "
+            "numbers, the clock or the order of a set.",
+        )
 
 
 class Scheduler:

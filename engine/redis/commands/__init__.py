@@ -1,7 +1,7 @@
 """Redis commands. `command_table` has the arity, flags, keys and function of each.
 
-* `simple_commands`: commands that do not read before they write, with `multi_key_writes` for MSET
-  and DEL; `pending_command` collects the responses;
+* `simple_commands`: commands that do not read before they write; `pending_command` collects the
+  responses;
 * `strings` and `scripts`: commands that read before they write, as functions of a `txn_view`, which
   run in a `transaction`;
 * `multi`: MULTI, EXEC and WATCH; `script_commands`: EVAL and SCRIPT;

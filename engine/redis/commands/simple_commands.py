@@ -10,9 +10,15 @@ from engine.kv.commands import COUNT_ONLY, NOT_FOUND, OK, TXN_OPS_MAX
 from engine.kv.messages import READ, WRITE
 from engine.record import Record
 from engine.redis.commands import strings
-from engine.redis.commands.multi_key_writes import TOO_LONG, short_transactions, write_answers
 from engine.redis.commands.txn_view import KEEP_TTL, NO_EXPIRY, TTL_MAX
-from engine.redis.replies import CommandError, Reply, SimpleString, check_limit, store_error
+from engine.redis.replies import (
+    PARTLY_WRITTEN,
+    CommandError,
+    Reply,
+    SimpleString,
+    check_limit,
+    store_error,
+)
 from engine.redis.store.expire import LeaseIds
 
 ATOMIC_REQUESTS_MAX = 900
@@ -22,6 +28,8 @@ are split over several frames."""
 COMMAND_KEYS_MAX = 20_000
 
 Args = Sequence[bytes]
+TOO_LONG = commands.INVALID, "txn"
+"""Answer of a group below format level 2 to a long transaction."""
 
 
 class StoreRequest(Record):
@@ -169,3 +177,25 @@ _BUILDERS: dict[str, Builder] = {
     "setex": _setex,
     "psetex": _psetex,
 }
+
+
+# --- MSET, DEL and UNLINK as transactions, which write all of their keys or none ------------------
+
+# A group below format level 2 rejects a transaction of more than `TXN_OPS_MAX` keys. It gets
+# several in one frame instead, between which no other request runs, but which it may reject one by
+# one.
+
+
+def short_transactions(writes: Sequence[commands.Command]) -> list[commands.Command]:
+    """Return the fewest transactions of any format level that hold these writes."""
+    starts = range(0, len(writes), TXN_OPS_MAX)
+    return [commands.txn((), writes[start : start + TXN_OPS_MAX]) for start in starts]
+
+
+def write_answers(responses: Sequence[Any]) -> list[Any]:
+    """Return the answers to the writes of transactions. Raises CommandError."""
+    failed = [response for response in responses if response[0] != OK]
+    if failed:
+        partly = len(failed) < len(responses)
+        raise CommandError(PARTLY_WRITTEN if partly else store_error(failed[0]))
+    return [answer for response in responses for answer in response[3]]

@@ -13,12 +13,14 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from random import Random
 from threading import Event
 from time import monotonic
 from typing import Any
 
 from engine.errors import EngineError
-from engine.testing.chaos.corruption import flip_log, flip_snapshots
+from engine.storage.log_format import HEADER_BYTES, parse_segment_name
 from engine.testing.chaos.descriptor_exhaustion import DescriptorExhaustion
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault
 from engine.testing.chaos.replica_group import POLL_SECONDS, ReplicaGroup
@@ -451,3 +453,38 @@ ACTIONS: dict[str, Callable[[Any, str], Callable[[], None] | None]] = {
 }
 """The method for each kind of fault, which has the same name. It may return an action that is
 repeated while the fault lasts."""
+
+
+# --- corruption of the files of a stopped replica -------------------------------------------------
+
+
+def flip_log(home: Path, rng: Random) -> list[str]:
+    """Flip one bit in the written part of the log, and return where; an empty log stays as it
+    is."""
+    written: list[tuple[Path, int]] = []
+    for path in sorted((home / "log").iterdir()):
+        if parse_segment_name(path.name) is not None:
+            size = len(path.read_bytes()[:-HEADER_BYTES].rstrip(b"\0"))
+            if size > HEADER_BYTES:
+                written.append((path, size))
+    if not written:
+        return []
+    path, size = rng.choices(written, [size for _, size in written])[0]
+    return [_flip_bit(path, rng.randrange(HEADER_BYTES, size), rng)]
+
+
+def flip_snapshots(home: Path, rng: Random) -> list[str]:
+    """Flip a bit of the newest snapshot, and sometimes one of the older one; return where."""
+    snapshots = [path for path in (home / "log").glob("snapshot-*") if not path.suffix]
+    newest = sorted(snapshots, reverse=True)[: rng.choice((1, 1, 2))]
+    return [_flip_bit(path, rng.randrange(path.stat().st_size), rng) for path in newest]
+
+
+def _flip_bit(path: Path, offset: int, rng: Random) -> str:
+    bit = rng.randrange(8)
+    with open(path, "r+b") as file:
+        file.seek(offset)
+        old = file.read(1)[0]
+        file.seek(offset)
+        file.write(bytes([old ^ 1 << bit]))
+    return f"bit {bit} of byte {offset} of {path.parent.parent.name}/{path.name}"

@@ -13,6 +13,8 @@ The first violation ends the run.
 
 from __future__ import annotations
 
+import os
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
@@ -41,7 +43,6 @@ from engine.testing.chaos.invariants import (
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.power_loss.controller import check_folder
 from engine.testing.chaos.replica_group import PROGRAM, ReplicaGroup
-from engine.testing.chaos.report import percentile, versions
 from engine.testing.chaos.sharded_store import SHARDS, ShardedStore
 from engine.testing.chaos.workload import SharedState, Watcher, WorkloadClient, client_group_count
 
@@ -511,3 +512,28 @@ def probe_keys(shard_count: int) -> list[str]:
     names = ["probe", *[f"probe{number}" for number in range(10 * shard_count)]]
     keys = {shard_of(name.encode(), shard_count): name for name in reversed(names)}
     return [keys[shard] for shard in range(shard_count)]
+
+
+def percentile(times: list[float], share: float) -> float | None:
+    """Return the time that this share of the sorted times does not exceed; None without times."""
+    if not times:
+        return None
+    return round(times[min(len(times) - 1, int(share * len(times)))], 3)
+
+
+def versions() -> dict[str, str]:
+    """Return the versions of engine, Python, ZeroMQ and the system."""
+    import platform
+
+    import zmq
+
+    from engine import __version__
+
+    return {
+        "engine": __version__,
+        "python": sys.version.split()[0],
+        "libzmq": zmq.zmq_version(),
+        "pyzmq": zmq.__version__,
+        "system": f"{platform.system()} {platform.release()}",
+        "cores": str(os.cpu_count()),
+    }

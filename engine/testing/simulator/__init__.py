@@ -3,6 +3,6 @@
 A service's simulation runs the service's own protocol logic and server loop on these parts, and
 draws every fault from one seed: `event_queue` (virtual time, order of events, randomness, trace),
 `network` (pipes that lose, delay, duplicate and break), `disk` (loses unsynced writes) and
-`swarm_testing` (which kinds of faults a seed has, and how often). No module here depends on a
-service.
+`cluster` (processes, and which kinds of faults a seed has, and how often). No module here depends
+on a service.
 """

@@ -9,6 +9,7 @@ bytes. `Cluster` holds the processes and injects the faults that a seed has plan
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
@@ -31,12 +32,16 @@ from engine.sansio import (
 )
 from engine.testing.simulator.event_queue import MILLISECOND, Crashed, EventQueue, SimulatedClock
 from engine.testing.simulator.network import Network, PipeFaults, pipe_faults
-from engine.testing.simulator.swarm_testing import FAULT_PROBABILITY, draw_plan
 from engine.wire.codec import decode, encode
 
 WAKE_DELAY: Nanos = 10_000
 """Delay between an arrival and the loop iteration that handles it."""
 RECONNECT_DELAY: Nanos = 20 * MILLISECOND
+FAULT_FREE_SHARE = 0.1
+"""Share of seeds without any fault."""
+FAULT_PROBABILITY = 0.45
+"""Probability that a seed with faults has a given kind, if there are few kinds. With many kinds a
+lower value is needed, or nothing would make progress."""
 
 
 class Process(Server):
@@ -343,8 +348,12 @@ class Cluster:
 
 
 class PlannedCluster(Cluster):
-    """Cluster whose shape and faults are drawn from its seed: see
-    `engine.testing.simulator.swarm_testing`.
+    """Cluster whose shape and faults are drawn from its seed.
+
+    Every seed has its own subset of fault kinds, with its own rates. A test that always enables all
+    faults at medium rates keeps testing the same mixture, but a bug may only show in a run with
+    nothing but stopped workers, or nothing but a slow disk (Groce et al., "Swarm Testing", ISSTA
+    2012). A tenth of the seeds has no faults: their runs must be uneventful.
 
     With `unsupported_fault`, a fault that the service is not designed to survive, all other faults
     are off and `fixed_shape` replaces the drawn values. A cluster with a host has its plan.
@@ -405,3 +414,23 @@ class PlannedCluster(Cluster):
         self.heal()
         self.network.heal()
         self.crash_probability = 0.0
+
+
+def draw_plan(
+    rng: random.Random,
+    shape: Mapping[str, Sequence[object]],
+    faults: Mapping[str, Sequence[object]],
+    fault_probability: float = FAULT_PROBABILITY,
+) -> dict[str, Any]:
+    """Draw a value for every name.
+
+    `shape` lists the values of parameters that are not faults (sizes, timings). `faults` lists the
+    values of every fault kind; the first one means that the fault does not happen.
+    """
+    drawn = {name: rng.choice(values) for name, values in shape.items()}
+    fault_free = rng.random() < FAULT_FREE_SHARE
+    for name, values in faults.items():
+        is_present = rng.random() < fault_probability
+        value = rng.choice(values[1:])
+        drawn[name] = value if is_present and not fault_free else values[0]
+    return drawn

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
+from engine.testing.simulator.cluster import draw_plan
 from engine.testing.simulator.event_queue import MILLISECOND, EventQueue
 from engine.testing.simulator.network import Network, PipeFaults
-from engine.testing.simulator.swarm_testing import draw_plan
 
 
 def arrivals(faults: PipeFaults, *, cut: bool = False, seed: int = 0) -> list[int]:

@@ -7,19 +7,22 @@ compared instead.
 
 from __future__ import annotations
 
+import fcntl
 import io
 import os
+from array import array
 from contextlib import closing
 from functools import partial
+from hashlib import blake2b
 from tempfile import SpooledTemporaryFile, gettempdir
 from typing import IO, Any
 from urllib.parse import urlsplit
 
 from engine.errors import JobFailed
+from engine.kernels.checksum import crc32c
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.input_files import Identity, public_name
-from engine.mapreduce.inputs.remote.block_checksums import BLOCK_BYTES, BlockChecksums
 from engine.mapreduce.inputs.remote.http_replies import Reply, cut_short, http_info
 from engine.mapreduce.inputs.remote.remote_requests import (
     RequestFailed,
@@ -29,12 +32,15 @@ from engine.mapreduce.inputs.remote.remote_requests import (
     retry,
 )
 from engine.mapreduce.inputs.remote.url_names import is_http, path_of_url, query_digest
+from engine.storage.files import OpenFile, write_at
 
 _FIRST_BYTES, _REQUEST_BYTES_MAX = 4 << 20, 16 << 20
 """Sizes of requests to an object store, for a file that is read from its beginning."""
 _SKIP_MAX = 1 << 20
 """Reading over this many bytes is cheaper than a new request."""
 _COPY_MEMORY_BYTES = 1 << 20
+BLOCK_BYTES = 16 << 10
+_ENTRY_BYTES, _IS_KNOWN = 8, 1 << 32
 
 
 class RemoteFile(io.RawIOBase):
@@ -324,3 +330,40 @@ def _download_once(url: str, file: IO[bytes]) -> str:
     if size < expected:
         raise request_failed(url, f"the data ends after {size:,} of {expected:,} bytes")
     return ""
+
+
+# --- checksums of downloads -----------------------------------------------------------------------
+
+# Attempts are repeated and a job may be resumed, so the parts of a result can come from several
+# downloads, and the version that an HTTP server reports proves neither equality nor a difference.
+
+
+class BlockChecksums:
+    """The checksum of each block of a file, as its first download had it.
+
+    With a `folder`, they are in a file there, which all workers share.
+    """
+
+    def __init__(self, name: str, folder: str | None) -> None:
+        digest = blake2b(os.fsencode(name), digest_size=16).hexdigest()
+        self._path = folder and os.path.join(folder, f"checksums-{digest}")
+        self._known: dict[int, int] = {}
+
+    def add(self, start: int, data: bytes) -> bool:
+        """Record whole blocks, or the file's last; return whether they equal the earlier ones."""
+        first, view = start // BLOCK_BYTES, memoryview(data)
+        starts = range(0, len(data), BLOCK_BYTES)
+        sums = array("Q", (crc32c(view[at : at + BLOCK_BYTES]) | _IS_KNOWN for at in starts))
+        if not self._path:
+            return all(self._known.setdefault(at, one) == one for at, one in enumerate(sums, first))
+        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
+        with OpenFile(os.open(self._path, flags, 0o600)) as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            size, offset = len(sums) * _ENTRY_BYTES, first * _ENTRY_BYTES
+            known = array("Q", os.pread(file.fileno(), size, offset).ljust(size, b"\0"))
+            pairs = zip(known, sums, strict=True)
+            if any(known) and any(old not in (0, new) for old, new in pairs):
+                return False
+            if known != sums:
+                write_at(file.fileno(), sums.tobytes(), offset)
+        return True

@@ -12,7 +12,16 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from engine.kv.messages import CLIENT_REQUEST
+from engine.kv.messages import (
+    CLIENT_REQUEST,
+    ClientRequest,
+    ClientRequests,
+    GetWatchStatus,
+    Watch,
+    WatchEvents,
+    WatchProgress,
+    WatchStatus,
+)
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.sessions import SessionTable
 from engine.kv.state.state_machine import KvStateMachine
@@ -31,8 +40,9 @@ from engine.testing.simulations.kv.invariants import StoreInvariantChecker, Writ
 from engine.testing.simulations.raft.cluster import MemberList
 from engine.testing.simulations.raft.simulated_node import CHECK_INTERVAL, GROUP, SimulatedNode
 from engine.testing.simulations.raft.simulation import RaftCluster
-from engine.testing.simulator.cluster import Process
+from engine.testing.simulator.cluster import PlannedCluster, Process
 from engine.testing.simulator.event_queue import EventQueue, SimulatedClock
+from engine.testing.simulator.network import PipeFaults
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
 from engine.wire.codec import decode, encode
@@ -40,6 +50,22 @@ from engine.wire.codec import decode, encode
 DIGEST_INTERVAL = 32
 """Number of entries between two digest comparisons: a simulated run is too short for the production
 value of 1024."""
+
+
+class StoreNetwork(PlannedCluster):
+    """Base class of the simulations that have clients of a store."""
+
+    def send(self, source: Process, link: Link, message: object) -> None:
+        """Send a message, without duplicating client requests: a client that is notified of a
+        failure relies on there being no other copy. Watch messages use one connection, which is
+        ordered."""
+        faults = self.network.faults
+        if type(message) in (ClientRequest, ClientRequests):
+            self.network.faults = faults._replace(duplicate=0.0)
+        elif type(message) in (Watch, WatchEvents, GetWatchStatus, WatchStatus, WatchProgress):
+            self.network.faults = PipeFaults(delay=faults.delay, loss=faults.loss)
+        super().send(source, link, message)
+        self.network.faults = faults
 
 
 class StoreGroup(RaftCluster):

@@ -21,8 +21,12 @@ from engine.raft.config import LAN_TIMEOUTS
 from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.kv.invariants import StoreInvariantChecker, check_linearizability
 from engine.testing.simulations.kv.mutants import MUTANTS, OLD_NAMES
-from engine.testing.simulations.kv.network import StoreNetwork
-from engine.testing.simulations.kv.simulated_replica import CheckedCluster, KvNode, UptimeClock
+from engine.testing.simulations.kv.simulated_replica import (
+    CheckedCluster,
+    KvNode,
+    StoreNetwork,
+    UptimeClock,
+)
 from engine.testing.simulations.kv.workload import (
     VERSIONED_KEY,
     PlannedRequest,

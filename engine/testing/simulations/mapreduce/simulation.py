@@ -25,10 +25,9 @@ from engine.sansio import (
     ProgressChanged,
     Received,
 )
-from engine.testing.simulations.mapreduce.bad_records import HANGS, BadRecords
 from engine.testing.simulations.mapreduce.invariants import InvariantChecker
 from engine.testing.simulations.mapreduce.job_files import JOURNAL, JobFiles
-from engine.testing.simulations.mapreduce.job_inputs import JobInputs
+from engine.testing.simulations.mapreduce.job_inputs import HANGS, BadRecords, JobInputs
 from engine.testing.simulations.mapreduce.mutants import MUTANTS, OLD_NAMES
 from engine.testing.simulations.mapreduce.simulated_coordinator import (
     CoordinatorHost,

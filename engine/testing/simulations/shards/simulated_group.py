@@ -11,11 +11,11 @@ from engine.raft.membership import encode_configuration, initial_configuration
 from engine.sansio import SECOND, Nanos
 from engine.shards.group.request_handler import ShardRequestHandler
 from engine.storage.entries import Entry
-from engine.testing.simulations.kv.network import StoreNetwork
 from engine.testing.simulations.kv.simulated_replica import (
     DIGEST_INTERVAL,
     KvNode,
     StoreGroup,
+    StoreNetwork,
     UptimeClock,
 )
 from engine.testing.simulations.raft.simulated_node import GROUP

@@ -15,8 +15,8 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from engine.mapreduce import job_loop, messages, runners
-from engine.mapreduce.environments import coordinator
+from engine.mapreduce import messages, runners
+from engine.mapreduce.environments import coordinator, job_environment
 from engine.mapreduce.scheduling import dispatcher
 from engine.runtime.interpreter import pidfd_open, pidfd_send_signal
 from engine.sansio import Received
@@ -166,7 +166,7 @@ class Random(Observed):
             pidfd_send_signal(self.pids[node], number)
 
 
-def run_and_keep_result(scheduler, environment, run_to_end=job_loop.run_to_end):
+def run_and_keep_result(scheduler, environment, run_to_end=job_environment.run_to_end):
     result = run_to_end(scheduler, environment)
     (FOLDER / "result").write_text(json.dumps(dict(result.counters)))
     return result
@@ -181,7 +181,7 @@ ENVIRONMENTS = {
     "random": Random,
 }
 coordinator.CoordinatorEnvironment = ENVIRONMENTS.get(FAULT, Observed)
-job_loop.run_to_end = run_and_keep_result
+job_environment.run_to_end = run_and_keep_result
 # Without a lease, a job with a straggler ends only because of copies.
 runners.LEASE_SECONDS = float(os.environ.get("FAULT_LEASE", "3600"))
 if os.environ.get("FAULT_NO_COPIES"):  # on an overloaded computer, one could pass the gate
