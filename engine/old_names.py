@@ -13,7 +13,7 @@ _MOVES = {
     ("engine.locks", "engine.labs.locks"): "client lock_server messages process",
     ("engine.locks", "engine.testing.simulations"): "trial=locks",
     ("engine.mapreduce", "engine.mapreduce"): "job_loop=environments.job_environment "
-    "scheduling.output_comparison=scheduling.scheduler",
+    "scheduling.output_comparison=scheduling.scheduler unicode_letters=apps.unicode_letters",
     ("engine.mapreduce.inputs", "engine.mapreduce.inputs.decoding"): "malformed_text "
     "text_encodings",
     ("engine.mapreduce.inputs", "engine.mapreduce.inputs.records"): "csv_records parquet_records",

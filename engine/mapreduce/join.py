@@ -8,8 +8,8 @@ from functools import lru_cache
 from typing import Any, ClassVar
 
 from engine.errors import UsageError
+from engine.mapreduce.inputs.join_sides import Sides, sides_by_name
 from engine.mapreduce.job import Job, Pair, job_counters
-from engine.mapreduce.join_sides import Sides, sides_by_name
 
 JOIN_TYPES = ("inner", "left", "right", "outer")
 MATCHED, MATCHED_NONE = "matched keys", "matched keys with None"

@@ -176,7 +176,7 @@ class JobConfig(Record):
     stop_words: str = ""
     """Stop words of the word count, separated by spaces."""
     join_sides: str = ""
-    """The `engine.mapreduce.join_sides.Sides` of a join as JSON; "" for other jobs."""
+    """The `engine.mapreduce.inputs.join_sides.Sides` of a join as JSON; "" for other jobs."""
 
 
 TaskFile = tuple[str, tuple[int, int, int], str, str]

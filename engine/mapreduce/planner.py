@@ -143,7 +143,7 @@ def make_plan(
     cls = request.job or request.loaded or find_job_class(app)
     options = request.options
     if is_released := bool(records) and "splits" not in journaled:
-        from engine.mapreduce import released_journals
+        from engine.mapreduce.inputs import released_journals
 
         if released_journals.is_from_e89d710(records[0]):
             released_journals.add_hidden_files(inputs, records[0], request.inputs)
@@ -238,9 +238,9 @@ def is_join(cls: type[Job]) -> bool:
 
 def _plan_sides(job: Any, request: Request, inputs: InputList, documents: DocumentReader) -> str:
     """Give a join the rule for its sides, and return that as JSON."""
+    from engine.mapreduce.inputs.join_sides import find_sides
     from engine.mapreduce.inputs.task_input import read_whole
     from engine.mapreduce.join import set_sides
-    from engine.mapreduce.join_sides import find_sides
 
     def members_of(entry: InputFile) -> list[str]:
         paths = (block.document.path for block in read_whole(documents, entry, "", 1 << 20))

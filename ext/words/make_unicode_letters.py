@@ -1,9 +1,10 @@
 """Write the tables of word characters and case: `ext/words/unicode_letters.h` and
-`engine/mapreduce/unicode_letters.py`.
+`engine/mapreduce/apps/unicode_letters.py`.
 
 Run by hand, from the repository's root, to follow another Unicode version::
 
-    python3.11 ext/words/make_unicode_letters.py && ruff format engine/mapreduce/unicode_letters.py
+    python3.11 ext/words/make_unicode_letters.py
+    ruff format engine/mapreduce/apps/unicode_letters.py
 
 Both files come from the `unicodedata` of the Python that runs this script, and their names contain
 its version. Outputs of jobs depend on these tables, so the version is pinned here instead of
@@ -267,7 +268,7 @@ def main() -> None:
         marks=wrapped(code_ranges(marks)),
         folds=wrapped(fold_ranges(folds)),
     )
-    with open("engine/mapreduce/unicode_letters.py", "w", encoding="ascii") as file:
+    with open("engine/mapreduce/apps/unicode_letters.py", "w", encoding="ascii") as file:
         file.write(module)
 
 

@@ -22,7 +22,7 @@ from engine.mapreduce.inputs.blocks import Reading
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import STDIN, file_identity
 from engine.mapreduce.inputs.listing import find_inputs
-from engine.mapreduce.released_journals import ranges_of
+from engine.mapreduce.inputs.released_journals import ranges_of
 from engine.storage.journal import Journal
 
 STORED = Path(__file__).parents[1] / "stored" / "jobs-bbe4c5b.tar.xz"

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from engine.kernels import words as kernel
 from engine.kernels.checksum import crc32c
-from engine.mapreduce import unicode_letters
+from engine.mapreduce.apps import unicode_letters
 
 JOB, TASK, ATTEMPT = 0x1234_5678_9ABC_DEF0, 7, 9
 

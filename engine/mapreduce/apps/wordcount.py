@@ -43,7 +43,7 @@ def _make_finders() -> None:
     """
     import re
 
-    from engine.mapreduce.unicode_letters import JOINERS, letters, marks
+    from engine.mapreduce.apps.unicode_letters import JOINERS, letters, marks
 
     def one_of(ranges: str, repeat: str = "") -> str:
         spans = re.findall(".(?:-.)?", ranges)
@@ -146,7 +146,7 @@ class WordCount(TextJob):
         if self.settings["fold_case"] == "no":
             return text
         if not self._folds:
-            from engine.mapreduce.unicode_letters import folds
+            from engine.mapreduce.apps.unicode_letters import folds
 
             self._folds = folds()
         return text.translate(self._folds)

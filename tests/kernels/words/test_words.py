@@ -38,7 +38,8 @@ from words_reference import (
 )
 
 from engine.kernels import words as kernel
-from engine.mapreduce import progress, unicode_letters
+from engine.mapreduce import progress
+from engine.mapreduce.apps import unicode_letters
 
 FULL = os.environ.get("ENGINE_DOSE") == "full"
 LEVELS = kernel.isa_levels()

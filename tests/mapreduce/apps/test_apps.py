@@ -19,9 +19,9 @@ from engine.mapreduce import client
 from engine.mapreduce.apps import BUILT_IN, SUMMARIES
 from engine.mapreduce.apps.grep import Grep
 from engine.mapreduce.apps.index import Index
+from engine.mapreduce.apps.unicode_letters import letters, marks
 from engine.mapreduce.apps.wordcount import WordCount, words
 from engine.mapreduce.job import Job
-from engine.mapreduce.unicode_letters import letters, marks
 
 DOCUMENTS = {
     "b.txt": ["to be or not to be", "that is the question"],
@@ -180,7 +180,7 @@ def test_a_native_job_loads_without_regular_expressions() -> None:
     code = (
         "import sys; before = set(sys.modules); import engine.mapreduce.apps.wordcount as w;"
         "w.WordCount(); new = set(sys.modules) - before;"
-        "assert not {'re', 'engine.mapreduce.unicode_letters', 'msgpack'} & new, new"
+        "assert not {'re', 'engine.mapreduce.apps.unicode_letters', 'msgpack'} & new, new"
     )
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
