@@ -8,11 +8,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER
-from engine_cmd.flags import (
-    Parser,
-    parse_client_flags,
-    require_cluster,
-)
+from engine_cmd.flags import Parser, parse_client_flags, require_cluster
 
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints

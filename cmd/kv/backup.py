@@ -4,11 +4,7 @@ from __future__ import annotations
 
 import os
 
-from engine_cmd.flags import (
-    kv_parser,
-    non_negative_int,
-    print_result,
-)
+from engine_cmd.flags import kv_parser, non_negative_int, print_result
 from engine_cmd.kv.admin_flags import parse_flags, resolve_endpoints
 from engine_cmd.kv.hosts import hosts_flag, print_new_cluster
 

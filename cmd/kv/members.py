@@ -7,10 +7,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
-from engine_cmd.flags import (
-    kv_parser,
-    print_result,
-)
+from engine_cmd.flags import kv_parser, print_result
 from engine_cmd.kv.admin_flags import group_flag, parse_flags, replica_json, resolve_endpoints
 from engine_cmd.kv.hosts import change_hosts, host_json
 

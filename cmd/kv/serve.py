@@ -8,12 +8,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, UsageError
 from engine.kv.store_parts import CONTROLLER
-from engine_cmd.flags import (
-    Parser,
-    connection_flags,
-    kv_parser,
-    non_negative_int,
-)
+from engine_cmd.flags import Parser, connection_flags, kv_parser, non_negative_int
 from engine_cmd.kv import redis_flags, restart
 from engine_cmd.kv.hosts import init
 from engine_cmd.kv.quota import quota_flag

@@ -9,12 +9,7 @@ from typing import TYPE_CHECKING
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
 from engine_cmd.flags import Old, client_flags, kv_parser, print_json
-from engine_cmd.kv.admin_flags import (
-    CLUSTER,
-    group_flag,
-    resolve_endpoints,
-    whole_sharded_store,
-)
+from engine_cmd.kv.admin_flags import CLUSTER, group_flag, resolve_endpoints, whole_sharded_store
 
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import ClusterEndpoints

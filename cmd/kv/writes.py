@@ -6,17 +6,8 @@ import sys
 from typing import TYPE_CHECKING
 
 from engine.errors import NotFoundError
-from engine_cmd.flags import (
-    kv_parser,
-    non_negative_int,
-    print_json,
-    print_result,
-)
-from engine_cmd.kv.client_flags import (
-    connect,
-    key_parser,
-    parse_flags,
-)
+from engine_cmd.flags import kv_parser, non_negative_int, print_json, print_result
+from engine_cmd.kv.client_flags import connect, key_parser, parse_flags
 from engine_cmd.kv.values import read_value, text_bytes, value_flags
 
 if TYPE_CHECKING:

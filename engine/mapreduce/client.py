@@ -23,10 +23,7 @@ from engine.mapreduce.inputs.listing import find_small_inputs
 from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES, SMALL_INPUT_FILES
 from engine.mapreduce.job import Pipeline
 from engine.mapreduce.loading.job_loader import find_job_class
-from engine.mapreduce.outputs.output_committer import (
-    OutputDirectory,
-    read_manifest,
-)
+from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
 from engine.mapreduce.request import MEMORY_BYTES_MIN, Request, Summary
 from engine.runtime.termination import Terminated, Termination
 

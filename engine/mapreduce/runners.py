@@ -16,12 +16,7 @@ from engine.mapreduce.loading.job_loader import JOB_PREFIX, find_job_class, is_n
 from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import HASH_SEED, Plan, is_join, make_job_config, make_plan
-from engine.mapreduce.request import (
-    ATTEMPT_OUTCOMES,
-    MEMORY_BYTES,
-    Request,
-    Summary,
-)
+from engine.mapreduce.request import ATTEMPT_OUTCOMES, MEMORY_BYTES, Request, Summary
 from engine.runtime.limits import own_peak_memory, usable_cores
 from engine.sansio import SECOND
 from engine.static_typing import TYPE_CHECKING

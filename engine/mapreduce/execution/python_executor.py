@@ -9,12 +9,7 @@ from typing import Any
 from engine.kernels.lines import is_utf8
 from engine.kernels.shuffle import GroupReader, GroupTable, merge_to_section
 from engine.mapreduce import progress
-from engine.mapreduce.execution.executor import (
-    AttemptFailed,
-    Executor,
-    MergedPart,
-    Segments,
-)
+from engine.mapreduce.execution.executor import AttemptFailed, Executor, MergedPart, Segments
 from engine.mapreduce.execution.field_text import field_values
 from engine.mapreduce.execution.input_report import SAMPLES_MAX
 from engine.mapreduce.execution.partition_reducer import PartitionReducer

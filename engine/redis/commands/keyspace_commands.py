@@ -14,13 +14,7 @@ from engine.kv.messages import WRITE
 from engine.redis.commands.connection_commands import run_connection_command
 from engine.redis.commands.key_pages import KeyPage, KeyPosition, read_keys
 from engine.redis.commands.strings import parse_integer
-from engine.redis.replies import (
-    SYNTAX_ERROR,
-    CommandError,
-    EncodedReply,
-    SimpleString,
-    store_error,
-)
+from engine.redis.replies import SYNTAX_ERROR, CommandError, EncodedReply, SimpleString, store_error
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway

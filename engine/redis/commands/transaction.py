@@ -7,10 +7,7 @@ from collections.abc import Callable, Sequence
 from engine.kv.commands import TXN_OPS_MAX
 from engine.redis.commands.command_table import Command, CommandFunction
 from engine.redis.commands.txn_view import TxnView
-from engine.redis.lua.jobs import (
-    JobTransaction,
-    LuaCall,
-)
+from engine.redis.lua.jobs import JobTransaction, LuaCall
 from engine.redis.replies import CommandError, Reply, check_limit
 from engine.sansio import SECOND, Nanos
 

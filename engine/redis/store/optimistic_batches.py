@@ -31,14 +31,7 @@ from engine.redis.commands.transaction import (
 )
 from engine.redis.commands.txn_view import ABSENT, NO_EXPIRY, PendingWrite, ReadValue, TxnView
 from engine.redis.internal_errors import report_exception
-from engine.redis.lua.jobs import (
-    NOT_RUNNING,
-    Deferred,
-    JobFailure,
-    JobResult,
-    LuaJob,
-    RunJob,
-)
+from engine.redis.lua.jobs import NOT_RUNNING, Deferred, JobFailure, JobResult, LuaJob, RunJob
 from engine.redis.replies import REPLY_BYTES_MAX, CommandError, EncodedReply, Reply, reply_size
 from engine.redis.store.expire import LeaseIds
 from engine.sansio import Nanos

@@ -18,12 +18,7 @@ from typing import Any
 from engine.kernels.checksum import crc32c
 from engine.raft.config import LAB_TIMEOUTS, LAN_TIMEOUTS
 from engine.raft.leader import Leader
-from engine.raft.messages import (
-    Appended,
-    Propose,
-    RequestReadIndex,
-    RequestRefused,
-)
+from engine.raft.messages import Appended, Propose, RequestReadIndex, RequestRefused
 from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.raft.cluster import NodeGroup
 from engine.testing.simulations.raft.faults import FaultSchedule

@@ -31,10 +31,7 @@ from engine.testing.simulations.shards.simulated_controller import (
     SimulatedController,
 )
 from engine.testing.simulations.shards.simulated_group import ShardGroup
-from engine.testing.simulations.shards.workload import (
-    ShardClient,
-    ShardWatcher,
-)
+from engine.testing.simulations.shards.workload import ShardClient, ShardWatcher
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.network import pipe_faults
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
