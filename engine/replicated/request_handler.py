@@ -213,7 +213,7 @@ class ClassRequestHandler(KvRequestHandler):
                 self.send(raft.membership.links[member], digest)
         return events
 
-    def on_peer_message(self, link: Link, message: Any) -> None:
+    def on_peer_message(self, link: Link, message: object) -> None:
         if type(message) is StateDigest:
             self._awaited = self._awaited or (link, message)
         elif type(message) is CommandTrail:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -57,7 +57,7 @@ class MachineHolder(Protocol):
 
     def served_machines(self) -> Mapping[int, KvStateMachine]: ...
     def moving_machines(self) -> Sequence[KvStateMachine]: ...
-    def send(self, link: Link, message: Any) -> None: ...
+    def send(self, link: Link, message: object) -> None: ...
 
 
 class Budget(Record):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from engine import __version__
 from engine.kv import messages
@@ -47,7 +47,7 @@ class Maintenance:
         self._hash_result = (0, 0)
         self._last_responses: dict[Link, messages.SnapshotTaken | messages.Hash] = {}
         """Last response to each client; it is sent again if the client repeats its request."""
-        self._ready: list[tuple[Link, Any]] = []
+        self._ready: list[tuple[Link, object]] = []
         self.is_idle = True
         """True if `pop_answers` would do nothing."""
         self.restarts: RestartHandler | None = None
@@ -58,29 +58,26 @@ class Maintenance:
         """Return whether there is a step to do without waiting for anything."""
         return bool(self._hash_requests)
 
-    def handle_request(self, link: Link, request: Any) -> None:
+    def handle_request(self, link: Link, request: object) -> None:
         """Handle a message of an operator."""
         self.is_idle = False
-        kind = type(request)
-        if kind is messages.FetchSnapshot:
+        if type(request) is messages.FetchSnapshot:
             replica = self._handler.replica
             data = replica.read_snapshot_chunk(request.last, request.offset, CHUNK_BYTES)
             self._ready.append((link, messages.SnapshotChunk(request.number, data)))
-            return
-        if kind in (PrepareRestart, Restart):
+        elif isinstance(request, (PrepareRestart, Restart)):
             if self.restarts is None:
                 self._ready.append((link, AdminReply(request.number, NOT_RESTARTABLE, 0)))
             elif (reply := self.restarts.handle_request(link, request)) is not None:
                 self._ready.append((link, reply))
-            return
-        last_response = self._last_responses.get(link)
-        if last_response is not None and last_response.number == request.number:
-            self._ready.append((link, last_response))
-        elif kind is messages.TakeSnapshot:
-            if self._current_requests.get(link) != request.number:
+        elif isinstance(request, (messages.TakeSnapshot, messages.GetHash)):
+            last_response = self._last_responses.get(link)
+            if last_response is not None and last_response.number == request.number:
+                self._ready.append((link, last_response))
+            elif type(request) is messages.GetHash:
+                self._hash_requests.setdefault(link, request.number)
+            elif self._current_requests.get(link) != request.number:
                 self._snapshot_requests[link] = request.number
-        elif kind is messages.GetHash:
-            self._hash_requests.setdefault(link, request.number)
 
     def on_disconnect(self, link: Link) -> None:
         """Drop the requests of a client that has disconnected."""
@@ -98,7 +95,7 @@ class Maintenance:
         restarts = {} if self.restarts is None else self.restarts.figures()
         return {messages.VERSION_PREFIX + __version__: 1, **restarts}
 
-    def pop_answers(self) -> list[tuple[Link, Any]]:
+    def pop_answers(self) -> list[tuple[Link, object]]:
         """Continue the work in progress and return the responses that are ready."""
         if self._snapshot_in_progress is not None or self._snapshot_requests:
             self._step_snapshot()

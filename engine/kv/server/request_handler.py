@@ -200,26 +200,26 @@ class KvRequestHandler(RequestHandler):
         self._queued_requests += batch[count:]
         yield self.make_proposal(body, self.on_batch_appended, batch[:count])
 
-    def handle_request(self, link: Link, request: Any) -> list[Any]:
-        kind, node_id = type(request), self.replica.raft.node_id
-        if kind is GetTime:
+    def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
+        node_id = self.replica.raft.node_id
+        if type(request) is GetTime:
             self.send(link, Time(node_id, request.number, self.store.time))
-        elif kind is Watch:
+        elif type(request) is Watch:
             if request.credit > 0 and self._leaderless:
                 self._reject_watches(link, [request.number])
             else:
                 self.watchers.handle_request(link, request)
-        elif kind is GetWatchStatus:
+        elif type(request) is GetWatchStatus:
             status = self.watchers.get_status(link, request.number)
             self.send(link, WatchStatus(node_id, request.number, *status))
         elif link.role == "admin":
             self.maintenance.handle_request(link, request)
         return []
 
-    def handle_reader_request(self, link: Link, request: Any) -> list[Any]:
-        if type(request) not in (ClientRequest, ClientRequests):
+    def handle_reader_request(self, link: Link, request: object) -> list[RaftEvent]:
+        if not isinstance(request, (ClientRequest, ClientRequests)):
             return super().handle_reader_request(link, request)
-        for frame in request.frames if type(request) is ClientRequests else (request.frame,):
+        for frame in request.frames if isinstance(request, ClientRequests) else (request.frame,):
             if (allowed := allowed_frame(request.mode, frame)) is not None:
                 self.add_requests([(link, msgpack.packb((request.mode, allowed)))])
             elif (refusal := refusal_frame(frame)) is not None:
@@ -241,10 +241,10 @@ class KvRequestHandler(RequestHandler):
         self.watchers.on_disconnect(link)
         self.maintenance.on_disconnect(link)
 
-    def periodic_events(self, now: Nanos) -> list[Any]:
+    def periodic_events(self, now: Nanos) -> list[RaftEvent]:
         """Start a read-index round for waiting reads, and append an entry if leases need
         one."""
-        raft_events: list[Any] = []
+        raft_events: list[RaftEvent] = []
         if now >= self.admission.check_at:
             self.admission.check(now)
         if not self.maintenance.is_idle:
@@ -478,22 +478,19 @@ class KvRequestHandler(RequestHandler):
                 self.send(link, StateDigest(raft.node_id, index, digest))
         self._check_corruption()
 
-    def on_peer_message(self, link: Link, message: Any) -> None:
+    def on_peer_message(self, link: Link, message: object) -> None:
         if type(message) is AnnounceMember:
             self.disk_recovery.on_announced(message, self.replica.environment.now())
-            return
-        if type(message) in (ReserveLevel, LevelSupport):
+        elif type(message) is ReserveLevel or type(message) is LevelSupport:
             self.levels.on_message(link, message)
-            return
-        if type(message) is MemoryReport:
+        elif type(message) is MemoryReport:
             if message.sender in self.replica.raft.membership.peers:
                 self.admission.memory.on_report(message, self.replica.environment.now())
-            return
-        if type(message) is GetStartState:
+        elif type(message) is GetStartState:
             self.send(link, running_state(self.replica.raft, message))
-            return
-        self.corruption_checker.record(message.sender, message.entry_index, message.digest)
-        self._check_corruption()
+        elif type(message) is StateDigest:
+            self.corruption_checker.record(message.sender, message.entry_index, message.digest)
+            self._check_corruption()
 
     def _check_corruption(self) -> None:
         raft = self.replica.raft
