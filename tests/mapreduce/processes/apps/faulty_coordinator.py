@@ -63,11 +63,11 @@ class Observed(coordinator.CoordinatorEnvironment):
             with open(FOLDER / "deleted", "a") as file:
                 file.writelines(f"{path}\n" for path in job.work.paths)
 
-    def _publish(self, job):
+    def _publish(self, job, work):
         (FOLDER / "publishing").touch()
         with open(FOLDER / "publish-gate") as gate:
             fcntl.flock(gate, fcntl.LOCK_SH)
-        super()._publish(job)
+        super()._publish(job, work)
 
 
 class Damaging(Observed):
