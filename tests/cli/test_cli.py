@@ -397,7 +397,7 @@ def test_error_is_printed_in_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         ("store", 3, "The folder store does not exist."),
         ("ipc:///a", 2, "is not a folder"),
-        ("", 2, "--dir"),
+        ("", 2, "--cluster"),
     ],
 )
 def test_down_takes_the_folder_from_the_environment(

@@ -130,7 +130,7 @@ def test_earlier_mutant_names_are_accepted(simulation: SimulationRunner, capsys:
 @pytest.mark.parametrize(
     ("module", "arguments", "expected"),
     [
-        ("engine.labs.locks.trial", ("--seeds", "2"), "2 seeds, 0 with a problem"),
+        ("engine.locks.trial", ("--seeds", "2"), "2 seeds, 0 with a problem"),
         ("engine.raft.trial_explorer", ("--states", "100"), "states/s"),
     ],
 )
