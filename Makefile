@@ -13,10 +13,10 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test releases readme docs lint newest lowest compat bench figures soak fuzz lab kernels clean help
+.PHONY: wordcount test test-all docs lint newest lowest compat bench figures soak fuzz lab kernels clean help
 
 help:  ## list the targets
-	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 18
 
 # What an installation is made of. When only kernels changed, only they are built again.
 $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/*
@@ -25,7 +25,7 @@ $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/*
 	$(if $(filter-out ext/%,$?),$(INSTALL),$(PY) setup.py --quiet build_ext --inplace)
 	@touch $@
 
-# Spark, Arrow and an S3 server take a gigabyte, so only the tests install them.
+# Spark, Arrow and an S3 server take a gigabyte, so only the suites that need them install them.
 $(VENV)/.extras: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
 	$(PY) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"]["test-extras"], sep="\n")' > $@.txt
 	$(PY) $(PIP_INSTALL) --requirement $@.txt
@@ -37,26 +37,29 @@ wordcount: $(VENV)/.ready  ## fetch the books and count their words on every cor
 	@$(PY) -m engine_cmd.main data fetch --to $(TEXTS) $(if $(MIRROR),--mirror $(MIRROR))
 	@$(PY) -m engine_cmd.main mr run wordcount $(TEXTS) --out $(OUT) --workers $(WORKERS) --top 10 $(if $(RESUME),--resume,--force)
 
-# Tests that only need a core run on all of them. Tests that start processes often wait, so three of
-# them run at a time. Both parts always run, so that one report shows all failures. 5 means that
-# PYTEST_ARGS chose no test. The second argument is how many seconds a test may take before it counts
-# as hung, and fails with the stacks of its threads. The third has further options.
-define all_tests
-	@failed=0; export ENGINE_DOSE=$(1) PYTEST_TIMEOUT=$(2); set -x; \
-	$(PY) -m pytest -m pure -n $(WORKERS) --dist loadscope --no-loadscope-reorder $(PYTEST_ARGS) \
-		|| test $$? -eq 5 || failed=1; \
-	$(PY) -m pytest -m 'not pure' -n 3 --dist loadscope $(3) $(PYTEST_ARGS) || test $$? -eq 5 || failed=1; \
-	exit $$failed
-endef
+# Tests that start processes often wait, so there is one more worker than there are cores. A test
+# that takes longer than the timeout fails with the stacks of its threads.
+TEST_WORKERS ?= $(shell expr $(WORKERS) + 1)
+PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope --timeout 900
+# tests/shared/suites.py has the files of each suite.
+SUITES := $(addprefix test-,processes labs instruments extras packaging releases spark redis)
+.PHONY: $(SUITES)
 
-test: $(VENV)/.ready $(VENV)/.extras  ## the tests of CI but `lowest`, `releases` and `readme`: about 40 minutes on two cores
-	$(call all_tests,$${ENGINE_DOSE:-ci},600,--ignore tests/releases --ignore tests/project/test_readme.py)
+test: $(VENV)/.ready  ## the quick tests of every part: under five minutes on two cores
+	$(PYTEST) --suite quick $(PYTEST_ARGS)
 
-releases: $(VENV)/.ready  ## upgrades from the earlier releases, which are built from the history
-	$(PY) -m pytest -n $(WORKERS) --timeout 900 tests/releases $(PYTEST_ARGS)
+test-processes:  ## jobs, stores and the command line on real processes, under faults
+test-labs:  ## the teaching services, and the tests of the labs by name
+test-instruments: $(VENV)/.extras  ## benchmarks, fault injection, simulations and the model checker
+test-extras: $(VENV)/.extras  ## Parquet, URLs, S3, pages in a browser, other processors
+test-packaging:  ## the sdist and the wheel, and the README's commands in a new environment
+test-releases:  ## upgrades from the earlier releases, which are built from the history
+test-spark: $(VENV)/.extras  ## jobs on a Spark cluster; needs Java
+test-redis:  ## Redis clients and libraries, beside a real Redis; needs Node.js
+$(SUITES): test-%: $(VENV)/.ready
+	$(PYTEST) --suite $* $(PYTEST_ARGS)
 
-readme: $(VENV)/.ready  ## the commands of the README, in a new virtual environment
-	$(PY) -m pytest tests/project/test_readme.py $(PYTEST_ARGS)
+test-all: test $(SUITES)  ## all suites
 
 docs: $(VENV)/.ready  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
 	$(PY) $(PIP_INSTALL) 'mkdocs>=1.6,<2'
@@ -76,7 +79,7 @@ newest:  ## test and lint the last commit with the newest release of every tool
 	git clone --quiet . $(NEWEST)
 	$(MAKE) -C $(NEWEST) CONSTRAINTS= kernels docs $(VENV)/.extras
 	$(NEWEST)/.venv/bin/python $(NEWEST)/.ci/constraints.py
-	$(MAKE) -C $(NEWEST) CONSTRAINTS= test lint
+	$(MAKE) -C $(NEWEST) CONSTRAINTS= test-all lint
 
 # In an environment of its own, which shares the kernels of .venv through its editable installation.
 # Tests that need a package of another extra are skipped.
@@ -128,7 +131,7 @@ figures: $(VENV)/.ready  ## draw the picture again from the saved results of `ma
 	$(PY) benchmarks/figures.py
 
 soak: $(VENV)/.ready $(VENV)/.extras  ## all cases, and ENGINE_SOAK_FACTOR (3) times the seeds and repetitions
-	$(call all_tests,full,7200)
+	ENGINE_DOSE=full $(PYTEST) --timeout 7200 $(PYTEST_ARGS)
 
 # atheris has wheels for few platforms, so only this target installs it.
 fuzz: $(VENV)/.ready  ## make fuzz TARGET=resp SECONDS=600: fuzz parsers with coverage guidance and sanitizers

@@ -24,33 +24,11 @@ import _pytest.runner
 import hypothesis
 import psutil
 import pytest
+from suites import SUITES, suite_of
 from support import REPORT_LINES, power_or_skip, scaled_timeout
 from support import ci_or_full as support_dose
 
 RUN_VARIABLE = "ENGINE_TEST_RUN"
-PURE = (
-    "testing/chaos/test_power_loss_reference.py",
-    "fuzz/",
-    "kernels/",
-    "kv/",
-    "labs/rpc/test_labgob.py",
-    "labs/raft/test_raft.py",
-    "raft/",
-    "replica/",
-    "redis/",
-    "shards/test_placement.py",
-    "testing/simulations/",
-    "testing/test_model_checker.py",
-    "storage/",
-    "project/test_packaging.py",
-    "project/test_architecture.py",
-    "project/test_code_rules.py",
-    "verify/",
-    "web/",
-    "wire/test_codec.py",
-    "wire/test_keyring.py",
-)
-WITH_PROCESSES = {"browser", "client_suite", "locks", "processes"}
 ALLOWED_PROCESSES = ("multiprocessing.resource_tracker",)
 """Processes that the standard library starts once and that end with the interpreter."""
 LARGE_FILE_BYTES = SEGMENT_BYTES = 4 << 20
@@ -68,7 +46,8 @@ if not hasattr(tarfile, "data_filter"):  # Python 3.11.2 of Debian 12; the archi
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add options of the labs, which pytest must know before it reads their folder."""
+    """Add options, which pytest must know before it reads any folder."""
+    parser.addoption("--suite", choices=SUITES, help="run only the files of this suite")
     parser.addoption("--impl", metavar="MODULE:FACTORY", help="whose servers a lab's tests attack")
 
 
@@ -93,11 +72,12 @@ def pytest_testnodedown(node: Any) -> None:
     node.config.stash.setdefault(REPORT_LINES, []).extend(scores)
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark tests that start no processes and do not wait as `pure`."""
-    path = str(item.path).removeprefix(f"{Path(__file__).parent}/")
-    if path.startswith(PURE) and not WITH_PROCESSES & set(path.split("/")):
-        item.add_marker("pure")
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Leave out the files of other suites than that of `--suite`."""
+    suite = config.getoption("--suite")
+    if suite is None or not collection_path.match("test_*.py"):
+        return None
+    return suite_of(collection_path.relative_to(Path(__file__).parent).as_posix()) != suite or None
 
 
 def pytest_collection_finish() -> None:

@@ -45,7 +45,7 @@ def test_{name}(tmp_path):
 def run_planted(folder: Path, *flags: str, **modules: str) -> CommandResult:
     """Run test modules under our `conftest.py`. They get a temporary root of their own: in the
     shared one, pytest would end by deleting earlier runs, which can take minutes."""
-    for name in ("conftest.py", "shared/support.py"):
+    for name in ("conftest.py", "shared/suites.py", "shared/support.py"):
         shutil.copy(ROOT / "tests" / name, folder)
     for name, text in modules.items():
         header = "import os, signal, subprocess, sys, tempfile\n"

@@ -33,8 +33,6 @@ from engine.shards.configurations import (
     rebalance_shards,
 )
 
-pytestmark = pytest.mark.pure
-
 
 def joined(shard_count: int, *groups: int) -> ShardConfiguration:
     """Return configuration 1, in which these groups have joined."""

@@ -20,8 +20,6 @@ from engine.shards.group.group_snapshot import encode_group, read_snapshot
 from engine.shards.group.group_state import GroupState
 from engine.shards.messages import GetTakeovers
 
-pytestmark = pytest.mark.pure
-
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:

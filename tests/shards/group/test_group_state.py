@@ -50,8 +50,6 @@ from engine.shards.messages import ABANDONED, PENDING, TAKEN_OVER
 from engine.testing.simulations.shards.mutants import MUTANTS
 from engine.testing.simulator.mutation import apply_patches
 
-pytestmark = pytest.mark.pure
-
 SHARDS = 2
 SESSION = c.new_session(0, b"a client")
 

@@ -23,8 +23,6 @@ from engine.shards.group.log_commands import (
     encode_command,
 )
 
-pytestmark = pytest.mark.pure
-
 ITEMS = (SNAPSHOT_CHUNK, (b"chunk",)), (7, ()), (8, (b"frame", b"\xc1"))
 COMMANDS: tuple[LogCommand, ...] = (
     EnableSharding(1, 2, 64, endpoints(1).peers, True),

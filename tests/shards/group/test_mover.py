@@ -41,8 +41,6 @@ from engine.shards.messages import (
 from engine.testing.simulations.shards.mutants import MUTANTS
 from engine.testing.simulator.mutation import apply_patches
 
-pytestmark = pytest.mark.pure
-
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -57,8 +57,6 @@ from engine.shards.messages import (
     TakeoverStates,
 )
 
-pytestmark = pytest.mark.pure
-
 SHARDS = 2
 
 

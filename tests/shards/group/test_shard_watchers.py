@@ -18,8 +18,6 @@ from engine.sansio import Link
 from engine.shards.group.group_state import GroupState
 from engine.shards.group.shard_watchers import ShardWatchers
 
-pytestmark = pytest.mark.pure
-
 SHARDS = 3
 ONE, OTHER = Link("client", 1), Link("client", 2)
 NUMBERS = [number_for(1, shard) for shard in range(SHARDS)]

@@ -1,0 +1,58 @@
+"""The suite of each test file: `make test` runs `quick`, and `make test-NAME` another one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+QUICK = "quick"
+SUITES = {
+    # Five minutes on two cores, with nothing but the extra `test`. It has every file that is not
+    # named below, and these of other suites' folders, so that it covers every part.
+    QUICK: """
+        bench/test_compare cli/test_cli cli/test_keys_cli cli/test_old_spellings
+        cli/test_plain_flags cli/test_suggestions kv/client_suite/test_coordination
+        kv/processes/test_up labs/locks/test_lock_server labs/primary_backup/test_store_server
+        labs/views/test_view_service mapreduce/processes/test_faults playground/
+        replica/processes/test_faults shards/admin/test_shard_map shards/test_shards_command
+        testing/chaos/test_fault_plan testing/chaos/test_invariants testing/simulations/test_kv
+        testing/simulations/test_mapreduce testing/simulations/test_raft
+    """,
+    "processes": """
+        cli/ kv/client_suite/ kv/locks/test_locked_command kv/processes/
+        mapreduce/loading/test_programs mapreduce/monitoring/test_watching
+        mapreduce/outputs/test_store_sink mapreduce/processes/ project/test_minimal_python
+        replica/processes/ replicated/test_chaos replicated/test_service shards/admin/
+        shards/deployments/ shards/group/test_copies shards/group/test_lease_time
+        shards/group/test_old_locks shards/group/test_target_down shards/test_maintenance_of_clients
+        shards/test_quota shards/test_store_in_use web/processes/
+    """,
+    "labs": "labs/",
+    "instruments": "bench/ benchmarks/ cli/test_chaos project/test_process_leaks testing/",
+    # These need the extra `test-extras`, a browser, web servers, LibreOffice or cross compilers.
+    "extras": """
+        fuzz/test_fields_sanitized kernels/words/test_instruction_sets
+        mapreduce/apps/test_field_option mapreduce/inputs/test_codecs
+        mapreduce/inputs/test_csv_settings mapreduce/inputs/test_http
+        mapreduce/inputs/test_input_sources mapreduce/inputs/test_par mapreduce/inputs/test_random
+        mapreduce/inputs/test_record_types mapreduce/inputs/test_remote mapreduce/inputs/test_s3
+        mapreduce/outputs/test_manifest_places mapreduce/outputs/test_output_columns
+        mapreduce/outputs/test_output_formats mapreduce/outputs/test_output_readers
+        mapreduce/outputs/test_outputs_page mapreduce/outputs/test_parquet
+        mapreduce/outputs/test_remote_sink mapreduce/outputs/test_spreadsheet mapreduce/test_join
+        web/browser/
+    """,
+    "spark": "mapreduce/spark/",
+    "redis": "redis/processes/",
+    "packaging": "project/test_optional_library project/test_packaging project/test_readme",
+    "releases": "releases/",
+}
+"""Beginnings of paths below tests/. The longest one that fits a file counts."""
+
+PREFIXES: Mapping[str, str] = {
+    prefix: suite for suite, prefixes in SUITES.items() for prefix in prefixes.split()
+}
+
+
+def suite_of(path: str) -> str:
+    """Return the suite of a file, given by its path below tests/."""
+    return PREFIXES.get(max(filter(path.startswith, PREFIXES), key=len, default=""), QUICK)
