@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import random
 import signal
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -15,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import psutil
+from forking import start_python
 from support import eventually as until
 from support import is_running, scaled_timeout
 
@@ -41,15 +40,8 @@ class Program:
         number = len(list(folder.glob("program-*.out")))
         self.out = folder / f"program-{number}.out"
         self.err = folder / f"program-{number}.err"
-        start = ["-c", code] if code else ["-m", "engine_cmd.main"]
         with open(self.out, "wb") as out, open(self.err, "wb") as err:
-            self.process = subprocess.Popen(
-                [sys.executable, *start, *self.arguments],
-                stdin=subprocess.DEVNULL,
-                stdout=out,
-                stderr=err,
-                start_new_session=True,
-            )
+            self.process = start_python(code, self.arguments, out, err)
 
     @property
     def pid(self) -> int:

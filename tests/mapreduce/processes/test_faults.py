@@ -12,9 +12,11 @@ from collections import Counter
 
 import psutil
 import pytest
+from forking import forked_programs
 from harness import APPS, digest, programs, until, write_books
 from support import ci_or_full, is_running
 
+__all__ = ["forked_programs"]
 pytestmark = pytest.mark.processes
 
 RUN = "\nimport sys\nfrom engine_cmd.main import main\nsys.exit(main(sys.argv[1:]))"
@@ -204,10 +206,12 @@ def expected_points(world):
     return journal.exists() and b"slow.py" in journal.read_bytes()
 
 
-def test_killed_coordinator_ends_workers_and_resumes(world):
+def test_killed_coordinator_ends_workers_and_resumes(world, monkeypatch):
     app = f"{APPS}/slow.py:Slow"
     expected = world.clean(app)
-    first = world.run(app, "--workers", 2)
+    with monkeypatch.context() as patch:
+        patch.setenv("PYTHONHASHSEED", "random")  # the zygote is a new interpreter
+        first = world.run(app, "--workers", 2)
     until(lambda: expected_points(world), description="the plan in the journal")
     family = until(lambda: len(first.workers()) == 2 and first.family(), description="workers")
     first.kill()
@@ -236,8 +240,9 @@ def record_counts(out):
     return found
 
 
-def test_workers_agree_on_hash_seed(world):
+def test_workers_agree_on_hash_seed(world, monkeypatch):
     """Each word is counted once, after a resume and by workers that were started by hand."""
+    monkeypatch.setenv("PYTHONHASHSEED", "random")
     app = f"{APPS}/hashed.py:Hashed"
     expected = Counter(w for path in world.texts.iterdir() for w in path.read_text().split())
     slow = ("--set", "seconds=0.0005")
@@ -510,7 +515,8 @@ def test_full_disk_gives_clear_error(world):
     assert not world.out.exists()
 
 
-def test_interrupt_leaves_no_files(world):
+def test_interrupt_leaves_no_files(world, monkeypatch):
+    monkeypatch.setenv("PYTHONHASHSEED", "random")  # the zygote is a new interpreter
     app = f"{APPS}/slow.py:Slow"
     run = world.run(app, "--workers", 2)
     family = until(lambda: len(run.workers()) == 2 and run.family(), description="workers")

@@ -15,6 +15,7 @@ from contextlib import suppress
 
 import psutil
 import pytest
+from forking import forked_programs
 from harness import until
 from mapreduce.processes.fault_bench import (
     FILES,
@@ -28,6 +29,7 @@ from support import ci_or_full, scaled_timeout
 
 from engine.mapreduce import messages
 
+__all__ = ["forked_programs"]
 pytestmark = pytest.mark.processes
 every_phase = pytest.mark.parametrize("phase", ["map", "shuffle", "reduce"])
 TIMEOUT = ("--record-timeout", scaled_timeout(1))
