@@ -21,9 +21,11 @@ import threading
 import time
 import zlib
 from collections.abc import Iterator, Sequence
+from math import inf
 from pathlib import Path
 from typing import Any, Self
 
+from module_keeper import shared_keeper
 from support import eventually, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
@@ -34,6 +36,7 @@ from engine.storage.entries import COMMAND
 from engine.testing.chaos.replica_group import ADMIN_SECONDS, PROGRAM, ReplicaGroup
 
 __all__ = ["PROGRAM", "Load", "Observer", "RaftGroup", "Reader"]
+BUSY_SECONDS = 0.3
 
 
 class RaftGroup(ReplicaGroup):
@@ -51,9 +54,8 @@ class RaftGroup(ReplicaGroup):
         verb: str = "raft",
         **how: Any,
     ) -> None:
-        super().__init__(
-            folder, members, verb=verb, admin_seconds=scaled_timeout(admin_seconds), **how
-        )
+        how |= {"admin_seconds": scaled_timeout(admin_seconds), "keeper": shared_keeper()}
+        super().__init__(folder, members, verb=verb, **how)
 
     def __enter__(self) -> Self:
         super().__enter__()
@@ -198,6 +200,8 @@ class Load:
 
     `name` distinguishes the commands from those of other loads; `pause` is the time after each
     command, which may be changed at any time; `size` is the minimum size of a command in bytes.
+    While the test waits for something else, from `BUSY_SECONDS` after `await_more` on, the pause
+    is at least `idle_pause`.
     """
 
     def __init__(
@@ -207,9 +211,11 @@ class Load:
         *,
         name: bytes = b"load",
         pause: float = 0.0,
+        idle_pause: float = 0.0,
         size: int = 0,
     ) -> None:
         self.name, self.pause, self.size = name, pause, size
+        self._idle_pause, self._idle_at = idle_pause, inf
         self.acknowledged: dict[bytes, int] = {}
         """The index of each acknowledged command."""
         self.unknown: set[bytes] = set()
@@ -236,10 +242,12 @@ class Load:
                         command = command.ljust(self.size, b".")
                         if not self._submit(group, command):
                             break
-                        if self.pause:
-                            self._stopped.wait(self.pause)
+                        self._stopped.wait(self.current_pause())
         except BaseException as error:
             self._errors.append(error)
+
+    def current_pause(self) -> float:
+        return max(self.pause, self._idle_pause if time.monotonic() > self._idle_at else 0)
 
     def _submit(self, group: CommandClient, command: bytes) -> bool:
         try:
@@ -255,8 +263,9 @@ class Load:
 
     def await_more(self, count: int, seconds: float = 60) -> None:
         """Wait until `count` more commands are acknowledged."""
-        target = len(self.acknowledged) + count
+        target, self._idle_at = len(self.acknowledged) + count, inf
         eventually(lambda: len(self.acknowledged) >= target, seconds, "progress")
+        self._idle_at = time.monotonic() + BUSY_SECONDS
 
     def stop(self) -> None:
         """End the threads, and raise their first error."""
@@ -296,7 +305,7 @@ class Reader:
                     )
                     commands_min = commands
                     self.responses += 1
-                    self._stopped.wait(self._pause)
+                    self._stopped.wait(max(self._pause, self._load.current_pause()))
         except BaseException as error:
             self._errors.append(error)
 

@@ -189,5 +189,8 @@ class KeptProcess:
         if self.poll() is None:
             self._keeper.request("send_signal", self.pid, number)
 
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)

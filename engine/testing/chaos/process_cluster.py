@@ -28,6 +28,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import IO, TypeAlias
 
 from engine.closeable import Closeable
@@ -38,6 +39,7 @@ from engine.testing.chaos.power_loss.controller import Loss, PowerLoss
 from engine.testing.chaos.proxy.client import Proxy
 from engine.wire.addresses import private_address
 
+INSTRUMENTED = "engine.testing.chaos.instrumented_process"
 LONGEST_SOCKET = "controller0.c"
 START_SECONDS = 60.0
 """Limit for a program that hangs while it starts; one that exits is noticed at once.
@@ -76,8 +78,9 @@ class Cluster(Closeable):
     """A cluster of processes, for one thread: the processes end with the thread that started them.
 
     `folder` gets the log files. `factor` multiplies the start timeout. Every process ends by itself
-    after `max_seconds`, in case it is never stopped. With a `keeper`, the processes are its
-    children instead, and have no failpoints and no `power`. Unless `proxied`, there is no proxy.
+    after `max_seconds`, in case it is never stopped. A `keeper`, which clusters can share, forks
+    all processes without `power` instead; they end with it, and only scripts and processes with
+    failpoints after `max_seconds`. Unless `proxied`, there is no proxy.
     """
 
     def __init__(
@@ -98,7 +101,7 @@ class Cluster(Closeable):
         self._keeper = keeper
         self._proxy = Proxy(seed, keeper) if proxied else None
         try:
-            self._sockets = keeper.sockets if keeper else _create_socket_folder()
+            self._sockets = mkdtemp(dir=keeper.sockets) if keeper else _create_socket_folder()
         except BaseException:
             if self._proxy is not None:
                 self._proxy.close()
@@ -183,17 +186,16 @@ class Cluster(Closeable):
         kill_at: Sequence[str],
         power: PowerLoss | None,
     ) -> Process:
-        if self._keeper is not None:
-            assert not kill_at, "a child of a keeper has no failpoints"
-            assert power is None, "a child of a keeper cannot lose power"
-            return self._keeper.run_module(
-                program, arguments, stdout=subprocess.PIPE, stderr=stderr
-            )
-        points = [word for point in kill_at for word in ("--kill-at", point)]
-        command = [sys.executable, "-P", "-m", "engine.testing.chaos.instrumented_process"]
-        command += ["--parent", str(os.getpid()), "--max-seconds", str(self._max_seconds), *points]
+        keeper = self._keeper if power is None else None  # its library is loaded by `exec`
+        if keeper is None or kill_at or program.endswith(".py"):
+            flags = ["--parent", str(keeper.pid if keeper else os.getpid())]
+            flags += ["--max-seconds", str(self._max_seconds)]
+            flags += [word for point in kill_at for word in ("--kill-at", point)]
+            program, arguments = INSTRUMENTED, [*flags, "-m", program, *arguments]
+        if keeper is not None:
+            return keeper.run_module(program, arguments, stdout=subprocess.PIPE, stderr=stderr)
         return subprocess.Popen(
-            [*command, "-m", program, *arguments],
+            [sys.executable, "-P", "-m", program, *arguments],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=stderr,

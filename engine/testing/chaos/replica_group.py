@@ -32,6 +32,7 @@ from engine.storage.member_dir import create_member_dir, read_member_id
 from engine.testing.chaos.descriptor_exhaustion import DescriptorExhaustion
 from engine.testing.chaos.failpoints import FailpointControl
 from engine.testing.chaos.instrumented_process import MAX_SECONDS
+from engine.testing.chaos.keeper import Keeper
 from engine.testing.chaos.power_loss.controller import Loss, PowerLoss
 from engine.testing.chaos.process_cluster import Cluster
 from engine.testing.chaos.proxy.client import Proxy
@@ -56,6 +57,7 @@ class ReplicaGroup(Closeable):
     while they run (`controls`); with `trace`, their events are written to `traces`. No process runs
     before `start`. A context manager that ends all processes; for one thread. Several groups with
     different prefixes can share a `cluster`, which then ends the processes of all.
+    Otherwise `seed`, `factor`, `max_seconds` and `keeper` are those of the group's own `Cluster`.
     """
 
     def __init__(
@@ -75,6 +77,7 @@ class ReplicaGroup(Closeable):
         program: str = PROGRAM,
         program_arguments: Sequence[str] = (),
         max_seconds: int = MAX_SECONDS,
+        keeper: Keeper | None = None,
         cluster: Cluster | None = None,
         prefix: str = "n",
         names: Sequence[str] = (),
@@ -94,7 +97,9 @@ class ReplicaGroup(Closeable):
         self._admin_clients: dict[str, AdminClient] = {}
         self._owns_cluster = cluster is None
         if cluster is None:
-            cluster = Cluster(folder, seed=seed, factor=factor, max_seconds=max_seconds)
+            cluster = Cluster(
+                folder, seed=seed, factor=factor, max_seconds=max_seconds, keeper=keeper
+            )
         self.cluster = cluster
         self.names = list(names) or [f"{prefix}{number}" for number in range(members + spares)]
         self.founders = self.names[:members]

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from module_keeper import shared_keeper
 from support import TIME_FACTOR, eventually, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError
@@ -146,5 +147,8 @@ def _killer(cluster: Cluster, dead: threading.Event) -> Iterator[None]:
 @contextmanager
 def make(folder: Path, seed: int) -> Iterator[Servers]:
     """Factory: see `conftest.lab`."""
-    with Cluster(folder, seed=seed, factor=TIME_FACTOR) as cluster, ExitStack() as stack:
+    with (
+        Cluster(folder, seed=seed, factor=TIME_FACTOR, keeper=shared_keeper()) as cluster,
+        ExitStack() as stack,
+    ):
         yield Servers(cluster, stack)

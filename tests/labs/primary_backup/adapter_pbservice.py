@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from module_keeper import shared_keeper
 from support import TIME_FACTOR, scaled_timeout
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
@@ -56,7 +57,7 @@ class OurServers:
     interval = PING_INTERVAL / SECOND
 
     def __init__(self, folder: Path, seed: int) -> None:
-        self.cluster = Cluster(folder, seed=seed, factor=TIME_FACTOR)
+        self.cluster = Cluster(folder, seed=seed, factor=TIME_FACTOR, keeper=shared_keeper())
         for name in ("views", *SERVERS):
             self.cluster.address(name)
         self._views = Views(

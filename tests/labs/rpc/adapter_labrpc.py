@@ -23,6 +23,7 @@ from typing import Any
 
 from labs.rpc import rpc_server
 from labs.rpc.rpc_server import Answer, Log, Number, Request, Text, Wrong
+from module_keeper import shared_keeper
 from support import TIME_FACTOR, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError, UsageError
@@ -321,7 +322,7 @@ class Network:
 @contextmanager
 def make(folder: Path, seed: int) -> Iterator[Network]:
     """Factory: see `conftest.lab`."""
-    with Cluster(folder, seed=seed, factor=TIME_FACTOR) as cluster:
+    with Cluster(folder, seed=seed, factor=TIME_FACTOR, keeper=shared_keeper()) as cluster:
         network = Network(cluster, seed)
         try:
             yield network

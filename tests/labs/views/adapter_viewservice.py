@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from module_keeper import shared_keeper
 from support import TIME_FACTOR, scaled_timeout
 
 from engine.labs.views.client import View, Views
@@ -69,5 +70,8 @@ def _view_tuple(view: View) -> tuple[int, str, str]:
 @contextmanager
 def make(folder: Path, seed: int) -> Iterator[Servers]:
     """Factory: see `conftest.lab`."""
-    with Cluster(folder, seed=seed, factor=TIME_FACTOR) as cluster, ExitStack() as stack:
+    with (
+        Cluster(folder, seed=seed, factor=TIME_FACTOR, keeper=shared_keeper()) as cluster,
+        ExitStack() as stack,
+    ):
         yield Servers(cluster, stack)
