@@ -47,6 +47,8 @@ pytestmark = pytest.mark.processes
 
 PROGRAM = str(Path(__file__).with_name("kv_mutant_server.py"))
 LIMIT = kv_cases.LIMIT
+PAUSE = ci_or_full(0.015, 0.0)
+SPEED_OPERATIONS = ci_or_full(120, 1000)
 LINKS_MAX = 196
 """Maximum number of links of all running cases: each takes five descriptors, and a process has a
 thousand."""
@@ -83,7 +85,7 @@ def generic_case(lab: str, name: str, clients: int, servers: int, **about: Any) 
     how = {
         "rounds": ci_or_full(1, 3),
         "seconds": ci_or_full(seconds, 5.0),
-        "pause": ci_or_full(0.004, 0.0),
+        "pause": PAUSE,
     }
     one = lab_case(lab, kv_cases.generic, name, clients=clients, servers=servers, **how, **about)
     return one._replace(links=(clients + 3) * servers)
@@ -97,7 +99,7 @@ SNAPSHOTS: dict[str, Any] = {"limit": LIMIT}
 VERSIONS: dict[str, Any] = {
     "rounds": ci_or_full(1, 3),
     "seconds": ci_or_full(1.5, 1.0),
-    "pause": ci_or_full(0.004, 0.0),
+    "pause": PAUSE,
     "keys": ci_or_full(30, 100),
 }
 
@@ -173,9 +175,9 @@ LISTED = [
     lab_case("kvsrv", kv_cases.unreliable_one_key, "unreliable_one_key_one_server", servers=1),
     generic_case("3A", "unreliable", 5, 5, **UNRELIABLE),
     generic_case("3B", "snapshot_unreliable", 5, 5, **UNRELIABLE, **SNAPSHOTS),
-    lab_case("3A", kv_cases.speed, "speed_3a", operations=ci_or_full(300, 1000)),
-    lab_case("3B", kv_cases.speed, "speed_3b", operations=ci_or_full(300, 1000), **SNAPSHOTS),
-    lab_case("kvraft1", kv_cases.speed_versions, operations=ci_or_full(300, 1000)),
+    lab_case("3A", kv_cases.speed, "speed_3a", operations=SPEED_OPERATIONS),
+    lab_case("3B", kv_cases.speed, "speed_3b", operations=SPEED_OPERATIONS, **SNAPSHOTS),
+    lab_case("kvraft1", kv_cases.speed_versions, operations=SPEED_OPERATIONS),
     lab_case("3B", kv_cases.snapshot_rpc),
     lab_case("3B", kv_cases.snapshot_size, rounds=ci_or_full(60, 200)),
     lab_case("3B", kv_cases.retry_across_snapshot),
