@@ -97,8 +97,8 @@ def _same_index(original: Any) -> Any:
 
     def propose(self: Leader, request: Any) -> None:
         original(self, request)
-        answers = self.raft._results
-        answers[-1] = answers[-1]._replace(first=answers[0].first)
+        results = self.raft._results
+        self.raft._results = (*results[:-1], results[-1]._replace(first=results[0].first))
 
     return propose
 

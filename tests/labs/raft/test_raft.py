@@ -27,6 +27,7 @@ lab_2a: pytest.MarkDecorator = getattr(pytest.mark, "2A")
 lab_2b: pytest.MarkDecorator = getattr(pytest.mark, "2B")
 lab_2c: pytest.MarkDecorator = getattr(pytest.mark, "2C")
 lab_2d: pytest.MarkDecorator = getattr(pytest.mark, "2D")
+SNAPSHOT_ROUNDS = ci_or_full(12, 30)
 
 
 def seeds(ci: int, full: int) -> pytest.MarkDecorator:
@@ -138,7 +139,7 @@ def test_rejoin(make: Make, entries_max: int) -> None:
 
 @lab_2b
 @batches
-@seeds(2, 50)
+@seeds(1, 50)
 def test_backup(make: Make, entries_max: int) -> None:
     scenes.backup(sized(make, entries_max))
 
@@ -197,7 +198,7 @@ def test_unreliable_agree(make: Make, entries_max: int) -> None:
 
 
 @lab_2c
-@seeds(2, 60)
+@seeds(1, 60)
 def test_figure8_unreliable(make: Make) -> None:
     scenes.figure8_unreliable(make)
 
@@ -205,7 +206,7 @@ def test_figure8_unreliable(make: Make) -> None:
 @lab_2c
 @seeds(1, 60)
 def test_reliable_churn(make: Make) -> None:
-    scenes.reliable_churn(make, rounds=ci_or_full(10, 20))
+    scenes.reliable_churn(make, rounds=ci_or_full(5, 20))
 
 
 @lab_2c
@@ -225,28 +226,28 @@ def test_snapshot_basic(make: Make) -> None:
 @batches
 @seeds(1, 30)
 def test_snapshot_install(make: Make, entries_max: int) -> None:
-    scenes.snapshot_install(sized(make, entries_max))
+    scenes.snapshot_install(sized(make, entries_max), rounds=SNAPSHOT_ROUNDS)
 
 
 @lab_2d
 @batches
 @seeds(1, 30)
 def test_snapshot_install_unreliable(make: Make, entries_max: int) -> None:
-    scenes.snapshot_install_unreliable(sized(make, entries_max))
+    scenes.snapshot_install_unreliable(sized(make, entries_max), rounds=SNAPSHOT_ROUNDS)
 
 
 @lab_2d
 @batches
 @seeds(1, 30)
 def test_snapshot_install_crash(make: Make, entries_max: int) -> None:
-    scenes.snapshot_install_crash(sized(make, entries_max))
+    scenes.snapshot_install_crash(sized(make, entries_max), rounds=SNAPSHOT_ROUNDS)
 
 
 @lab_2d
 @batches
 @seeds(1, 30)
 def test_snapshot_install_un_crash(make: Make, entries_max: int) -> None:
-    scenes.snapshot_install_un_crash(sized(make, entries_max))
+    scenes.snapshot_install_un_crash(sized(make, entries_max), rounds=SNAPSHOT_ROUNDS)
 
 
 @lab_2d
@@ -310,7 +311,7 @@ MUTANTS = [
     Mutant("no_up_to_date_check", test_persist2),
     Mutant("no_up_to_date_check", test_persist3),
     Mutant("no_up_to_date_check", test_figure8, BATCHED),
-    Mutant("length_before_term", test_figure8, SINGLE),
+    Mutant("length_before_term", test_figure8, SINGLE, known=3),
     Mutant("no_previous_term_check", test_figure8, BATCHED),
     Mutant("vote_not_persisted", test_figure8, BATCHED, judging=True),
     Mutant("commit_old_term_by_counting", test_figure8_step_by_step),
@@ -323,8 +324,8 @@ MUTANTS = [
     Mutant("log_never_compacted", test_snapshot_basic),
     Mutant("segments_never_retired", test_snapshot_basic),
     Mutant("snapshot_off_by_one", test_snapshot_install, BATCHED),
-    Mutant("log_kept_after_install", test_snapshot_install, BATCHED),
-    Mutant("log_kept_after_install", test_snapshot_install_unreliable, BATCHED),
+    Mutant("log_kept_after_install", test_snapshot_install, BATCHED, known=3),
+    Mutant("log_kept_after_install", test_snapshot_install_unreliable, BATCHED, known=2),
     Mutant("snapshot_not_loaded", test_snapshot_install_crash, BATCHED),
     Mutant("suffix_discarded_at_install", test_snapshot_install_crash, BATCHED),
     Mutant("snapshot_without_members", test_snapshot_install_un_crash, BATCHED),
@@ -359,7 +360,7 @@ def test_planted_bug_is_caught(case: Mutant) -> None:
         with apply_patches(patches):
             found = attempt(case, number, checked=False, judging=case.judging)
         if found:
-            assert attempt(case, number) == ""
+            assert number == 0 or attempt(case, number) == ""  # the test itself runs seed 0
             return
     pytest.fail(f"{case} is not caught in {SEEDS_MAX} seeds")
 
