@@ -8,18 +8,18 @@ from contextlib import contextmanager
 from typing import Any
 
 from raft_group import Load, RaftGroup
-from support import CommandResult, engine, eventually
+from support import CommandResult, ci_or_full, engine, eventually
 
 LABS_TIMING = ("--timing", "labs")
 """Timeouts that are long enough to avoid elections on a busy machine."""
 SNAPSHOTS = ("--snapshot-every", "20", "--segment-bytes", "16384")
-PAUSE = 0.002
+PAUSES = {"pause": 0.002, "idle_pause": ci_or_full(0.05, 0.0)}
 
 
 @contextmanager
 def under_load(group: RaftGroup, clients: int = 2, **how: Any) -> Iterator[Load]:
     """Run commands and reads during the block, and check the results afterwards."""
-    with group.load(clients, **{"pause": PAUSE, **how}) as load:
+    with group.load(clients, **PAUSES | how) as load:
         with group.reads(load) as reader:
             load.await_more(10)
             yield load
@@ -32,7 +32,7 @@ def under_load(group: RaftGroup, clients: int = 2, **how: Any) -> Iterator[Load]
 @contextmanager
 def under_observed_load(group: RaftGroup, clients: int = 2, **how: Any) -> Iterator[Load]:
     """Do the same for a group with snapshots."""
-    with group.observe() as observer, group.load(clients, **{"pause": PAUSE, **how}) as load:
+    with group.observe() as observer, group.load(clients, **PAUSES | how) as load:
         with group.reads(load):
             load.await_more(10)
             yield load
