@@ -20,8 +20,11 @@ from support import IN_CI, eventually, is_running
 
 PACKAGES = ("pyspark", "py4j", "pyarrow", "pandas", "numpy", "dateutil", "pytz", "tzdata", "six")
 """Packages that PySpark needs for Arrow."""
-JVM_FLAGS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData"
-"""For short-lived JVMs: these flags halve the processor time of their start."""
+JVM_FLAGS = (
+    "-XX:TieredStopAtLevel=1 -XX:CompileThresholdScaling=4 -XX:+UseSerialGC -XX:-UsePerfData "
+    "-XX:MetaspaceSize=256m -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote"
+)
+"""For short-lived JVMs: these flags save more than half of the processor time of their start."""
 START_SECONDS = 300
 
 
@@ -50,7 +53,9 @@ class SparkCluster:
     """A master, and workers with one core each. Each process has a process group of its own."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self._home = folder, spark_home()
+        # The home lacks pyspark.zip, which each Python worker would compile and each task reread.
+        self._folder, self._jars = folder, folder / "jars"
+        self._jars.symlink_to(spark_home() / "jars")
         self.python = make_python(folder / "python")
         self._processes: list[subprocess.Popen] = []
         self.address = self._page = ""
@@ -77,14 +82,16 @@ class SparkCluster:
         folder = self._folder / f"process-{len(self._processes)}"
         folder.mkdir()
         environment = {name: value for name, value in os.environ.items() if "PYTHON" not in name}
+        (core,) = self._jars.glob("spark-core_*")
         environment |= {
-            "SPARK_HOME": str(self._home),
+            "SPARK_HOME": str(self._folder),
+            "SPARK_SCALA_VERSION": core.name.split("_")[1].partition("-")[0],
             "SPARK_LOCAL_IP": "127.0.0.1",
             "SPARK_LOCAL_DIRS": str(folder),
             "JAVA_TOOL_OPTIONS": f"{JVM_FLAGS} -Djava.io.tmpdir={folder}",
-            "SPARK_MASTER_OPTS": "-Dspark.master.rest.enabled=false",
         }
-        command = [self._home / "bin" / "spark-class", f"org.apache.spark.deploy.{name}"]
+        command = ["java", "-Xmx1g", "-Dspark.master.rest.enabled=false", "-cp", self._jars / "*"]
+        command += [f"org.apache.spark.deploy.{name}"]
         command += ["--host", "127.0.0.1", "--port", "0", "--webui-port", "0", *arguments]
         with open(folder / "log", "wb") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}

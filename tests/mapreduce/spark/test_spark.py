@@ -17,7 +17,7 @@ import sys
 import tarfile
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from functools import cache, partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -54,27 +54,43 @@ def cluster(tmp_path_factory):
         running.close()
 
 
-@pytest.fixture
-def project(tmp_path, monkeypatch):
-    """Work in a folder with inputs and `code`, which is hidden while Spark runs a job."""
+@pytest.fixture(scope="module")
+def with_code(tmp_path_factory):
+    """Return the folder of all tests: jobs with the same folder and code share their archive."""
+    folder = tmp_path_factory.mktemp("project")
     files = {
-        "code/jobs/jobs.py": (ROOT / "tests/mapreduce/processes/apps/on_spark.py").read_text(),
-        "code/jobs/words/__init__.py": "",
-        "code/jobs/words/splitting.py": "from letters import split",
-        "code/jobs/letters.py": "split = str.split",
-        "code/jobs/first.sh": "#!/bin/sh\ncut -d' ' -f1\n",
-        "code/tables/stop.txt": "w1 w2",
-        "few/a.txt": "one\ntwo\nbad\nthree\n",
+        "jobs/jobs.py": (ROOT / "tests/mapreduce/processes/apps/on_spark.py").read_text(),
+        "jobs/words/__init__.py": "",
+        "jobs/words/splitting.py": "from letters import split",
+        "jobs/letters.py": "split = str.split",
+        "jobs/first.sh": "#!/bin/sh\ncut -d' ' -f1\n",
+        "tables/stop.txt": "w1 w2",
     }
-    rng = random.Random(1)
+    write_files(folder / "code", files)
+    (folder / "code/jobs/first.sh").chmod(0o755)
+    return folder
+
+
+def write_files(folder, files):
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+@cache
+def input_texts():
+    files, rng = {"few/a.txt": "one\ntwo\nbad\nthree\n"}, random.Random(1)
     for name in ("texts/a.txt", "texts/b.txt", "texts/c.txt", "texts/d.txt"):
         lines = (" ".join(f"w{rng.randrange(3000)}" for _ in range(12)) for _ in range(2500))
         files[name] = "\n".join(lines) + "\n"
-    for name, text in files.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-    (tmp_path / "code/jobs/first.sh").chmod(0o755)
-    monkeypatch.chdir(tmp_path)
+    return files
+
+
+@pytest.fixture
+def project(with_code, tmp_path, monkeypatch):
+    """Work in a folder with inputs and `code`, which is hidden while Spark runs a job."""
+    write_files(with_code, input_texts())
+    monkeypatch.chdir(with_code)
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setattr(sys, "path_importer_cache", {})
     run_job = cluster_job.SparkJob.run
@@ -87,7 +103,9 @@ def project(tmp_path, monkeypatch):
             os.rename("hidden", "code")
 
     monkeypatch.setattr(cluster_job.SparkJob, "run", run_without_code)
-    yield tmp_path
+    yield with_code
+    for path in set(with_code.iterdir()) - {with_code / "code"}:
+        path.rename(tmp_path / path.name)
     for name in ("words", "words.splitting", "words.base", "words.job", "letters"):
         sys.modules.pop(name, None)
 
