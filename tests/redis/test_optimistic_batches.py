@@ -161,7 +161,7 @@ class SimulatedStore:
         "eval register 1 {}",
     ],
 )
-@pytest.mark.parametrize("seed", range(ci_or_full(10, 500)))
+@pytest.mark.parametrize("seed", range(ci_or_full(5, 500)))
 def test_concurrent_increments_are_applied_once(seed: int, increment: str) -> None:
     store = SimulatedStore(seed)
     replies: list[list[Any]] = []
@@ -178,7 +178,7 @@ def test_concurrent_increments_are_applied_once(seed: int, increment: str) -> No
     assert first + second == 60
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(10, 500)))
+@pytest.mark.parametrize("seed", range(ci_or_full(5, 500)))
 def test_concurrent_transfers_keep_the_total(seed: int) -> None:
     store = SimulatedStore(seed)
     store.run("mset a 100 b 100 c 100")

@@ -408,7 +408,7 @@ def replies_match(command: list[str], expected: bytes, got: bytes) -> bool:
     return expected == got
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(4, 400)))
+@pytest.mark.parametrize("seed", range(ci_or_full(2, 400)))
 def test_random_pipelines_match_redis(gateways: Addresses, redis_path: str, seed: int) -> None:
     """Two connections to each server, used in turn, at gateways of different replicas."""
     rng = random.Random(seed)

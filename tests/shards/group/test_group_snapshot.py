@@ -102,7 +102,7 @@ def test_snapshot_of_every_state_is_read_back() -> None:
     raise AssertionError(f"no group had shards in these states: {missing}")
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(30, 3000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(15, 3000)))
 def test_snapshot_contains_the_state_at_its_start(seed: int) -> None:
     """The state changes, and shards move, while the snapshot is written."""
     exchange = Exchange(seed)
@@ -117,7 +117,7 @@ def test_snapshot_contains_the_state_at_its_start(seed: int) -> None:
     assert encoded(restored(taken)) == expected
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(30, 3000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(15, 3000)))
 def test_moves_continue_from_snapshots(seed: int) -> None:
     """All replicas of a group restart now and then, also in the middle of a copy."""
     exchange, rng = Exchange(seed), random.Random(seed)

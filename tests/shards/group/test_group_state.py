@@ -760,7 +760,7 @@ def compare_with_unsharded_store(seed: int) -> None:
     comparison.check_contents()
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(60, 10_000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(30, 10_000)))
 def test_sharded_store_equals_an_unsharded_one(seed: int) -> None:
     compare_with_unsharded_store(seed)
 

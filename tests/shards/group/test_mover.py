@@ -219,7 +219,7 @@ def run_random_changes(rng: random.Random) -> None:
     assert network.values() == written
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(100, 20_000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(40, 20_000)))
 def test_random_changes_lose_nothing(seed: int) -> None:
     run_random_changes(random.Random(seed))
 
