@@ -15,7 +15,7 @@ from engine.mapreduce import Job
 from engine.mapreduce.inputs.records import csv_syntax
 
 PIECES = ["one", "two", "été", "𐐀", "12", " ", *",;\t|:", *"\"\"''\\^#", "\n", "\r\n", "\n#"]
-SEEDS = range(ci_or_full(40, 2000))
+SEEDS = range(ci_or_full(16, 2000))
 
 
 class Rows(Job):

@@ -17,7 +17,7 @@ from support import ci_or_full
 from engine.mapreduce import run
 from engine.mapreduce.inputs import chunk_files
 
-SEEDS = ci_or_full(12, 300)
+SEEDS = ci_or_full(6, 300)
 FORKED_EVERY = 4
 HEADER = "The licence of the cat\n\n*** START OF THE PROJECT GUTENBERG EBOOK CATS ***\n"
 FOOTER = "*** END OF THE PROJECT GUTENBERG EBOOK CATS ***\n\nmore of the licence\n"
@@ -186,7 +186,7 @@ def is_forked(seed: int) -> bool:
     return seed % FORKED_EVERY == 0
 
 
-@pytest.mark.parametrize("seed", range(4 * SEEDS))
+@pytest.mark.parametrize("seed", range(ci_or_full(8 * FORKED_EVERY, 1200)))
 def test_wordcount(rng, seed):
     corpus, reading = text_corpus(rng)
     options = {

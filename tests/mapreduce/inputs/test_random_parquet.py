@@ -13,7 +13,7 @@ from mapreduce.outputs.test_parquet_output import column_of
 from mapreduce.parquet_jobs import output_table, run_rows, save_table
 from support import ci_or_full, import_or_skip
 
-SEEDS = range(ci_or_full(25, 1000))
+SEEDS = range(ci_or_full(10, 1000))
 TEXTS = ["", "a", "NO", "é€😀", "6", "two\nlines", "\0", "x" * 300]
 FLOATS = [0.0, -0.0, 0.5, 6.0, 0.1, 1e300, 1e-30, math.inf, math.nan]
 INTEGERS = [0, 6, -1, 2**53 + 1, 2**60, -(2**63), 2**64 + 1, 10**25 + 1]

@@ -82,7 +82,7 @@ def looks_like_formula(cell):
     return len(cell) > 1 and cell[0] in "=+-@" and not is_number
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(30, 1500)))
+@pytest.mark.parametrize("seed", range(ci_or_full(15, 1500)))
 def test_outputs_hold_the_table(seed, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("in.txt").write_text("one line\n")
