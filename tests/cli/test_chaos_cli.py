@@ -14,13 +14,16 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import engine, eventually, run, scaled_timeout, status_after
+from forking import engine, forked_programs
+from support import eventually, scaled_timeout, status_after
 
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.mutants import MUTANTS
 from engine.testing.chaos.power_loss.controller import find_library
 from engine_cmd.instruments.chaos import _config, _parser, _print_verdict
 
+__all__ = ["forked_programs"]
+PRELOADED = ("engine_cmd.instruments.chaos", "engine.testing.chaos.runner")
 pytestmark = pytest.mark.processes
 
 PLAN = [Fault("kill:leader", 0.2, 1), Fault("quiet", 0.2, 2)]
@@ -144,10 +147,10 @@ def test_mutant_store_reports_violation(tmp_path: Path) -> None:
 
 
 LIMITED = """
-import runpy
 from engine.testing.chaos import checker
 checker.CONFIGURATIONS_MAX = 1
-runpy.run_module("engine_cmd.main", run_name="__main__")
+from engine_cmd.main import main
+main()
 """
 
 
@@ -157,9 +160,7 @@ def test_undecided_run_has_its_own_exit_code(
 ) -> None:
     """A run whose searches reach their limit continues, and reports it at the end."""
     folder = tmp_path / "run"
-    ran = run(
-        [sys.executable, "-c", LIMITED, "chaos", "--dir", str(folder), "--plan", plan, "--json"]
-    )
+    ran = engine("chaos", "--dir", str(folder), "--plan", plan, "--json", code=LIMITED)
     assert ran.code == 5, ran
     report = json.loads(ran.out)
     assert (report["verdict"], report["violations"]) == ("undecided", [])

@@ -17,10 +17,13 @@ from threading import Timer
 
 import psutil
 import pytest
-from support import ci_or_full, engine, eventually, is_running, scaled_timeout, status_after
+from forking import engine, forked_programs
+from support import ci_or_full, eventually, is_running, scaled_timeout, status_after
 
 from engine.testing.program_run import KINDS, program_faults, program_kinds
 
+__all__ = ["forked_programs"]
+PRELOADED = ("engine_cmd.instruments.chaos", "engine.testing.program_run")
 pytestmark = pytest.mark.processes
 
 COUNTER = sys.executable, str(Path(__file__).parents[1] / "testing/programs/counter.py")
