@@ -6,17 +6,19 @@ import gzip
 import json
 import re
 import signal
-import sys
 from itertools import product
 
 import psutil
 import pytest
+from forking import engine, forked_programs
 from harness import APPS, programs, until, write_books
-from support import ci_or_full, engine, import_or_skip, is_running, run, status_after
+from support import ci_or_full, import_or_skip, is_running, status_after
 
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.testing.job_chaos.fault_plan import POINTS, plan_faults
 
+__all__ = ["forked_programs"]
+PRELOADED = ("engine_cmd.instruments.mr_chaos", "engine.testing.job_chaos.runner", "email.utils")
 JOBS = APPS / "chaos_jobs.py"
 TEXTS = {
     "a.txt": "to be or not to be\nthat is the question\nwhether tis nobler in the mind\n",
@@ -34,6 +36,27 @@ NO_FAULTS = FEWER_RUNS + (
     "runner.JobChaos._inject_faults = lambda *arguments: None\n"
 )
 """Leaves the finding to the experiments, and saves the time of the faults."""
+FORKED_WORKERS = ci_or_full(
+    "import sys\n"
+    "from engine.mapreduce import client\n"
+    "from engine.runtime import interpreter\n"
+    "def run(request, run=client.run):\n"
+    "    interpreter._seed = None if sys.flags.hash_randomization else 0\n"
+    "    return run(request)\n"
+    "client.run = run\n",
+    "",
+)
+"""Lets experiments fork their workers, which then have the job's module with the real clock."""
+
+
+def only_experiments(*prefixes):
+    """Return a plant that leaves out the faults and, except in a soak, all other experiments."""
+    selection = (
+        "def some(*words, all=experiments.experiments, **named):\n"
+        f"    return (one for one in all(*words, **named) if one.name.startswith({prefixes}))\n"
+        "experiments.experiments = some\n"
+    )
+    return NO_FAULTS + FORKED_WORKERS + ci_or_full(selection, "")
 
 
 @pytest.fixture
@@ -44,8 +67,6 @@ def texts(tmp_path, monkeypatch):
     for name, text in TEXTS.items():
         (tmp_path / "texts" / name).write_text(text)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
-    if ci_or_full(ci=True, full=False):
-        monkeypatch.setenv("PYTHONHASHSEED", "0")  # workers are forked, which is much faster
     monkeypatch.chdir(tmp_path)
     yield tmp_path / "texts"
     assert not list((tmp_path / "tmp").iterdir())
@@ -55,7 +76,7 @@ def chaos(app, *arguments, code=0, plant="", as_json=True):
     """Return the report or the text of a test; `plant` is run in the command's process first."""
     app = f"{JOBS}:{app}" if app[0].isupper() else app
     words = ["mr", "chaos", app, "--workers", 2, "--reducers", 2, *arguments, *["--json"] * as_json]
-    done = run([sys.executable, "-c", plant + MAIN, *map(str, words)], seconds=600)
+    done = engine(*map(str, words), code=plant + MAIN, seconds=600)
     assert done.code == code, done.out + done.err
     return json.loads(done.out) if as_json else done.out
 
@@ -76,10 +97,11 @@ def check_passed(report):
 # --- correct jobs --------------------------------------------------------------------------------
 
 
-def test_correct_job_passes_with_20_seeds(texts):
-    report = chaos("Count", texts, "--seed", 1, "--seeds", ci_or_full(20, 60), plant=FEWER_RUNS)
+def test_correct_job_passes_with_faults_at_all_points(texts):
+    seeds = ci_or_full(range(9, 12), range(1, 61))  # these three reach all points
+    report = chaos("Count", texts, "--seed", seeds[0], "--seeds", len(seeds), plant=FEWER_RUNS)
     check_passed(report)
-    assert {one["seed"] for one in report["runs"]} >= set(range(1, 21))
+    assert {one["seed"] for one in report["runs"]} == set(seeds)
     assert report["counters"] == {"lines": 5, "words": 19}
     points = {fault["point"] for one in report["runs"] for fault in one["faults"]}
     assert points == {point for some in POINTS.values() for point in some}
@@ -104,7 +126,7 @@ def test_harmless_caches_sets_and_clocks_are_no_finding(texts):
     ids=lambda arguments: arguments[0],
 )
 def test_jobs_of_each_kind_pass(texts, arguments):
-    check_passed(chaos(*arguments, "--seed", 3, plant=FEWER_RUNS))
+    check_passed(chaos(*arguments, "--seed", 3, plant=FEWER_RUNS + FORKED_WORKERS))
 
 
 def test_compressed_input_of_many_splits_passes(texts):
@@ -181,7 +203,8 @@ def test_planted_fault_is_found_and_explained(texts, job, cause, method, detail)
     ],
 )
 def test_advice_fits_the_fault(texts, job, cause, evidence, advice, wrong_advice):
-    found = chaos(job, texts, code=1, plant=NO_FAULTS)["cause"]
+    names = ("nest-combine", "skip-combine") if cause == "combine" else ("reorder", "new-workers")
+    found = chaos(job, texts, code=1, plant=only_experiments(*names))["cause"]
     assert found["name"] == cause
     assert evidence in " ".join(found["evidence"])
     assert advice in found["advice"]
@@ -189,8 +212,9 @@ def test_advice_fits_the_fault(texts, job, cause, evidence, advice, wrong_advice
 
 
 def test_text_names_faults_first_key_and_cause(texts, tmp_path, monkeypatch):
-    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
-    out = chaos("OwnCounter", texts, "--seed", 1, "--dir", "run", code=1, as_json=False)
+    monkeypatch.setenv("PYTHONHASHSEED", "random")
+    options = {"code": 1, "as_json": False, "plant": FEWER_RUNS}
+    out = chaos("OwnCounter", texts, "--seed", 1, "--dir", "run", **options)
     assert " s  plan     coordinator killed " in out
     key, row = re.search(
         r"first at the key '(.*)' \(mr-out-0, row 1\):\n +control +(.*)", out
@@ -206,13 +230,14 @@ def test_text_names_faults_first_key_and_cause(texts, tmp_path, monkeypatch):
 
 def test_first_key_of_a_parquet_output_is_named(texts):
     import_or_skip("pyarrow", "parquet")
-    report = chaos("Unique", texts, "--format", "parquet", "--workers", 1, code=1, plant=NO_FAULTS)
+    plant = only_experiments("repeat")
+    report = chaos("Unique", texts, "--format", "parquet", "--workers", 1, code=1, plant=plant)
     assert report["difference"]["key"].strip("'") in "".join(TEXTS.values()).splitlines()
     assert report["cause"]["name"] == "not-deterministic"
 
 
 def test_command_that_numbers_its_lines_is_found(texts):
-    report = chaos("stream", texts, "--set", "map=cat -n", code=1, plant=NO_FAULTS)
+    report = chaos("stream", texts, "--set", "map=cat -n", code=1, plant=NO_FAULTS + FORKED_WORKERS)
     assert report["cause"]["name"] == "state"
     assert "no line numbers" in report["cause"]["advice"]
 
