@@ -143,12 +143,3 @@ def rows(path: str) -> list[dict[str, Any]]:
         except ValueError:
             continue
     return parsed
-
-
-def hunt(folder: Path, bug: Sequence[Patch], seeds: Sequence[int]) -> tuple[int, list[str]]:
-    """Run seeds until one has violations; return the number of seeds and the violated rules."""
-    for tried, seed in enumerate(seeds, 1):
-        _, report = run(folder / str(seed), seed, bug)
-        if report.violations:
-            return tried, [violation.rule for violation in report.violations]
-    return len(seeds), []

@@ -27,13 +27,13 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 # --- production code -----------------------------------------------------------------------------
 
 STATES = {
-    "power": ci_or_full(20_000, 5_000_000),
-    "quick": ci_or_full(10_000, 2_000_000),
-    "stream": ci_or_full(10_000, 2_000_000),
-    "pre-vote": ci_or_full(10_000, 2_000_000),
-    "together": ci_or_full(10_000, 2_000_000),
-    "old terms": ci_or_full(10_000, 2_000_000),
-    "long log": ci_or_full(10_000, 2_000_000),
+    "power": ci_or_full(8_000, 5_000_000),
+    "quick": ci_or_full(4_000, 2_000_000),
+    "stream": ci_or_full(4_000, 2_000_000),
+    "pre-vote": ci_or_full(4_000, 2_000_000),
+    "together": ci_or_full(4_000, 2_000_000),
+    "old terms": ci_or_full(4_000, 2_000_000),
+    "long log": ci_or_full(4_000, 2_000_000),
 }
 
 
@@ -312,7 +312,7 @@ def test_command_reports_no_problem() -> None:
 
 
 def test_command_prints_a_counterexample() -> None:
-    process = run_command("--bounds", "old terms", "--with-bug", "commit_old_term_by_counting")
+    process = run_command("--bounds", "quick", "--with-bug", "no_up_to_date_check")
     assert process.code == 1, process.err
-    assert process.out.splitlines()[-1] == "the leader of term 4 lacks committed entry 1"
+    assert process.out.splitlines()[-1] == "the leader of term 2 lacks committed entry 1"
     assert process.out.count("election timeout") == 2

@@ -522,7 +522,7 @@ def test_events_after_a_reboot_come_last(tmp_path: Path) -> None:
 
 def test_missing_and_reordered_lines_are_handled(tmp_path: Path) -> None:
     """The result is a report or an error about a line, whatever the order of the lines."""
-    traced_cluster.run(tmp_path / "whole", 0)
+    traced_cluster.run(tmp_path / "whole", 13)
     whole = {path: Path(path).read_bytes().splitlines(True) for path in
              traced_cluster.files(tmp_path / "whole")}  # fmt: skip
     rng, verdicts, refused = random.Random(1), 0, list[str]()

@@ -45,14 +45,22 @@ RAFT = {
     "wiped_node_keeps_id": 84,
 }
 SERVICES = {
+    "advanced_without_acknowledgement": 7,
+    "applied_out_of_order": 34,
     "forward_of_any_view_accepted": 85,
+    "idle_server_promoted": 7,
     "incomplete_backup_promoted": 149,
     "paused_primary_serves_alone": 124,
+    "response_before_acknowledgement": 11,
     "served_before_acknowledgement": 68,
     "sessions_not_transferred": 46,
+    "silent_server_kept": 21,
+    "split_brain_alone": 8,
+    "split_brain_gets": 4,
     "transfer_races_with_forward": 45,
+    "unlock_reexecuted": 40,
 }
-"""Seeds that find mutants of locks, views and the backup store. A seed from 0 to 49 finds each
+"""Seeds that find mutants of locks, views and the backup store. A seed from 0 to 9 finds each
 mutant that is not listed."""
 KV = {
     "delayed_request_executed": 20,

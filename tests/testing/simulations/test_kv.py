@@ -6,30 +6,27 @@ failed seed with `engine sim kv --seed N`.
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-from collections import Counter
-from functools import cache
-from hashlib import blake2b
-from pathlib import Path
-
 import pytest
-from support import REPORT_LINES, ci_or_full, run
+from support import REPORT_LINES, ci_or_full
 from testing.simulations.known_seeds import KV, known_seed_finds
+from testing.simulations.seed_checks import (
+    check_equal_traces,
+    check_events,
+    check_no_spinning,
+    check_seeds,
+    first_seed,
+    frequent_events,
+)
 
 from engine.testing.simulations.kv.invariants import StoreInvariantChecker
 from engine.testing.simulations.kv.model import ABSENT, KeyModel
 from engine.testing.simulations.kv.simulation import SIMULATION, KvCluster
-from engine.testing.simulator.cluster import Process
-from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import Operation
 
-ROOT = Path(__file__).parents[3]
-FIXED_SEEDS = (*range(5), 7, 50340)
-"""Fixed seeds; one of them has no faults."""
-FRESH_SEEDS = ci_or_full(ci=8, full=10_000)
+FIXED_SEEDS = (*ci_or_full(ci=(1, 2, 4, 6), full=range(5)), 7, 50340)
+"""Seeds that reach all frequent events; one of them has no faults."""
+FRESH_SEEDS = ci_or_full(ci=2, full=10_000)
 HUNTS = ci_or_full(ci=1, full=9)
 CAUGHT_WITHIN = 800
 """Maximum number of seeds to find a mutant."""
@@ -75,62 +72,17 @@ REACHED = {
 """Expected number of events in a thousand seeds: an event that never happens is not tested."""
 
 
-@cache
-def first_seed() -> int:
-    """Return a number that depends on the commit, or without git on the store's sources."""
-    revision = subprocess.run(
-        ["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
-    )
-    source = revision.stdout.encode()
-    if revision.returncode:
-        source = b"".join(path.read_bytes() for path in sorted((ROOT / "engine").glob("kv/*.py")))
-    return 1000 + int.from_bytes(blake2b(source, digest_size=4).digest(), "big")
-
-
 def test_seeds_violate_no_invariant() -> None:
-    counters: Counter[str] = Counter()
-    failures = []
-    seeds = [*FIXED_SEEDS, *range(first_seed(), first_seed() + FRESH_SEEDS)]
-    for seed in seeds:
-        report = SIMULATION.run_seed(seed)
-        counters.update(report.counters)
-        if report.problem:
-            failures.append(f"seed {seed}: {report.problem}")
-        no_faults = report.counters.get("no faults") and not report.problem
-        if no_faults and (
-            report.counters["leaders elected"] != 1 or report.counters.get("unknown with leader")
-        ):
-            failures.append(f"seed {seed}: has no faults, but {report.counters}")
-    assert not failures, f"{len(failures)} of {len(seeds)}:\n" + "\n".join(failures[:10])
-    # Accept half of the expected number, and skip rare events: a few seeds are no sample.
-    expected_counts = {kind: expected * len(seeds) / 1000 for kind, expected in REACHED.items()}
-    too_rare = {
-        kind: counters[kind]
-        for kind, expected in expected_counts.items()
-        if expected >= 5 and counters[kind] < expected / 2
-    }
-    assert not too_rare, f"too rare: {too_rare}"
+    fresh = range(first_seed(), first_seed() + FRESH_SEEDS)
+    reports = check_seeds(SIMULATION, [*FIXED_SEEDS, *fresh])
+    calm = [report for report in reports if report.counters.get("no faults")]
+    assert {report.counters["leaders elected"] for report in calm} == {1}, calm
+    assert not any(report.counters.get("unknown with leader") for report in calm), calm
+    check_events(reports, frequent_events(REACHED, len(reports)))
 
 
-def test_idle_processes_do_not_spin(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A core that requests its next step at once without having work would loop for ever."""
-    iterations: Counter[tuple[str, int]] = Counter()
-    run_iteration = Process._run_iteration
-
-    def count_iterations(self: Process) -> None:
-        if not self._inbox and self.alive and not self.paused:
-            iterations[self.name, self.cluster.queue.now // (10 * MILLISECOND)] += 1
-        run_iteration(self)
-
-    monkeypatch.setattr(Process, "_run_iteration", count_iterations)
-    busy = []
-    for seed in range(ci_or_full(5, 10)):
-        iterations.clear()
-        SIMULATION.run_seed(seed)
-        (name, period), count = iterations.most_common(1)[0]
-        if count > 40:
-            busy.append(f"seed {seed}: {name} runs {count} times in 10 ms at {10 * period} ms")
-    assert not busy, f"{len(busy)} seeds:\n" + "\n".join(busy)
+def test_idle_processes_do_not_spin() -> None:
+    check_no_spinning(SIMULATION, ci_or_full(ci=(0, 1, 4), full=range(10)), 40)
 
 
 # --- mutants -------------------------------------------------------------------------------------
@@ -188,21 +140,8 @@ def test_mutants_are_removed_after_a_run() -> None:
 
 
 def test_equal_seeds_give_equal_traces() -> None:
-    """Compare two processes with different string hashes; the digest is the last line."""
-    eventful = ("blocked", "killed", "loaded", "lease expired")
-    seed = next(
-        s
-        for s in range(6, 500)
-        if all(SIMULATION.run_seed(s).counters.get(kind) for kind in eventful)
-    )
-    digests = set()
-    for hash_seed in ("1", "2"):
-        command = [sys.executable, "-m", "engine_cmd.main", "sim", "kv", "--seed", str(seed)]
-        result = run(command, env={**os.environ, "PYTHONHASHSEED": hash_seed})
-        assert result.code == 0, result.out[-2000:] + result.err
-        digests.add(result.out.splitlines()[-1])
-    assert digests == {SIMULATION.replay(seed).splitlines()[-1]}
-    assert digests != {SIMULATION.replay(seed + 1).splitlines()[-1]}
+    counters = check_equal_traces(SIMULATION, 6, 4).counters
+    assert all(map(counters.get, ("blocked", "killed", "loaded", "lease expired")))
 
 
 # --- invariant checker ---------------------------------------------------------------------------

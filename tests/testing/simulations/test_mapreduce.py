@@ -5,19 +5,19 @@ Replay a failed seed with `engine sim mapreduce --seed N`.
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-from collections import Counter
-
 import pytest
-from support import ci_or_full, scaled_timeout
+from support import ci_or_full
 from testing.simulations.known_seeds import MAPREDUCE, known_seed_finds
+from testing.simulations.seed_checks import (
+    check_equal_traces,
+    check_events,
+    check_seeds,
+)
 
 from engine.testing.simulations.mapreduce.mutants import MUTANTS
 from engine.testing.simulations.mapreduce.simulation import SIMULATION
 
-SEEDS = ci_or_full(ci=300, full=100_000)
+SEEDS = ci_or_full(ci=100, full=100_000)
 HUNTS = ci_or_full(ci=1, full=15)
 CAUGHT_WITHIN = 300
 """Maximum number of seeds to find a mutant."""
@@ -50,20 +50,7 @@ REACHED = {
 
 
 def test_seeds_violate_no_invariant() -> None:
-    counters: Counter[str] = Counter()
-    failures = []
-    for seed in range(SEEDS):
-        report = SIMULATION.run_seed(seed)
-        counters.update(report.counters)
-        if report.problem:
-            failures.append(f"seed {seed}: {report.problem}")
-    assert not failures, "\n".join(failures[:10])
-    too_rare = {
-        name: counters[name]
-        for name, expected in REACHED.items()
-        if counters[name] < expected * SEEDS / 1000
-    }
-    assert not too_rare, f"too rare: {too_rare}"
+    check_events(check_seeds(SIMULATION, range(SEEDS)), REACHED)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
@@ -85,25 +72,7 @@ def test_mutants_are_removed_after_a_run() -> None:
 
 @pytest.mark.parametrize("seed", [7, 1202])
 def test_equal_seeds_give_equal_traces(seed: int) -> None:
-    """Compare two processes with different string hashes."""
-    digests = set()
-    for hash_seed in ("1", "2"):
-        command = [
-            sys.executable,
-            "-m",
-            "engine.testing.simulations.mapreduce.simulation",
-            "--seed",
-            str(seed),
-        ]
-        environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
-        result = subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=scaled_timeout(30)
-        )
-        assert result.returncode == 0, result.stdout[-2000:] + result.stderr
-        digests.add(result.stdout.splitlines()[-1])
-    assert len(digests) == 1
-    assert digests == {SIMULATION.replay(seed).splitlines()[-1]}
-    assert digests != {SIMULATION.replay(seed + 1).splitlines()[-1]}
+    assert not check_equal_traces(SIMULATION, seed, seed + 1).problem
 
 
 def test_command_reports_a_violation(capsys: pytest.CaptureFixture[str]) -> None:

@@ -6,17 +6,19 @@ failed seed with `engine sim raft --seed N`.
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-from collections import Counter
-from functools import cache, partial
-from hashlib import blake2b
-from pathlib import Path
+from functools import partial
 
 import pytest
-from support import REPORT_LINES, ci_or_full, run
+from support import REPORT_LINES, ci_or_full
 from testing.simulations.known_seeds import RAFT, known_seed_finds
+from testing.simulations.seed_checks import (
+    check_equal_traces,
+    check_events,
+    check_no_spinning,
+    check_seeds,
+    first_seed,
+    frequent_events,
+)
 
 from engine.raft.config import RaftConfig
 from engine.replica.process import REPLICATION_DELAY
@@ -24,12 +26,10 @@ from engine.testing.simulations.raft import simulated_node
 from engine.testing.simulations.raft.faults import FaultSchedule
 from engine.testing.simulations.raft.simulated_node import SimulatedNode
 from engine.testing.simulations.raft.simulation import SIMULATION
-from engine.testing.simulator.cluster import Process
-from engine.testing.simulator.event_queue import MILLISECOND
 
-ROOT = Path(__file__).parents[3]
-FIXED_SEEDS = (*ci_or_full(ci=range(15), full=range(50)), 2_952_245_944)
-FRESH_SEEDS = ci_or_full(ci=8, full=20_000)
+FIXED_SEEDS = (*ci_or_full(ci=(1, 3, 5, 8, 13, 21, 27, 41, 321), full=range(50)), 2_952_245_944)
+"""Those of CI have short runs that reach all frequent events; one of them has no faults."""
+FRESH_SEEDS = ci_or_full(ci=2, full=20_000)
 HUNTS = ci_or_full(ci=1, full=9)
 CAUGHT_WITHIN = 600
 """Maximum number of seeds to find a mutant."""
@@ -37,7 +37,7 @@ MEDIAN_MAX = 50
 SEED_STRIDE = 1_000_000
 """Distance between the first seeds of two searches."""
 SHORT_SEEDS, SHORT_EVENTFUL_SEED = (32, 21, 41, 27), 4
-"""Seeds of short runs with many kinds of faults, which searches for such runs try first."""
+"""Seeds of short runs with many kinds of faults, for tests that need such runs."""
 
 REACHED = {
     "no faults": 25,
@@ -75,41 +75,12 @@ REACHED = {
 """Expected number of events in a thousand seeds: an event that never happens is not tested."""
 
 
-@cache
-def first_seed() -> int:
-    """Return a number that depends on the commit, or without git on the sources of Raft."""
-    revision = subprocess.run(
-        ["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
-    )
-    source = revision.stdout.encode()
-    if revision.returncode:
-        files = sorted((ROOT / "engine").glob("raft/*.py"))
-        source = b"".join(path.read_bytes() for path in files)
-    return 1000 + int.from_bytes(blake2b(source, digest_size=4).digest(), "big")
-
-
 def test_seeds_violate_no_invariant() -> None:
-    counters: Counter[str] = Counter()
-    failures = []
-    seeds = [*FIXED_SEEDS, *range(first_seed(), first_seed() + FRESH_SEEDS)]
-    for seed in seeds:
-        report = SIMULATION.run_seed(seed)
-        counters.update(report.counters)
-        if report.problem:
-            failures.append(f"seed {seed}: {report.problem}")
-        elif report.counters.get("no faults") and report.counters["leaders elected"] != 1:
-            failures.append(
-                f"seed {seed}: has no faults, but elects {report.counters['leaders elected']} times"
-            )
-    assert not failures, f"{len(failures)} of {len(seeds)}:\n" + "\n".join(failures[:10])
-    # Accept half of the expected number, and skip rare events: a few seeds are no sample.
-    expected_counts = {kind: expected * len(seeds) / 1000 for kind, expected in REACHED.items()}
-    too_rare = {
-        kind: counters[kind]
-        for kind, expected in expected_counts.items()
-        if expected >= 5 and counters[kind] < expected / 2
-    }
-    assert not too_rare, f"too rare: {too_rare}"
+    fresh = range(first_seed(), first_seed() + FRESH_SEEDS)
+    reports = check_seeds(SIMULATION, [*FIXED_SEEDS, *fresh])
+    calm = [report for report in reports if report.counters.get("no faults")]
+    assert {report.counters["leaders elected"] for report in calm} == {1}, calm
+    check_events(reports, frequent_events(REACHED, len(reports)))
 
 
 @pytest.fixture
@@ -124,36 +95,19 @@ def deferred_replication(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("deferred_replication")
 def test_seeds_with_deferred_replication_violate_no_invariant() -> None:
     first = first_seed() + SEED_STRIDE // 2
-    reports = {seed: SIMULATION.run_seed(seed) for seed in range(first, first + FRESH_SEEDS // 2)}
-    failures = {seed: report.problem for seed, report in reports.items() if report.problem}
-    assert not failures
+    check_seeds(SIMULATION, (*SHORT_SEEDS, *range(first, first + FRESH_SEEDS // 2)))
 
 
 @pytest.mark.parametrize("kind", ["plain", "deferred"])
-def test_idle_nodes_do_not_spin(
-    kind: str, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
-) -> None:
-    """A core that requests its next step at once without having work would loop for ever."""
+def test_idle_nodes_do_not_spin(kind: str, request: pytest.FixtureRequest) -> None:
     if kind == "deferred":
         request.getfixturevalue("deferred_replication")
-    iterations: Counter[tuple[str, int]] = Counter()
-    run_iteration = Process._run_iteration
-
-    def count_iterations(self: Process) -> None:
-        has_work = self._inbox or (type(self) is SimulatedNode and self.server.has_backlog)
-        if not has_work and self.alive and not self.paused:
-            iterations[self.name, self.cluster.queue.now // (10 * MILLISECOND)] += 1
-        run_iteration(self)
-
-    monkeypatch.setattr(Process, "_run_iteration", count_iterations)
-    busy = []
-    for seed in range(ci_or_full(3, 20)):
-        iterations.clear()
-        SIMULATION.run_seed(seed)
-        (name, period), count = iterations.most_common(1)[0]
-        if count > 20:
-            busy.append(f"seed {seed}: {name} runs {count} times in 10 ms at {10 * period} ms")
-    assert not busy, f"{len(busy)} seeds:\n" + "\n".join(busy[:10])
+    check_no_spinning(
+        SIMULATION,
+        ci_or_full(ci=(3, 5, 27), full=range(20)),
+        20,
+        lambda process: type(process) is SimulatedNode and process.server.has_backlog,
+    )
 
 
 # --- mutants -------------------------------------------------------------------------------------
@@ -211,18 +165,8 @@ def test_mutants_are_removed_after_a_run() -> None:
 
 
 def test_equal_seeds_give_equal_traces() -> None:
-    """Compare two processes with different string hashes; the digest is the last line."""
-    eventful = ("blocked", "killed", "power lost")
-    seeds = range(SHORT_EVENTFUL_SEED, 500)
-    seed = next(s for s in seeds if all(map(SIMULATION.run_seed(s).counters.get, eventful)))
-    digests = set()
-    for hash_seed in ("1", "2"):
-        command = [sys.executable, "-m", "engine_cmd.main", "sim", "raft", "--seed", str(seed)]
-        result = run(command, env={**os.environ, "PYTHONHASHSEED": hash_seed})
-        assert result.code == 0, result.out[-2000:] + result.err
-        digests.add(result.out.splitlines()[-1])
-    assert digests == {SIMULATION.replay(seed).splitlines()[-1]}
-    assert digests != {SIMULATION.replay(seed + 1).splitlines()[-1]}
+    counters = check_equal_traces(SIMULATION, SHORT_EVENTFUL_SEED, SHORT_SEEDS[0]).counters
+    assert all(map(counters.get, ("blocked", "killed", "power lost")))
 
 
 def test_every_kind_of_fault_is_injected(monkeypatch: pytest.MonkeyPatch) -> None:

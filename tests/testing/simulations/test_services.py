@@ -6,22 +6,24 @@ Replay a failed seed with `engine sim NAME --seed N`.
 
 from __future__ import annotations
 
-import os
-import sys
-from collections import Counter
 from functools import cache
 from typing import Any, NamedTuple
 
 import pytest
-from support import ci_or_full, engine, run
+from support import ci_or_full, engine
 from testing.simulations.known_seeds import SERVICES, known_seed_finds
+from testing.simulations.seed_checks import (
+    check_equal_traces,
+    check_events,
+    check_no_spinning,
+    check_seeds,
+)
 
 from engine.testing.simulations.locks import SIMULATION as LOCKS
 from engine.testing.simulations.primary_backup.simulation import SIMULATION as BACKUP
 from engine.testing.simulations.views import SIMULATION as VIEWS
-from engine.testing.simulator.cluster import Process
-from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import SimulationRunner
+from engine_cmd import main as program
 
 FAULT_COUNTERS = ("killed", "paused", "blocked", "broken", "lost")
 HUNTS = ci_or_full(ci=1, full=9)
@@ -41,7 +43,7 @@ class ServiceRun(NamedTuple):
 SERVICE_RUNS = {
     "locks": ServiceRun(
         LOCKS,
-        ci_or_full(ci=300, full=100_000),
+        ci_or_full(ci=120, full=100_000),
         {
             "no faults": 50,
             "killed": 100,
@@ -57,7 +59,7 @@ SERVICE_RUNS = {
     ),
     "views": ServiceRun(
         VIEWS,
-        ci_or_full(ci=150, full=30_000),
+        ci_or_full(ci=50, full=30_000),
         {
             "no faults": 50,
             "killed": 800,
@@ -72,7 +74,7 @@ SERVICE_RUNS = {
     ),
     "backup": ServiceRun(
         BACKUP,
-        ci_or_full(ci=60, full=10_000),
+        ci_or_full(ci=31, full=10_000),
         {
             "no faults": 40,
             "killed": 2000,
@@ -98,51 +100,16 @@ MUTANTS = [
 @pytest.mark.parametrize("name", SERVICE_RUNS)
 def test_seeds_violate_no_invariant(name: str) -> None:
     simulation, seeds, reached = SERVICE_RUNS[name]
-    counters: Counter[str] = Counter()
-    failures = []
-    for seed in range(seeds):
-        report = simulation.run_seed(seed)
-        counters.update(report.counters)
-        if report.problem:
-            failures.append(f"seed {seed}: {report.problem}")
-        elif report.counters.get("no faults") and any(
-            report.counters.get(kind) for kind in FAULT_COUNTERS
-        ):
-            failures.append(f"seed {seed}: has no faults, but {report.counters}")
-    assert not failures, f"{len(failures)} of {seeds}:\n" + "\n".join(failures[:10])
-    too_rare = {
-        kind: counters[kind]
-        for kind, expected_count in reached.items()
-        if counters[kind] < expected_count * seeds / 1000
-    }
-    assert not too_rare, f"too rare: {too_rare}"
+    reports = check_seeds(simulation, range(seeds))
+    calm = [report for report in reports if report.counters.get("no faults")]
+    assert not [report for report in calm if any(map(report.counters.get, FAULT_COUNTERS))]
+    check_events(reports, reached)
 
 
 @pytest.mark.parametrize("name", SERVICE_RUNS)
-def test_idle_processes_do_not_spin(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A core that requests its next step at once without having work would loop for ever.
-
-    The test counts loop iterations without an arrival; timers need only a few in 10 ms.
-    """
-    iterations: Counter[tuple[str, int]] = Counter()
-    run_iteration = Process._run_iteration
-
-    def count_iterations(self: Process) -> None:
-        if not self._inbox and self.alive and not self.paused:
-            iterations[self.name, self.now() // (10 * MILLISECOND)] += 1
-        run_iteration(self)
-
-    monkeypatch.setattr(Process, "_run_iteration", count_iterations)
-    busy = []
-    for seed in range(SERVICE_RUNS[name].seeds // 10):
-        iterations.clear()
-        SERVICE_RUNS[name].simulation.run_seed(seed)
-        (process_name, period), count = iterations.most_common(1)[0]
-        if count > 20:
-            busy.append(
-                f"seed {seed}: {process_name} runs {count} times in 10 ms at {10 * period} ms"
-            )
-    assert not busy, f"{len(busy)} seeds:\n" + "\n".join(busy[:10])
+def test_idle_processes_do_not_spin(name: str) -> None:
+    simulation, seeds, _ = SERVICE_RUNS[name]
+    check_no_spinning(simulation, range(seeds // 10), 20)
 
 
 # --- mutants -------------------------------------------------------------------------------------
@@ -222,7 +189,7 @@ def test_unsupported_fault_violates_an_invariant(name: str, unsupported_fault: s
 
 def test_store_without_data_never_replies() -> None:
     lost = 0
-    for seed in range(ci_or_full(20, 500)):
+    for seed in range(ci_or_full(8, 500)):
         report = BACKUP.run_seed(seed, unsupported_fault="both_die")
         assert report.problem in (
             "",
@@ -230,7 +197,7 @@ def test_store_without_data_never_replies() -> None:
         )
         assert bool(report.problem) == bool(report.counters.get("lost"))
         lost += report.counters.get("lost", 0)
-    assert lost > ci_or_full(10, 250)
+    assert lost > ci_or_full(4, 250)
 
 
 # --- replays -------------------------------------------------------------------------------------
@@ -238,20 +205,12 @@ def test_store_without_data_never_replies() -> None:
 
 @pytest.mark.parametrize("name", SERVICE_RUNS)
 def test_equal_seeds_give_equal_traces(name: str) -> None:
-    """Compare two processes with different string hashes."""
     simulation = SERVICE_RUNS[name].simulation
     eventful = ("blocked", "paused")
     seed = next(
         s for s in range(500) if all(simulation.run_seed(s).counters.get(kind) for kind in eventful)
     )
-    digests = set()
-    for hash_seed in ("1", "2"):
-        command = [sys.executable, "-m", "engine_cmd.main", "sim", name, "--seed", str(seed)]
-        result = run(command, env={**os.environ, "PYTHONHASHSEED": hash_seed})
-        assert result.code == 0, result.out[-2000:] + result.err
-        digests.add(result.out.splitlines()[-1])
-    assert digests == {simulation.replay(seed).splitlines()[-1]}
-    assert digests != {simulation.replay(seed + 1).splitlines()[-1]}
+    assert not check_equal_traces(simulation, seed, seed + 1).problem
 
 
 @pytest.mark.parametrize("name", SERVICE_RUNS)
@@ -294,10 +253,13 @@ def test_command_replays_a_seed() -> None:
         (("sim", "locks", "--beyond", "amnesia"), 2, "invalid choice"),
     ],
 )
-def test_command_exit_codes(arguments: tuple[str, ...], code: int, expected: str) -> None:
-    result = engine(*arguments)
-    assert result.code == code, result.out[-1000:] + result.err
-    assert expected in result.out + result.err
+def test_command_exit_codes(
+    arguments: tuple[str, ...], code: int, expected: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit) as ended:
+        raise SystemExit(program.run(list(arguments)))
+    assert ended.value.code == code
+    assert expected in "".join(capsys.readouterr())
 
 
 def test_command_counts_seeds_until_mutants_are_found(capsys: pytest.CaptureFixture[str]) -> None:

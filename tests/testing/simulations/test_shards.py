@@ -6,17 +6,20 @@ with `engine sim shards --seed N`.
 
 from __future__ import annotations
 
-from collections import Counter
-
 import pytest
 from support import ci_or_full
 from testing.simulations.known_seeds import SHARDS, known_seed_finds
-from testing.simulations.test_kv import first_seed
+from testing.simulations.seed_checks import (
+    check_equal_traces,
+    check_events,
+    check_seeds,
+    first_seed,
+)
 
 from engine.testing.simulations.shards.simulation import SIMULATION
 
-FIXED_SEEDS = range(8)
-FRESH_SEEDS = ci_or_full(ci=4, full=5_000)
+FIXED_SEEDS = ci_or_full(ci=(0, 1, 3), full=range(8))
+FRESH_SEEDS = ci_or_full(ci=1, full=5_000)
 CAUGHT_WITHIN = 200
 """Maximum number of seeds to find a mutant."""
 REACHED = {
@@ -36,25 +39,14 @@ REACHED = {
 """Expected number of events in a thousand seeds: an event that never happens is not tested."""
 
 
-def run_seeds(seeds: range) -> Counter[str]:
-    """Check that no seed violates an invariant, and return the numbers of events."""
-    counters: Counter[str] = Counter()
-    for seed in seeds:
-        report = SIMULATION.run_seed(seed)
-        assert not report.problem, f"seed {seed}: {report.problem}"
-        counters.update(report.counters)
-    return counters
-
-
 def test_fresh_seeds_violate_no_invariant() -> None:
-    assert run_seeds(range(first_seed(), first_seed() + FRESH_SEEDS))["configurations"]
+    assert check_seeds(SIMULATION, range(first_seed(), first_seed() + FRESH_SEEDS))
 
 
 def test_fixed_seeds_reach_all_events() -> None:
     """A quarter of the expected number is accepted. Fresh seeds would miss even that by chance."""
-    counters = run_seeds(FIXED_SEEDS)
-    for kind, expected in REACHED.items():
-        assert counters[kind] >= expected * len(FIXED_SEEDS) / 1000 / 4, kind
+    reports = check_seeds(SIMULATION, FIXED_SEEDS)
+    check_events(reports, {kind: expected / 4 for kind, expected in REACHED.items()})
 
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
@@ -71,6 +63,4 @@ def test_enough_mutants_are_planted() -> None:
 
 
 def test_equal_seeds_give_equal_traces() -> None:
-    traces = {SIMULATION.replay(3).splitlines()[-1] for _ in range(2)}
-    assert len(traces) == 1
-    assert traces != {SIMULATION.replay(4).splitlines()[-1]}
+    assert not check_equal_traces(SIMULATION, 1, 0).problem

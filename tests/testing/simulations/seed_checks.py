@@ -1,0 +1,91 @@
+"""Checks that the tests of all simulations share."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache
+from hashlib import blake2b
+from unittest.mock import patch
+
+from code_rules import ROOT
+from support import run
+
+from engine.testing.simulator.cluster import Process
+from engine.testing.simulator.event_queue import MILLISECOND
+from engine.testing.simulator.runner import SeedReport, SimulationRunner
+
+
+@cache
+def first_seed() -> int:
+    """Return a number that depends on the commit, or without git on the protocols' sources."""
+    source = subprocess.run(
+        ["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, check=False
+    ).stdout
+    if not source:
+        paths = [*ROOT.glob("engine/raft/*.py"), *ROOT.glob("engine/kv/**/*.py")]
+        source = b"".join(path.read_bytes() for path in sorted(paths))
+    return 1000 + int.from_bytes(blake2b(source, digest_size=4).digest(), "big")
+
+
+def check_seeds(simulation: SimulationRunner, seeds: Iterable[int]) -> list[SeedReport]:
+    """Check that no seed violates an invariant, and return the reports."""
+    reports = [simulation.run_seed(seed) for seed in seeds]
+    failures = [f"seed {report.seed}: {report.problem}" for report in reports if report.problem]
+    assert not failures, f"{len(failures)} of {len(reports)}:\n" + "\n".join(failures[:10])
+    return reports
+
+
+def check_events(reports: Sequence[SeedReport], per_thousand: Mapping[str, float]) -> None:
+    """Check that each event has at least this rate: an event that never happens is not tested."""
+    counters = sum((Counter(report.counters) for report in reports), Counter[str]())
+    too_rare = {
+        kind: counters[kind]
+        for kind, rate in per_thousand.items()
+        if counters[kind] < rate * len(reports) / 1000
+    }
+    assert not too_rare, f"too rare: {too_rare}"
+
+
+def frequent_events(expected: Mapping[str, int], seeds: int) -> dict[str, float]:
+    """Return half of the expected rates, except of events for which `seeds` are too few."""
+    return {kind: n / 2 for kind, n in expected.items() if n >= 200 or n * seeds >= 5000}
+
+
+def check_no_spinning(
+    simulation: SimulationRunner,
+    seeds: Iterable[int],
+    limit: int,
+    has_backlog: Callable[[Process], bool] = lambda process: False,
+) -> None:
+    """Check that no process runs more than `limit` loop iterations in 10 ms without work: a core
+    that requests its next step at once would loop for ever."""
+    iterations: Counter[tuple[str, int]] = Counter()
+    run_iteration = Process._run_iteration
+
+    def count_iterations(self: Process) -> None:
+        if self.alive and not (self.paused or self._inbox or has_backlog(self)):
+            iterations[self.name, self.cluster.queue.now // (10 * MILLISECOND)] += 1
+        run_iteration(self)
+
+    with patch.object(Process, "_run_iteration", count_iterations):
+        for seed in seeds:
+            iterations.clear()
+            simulation.run_seed(seed)
+            (name, period), count = iterations.most_common(1)[0]
+            assert count <= limit, f"seed {seed}: {name} runs {count} times at {10 * period} ms"
+
+
+def check_equal_traces(simulation: SimulationRunner, seed: int, other_seed: int) -> SeedReport:
+    """Check that a process with other string hashes replays a seed alike; return the report."""
+    report = simulation.run_seed(seed, trace=True)
+    command = [sys.executable, "-m", "engine_cmd.main", "sim", simulation.name, "--seed", str(seed)]
+    hash_seed = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
+    result = run(command, env={**os.environ, "PYTHONHASHSEED": hash_seed})
+    assert result.code == 0, result.out[-2000:] + result.err
+    assert result.out.splitlines()[-1] == report.digest
+    assert simulation.run_seed(other_seed, trace=True).digest != report.digest
+    return report
