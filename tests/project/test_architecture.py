@@ -83,8 +83,9 @@ def package(module: str) -> str:
     return ".".join(module.split(".")[: 1 if module.startswith("engine_cmd") else 2])
 
 
-def product(files: Iterable[Source]) -> dict[str, Source]:
+def product() -> dict[str, Source]:
     """Modules of the engine and its command line, by name."""
+    files = parsed_sources("engine", "cmd")
     return {one.module: one for one in files if python_files("engine", "cmd")(one.path)}
 
 
@@ -114,7 +115,7 @@ def upward_imports(files: dict[str, Source]) -> Iterator[str]:
 
 
 def test_imports_go_to_lower_layers() -> None:
-    found = sorted(upward_imports(product(parsed_sources())))
+    found = sorted(upward_imports(product()))
     assert not found, "\n".join(found)
 
 
@@ -137,7 +138,7 @@ def test_packages_of_mapreduce_import_only_those_before_them() -> None:
 
     between = [
         (module, target)
-        for module, targets in graph(product(parsed_sources()), typing_too=True).items()
+        for module, targets in graph(product(), typing_too=True).items()
         for target in targets
         if level(module) is not None and level(target) is not None
     ]
@@ -155,7 +156,7 @@ def imports_of_testing(files: dict[str, Source]) -> Iterator[str]:
 
 
 def test_production_never_imports_testing() -> None:
-    found = sorted(imports_of_testing(product(parsed_sources())))
+    found = sorted(imports_of_testing(product()))
     assert not found, "\n".join(found)
 
 
@@ -197,14 +198,14 @@ def cycles(edges: dict[str, set[str]]) -> list[list[str]]:
 
 
 def test_no_import_cycle() -> None:
-    assert not cycles(graph(product(parsed_sources())))
+    assert not cycles(graph(product()))
 
 
 def test_types_of_an_owner_are_protocols() -> None:
     """Outside of `engine.raft`, a part does not import its owner, not even for its type."""
     found = [
         cycle
-        for cycle in cycles(graph(product(parsed_sources()), typing_too=True))
+        for cycle in cycles(graph(product(), typing_too=True))
         if not all(module.startswith("engine.raft.") for module in cycle)
     ]
     assert found == [["engine.mapreduce", "engine_cmd.main"]]  # a job file that runs itself
@@ -231,11 +232,10 @@ def impurities(source: Source) -> Found:
             yield line, f"imports {module}"
         if module == "random" and set(names) - {"Random"}:
             yield line, "uses the global random generator"
-    for node in source.nodes():
-        if isinstance(node, ast.Call):
-            name = called(node)
-            if name in IMPURE_CALLS or name.startswith("random.") or name == "Random":
-                yield node.lineno, f"calls {name}(): pass time, randomness and data as arguments"
+    for node in source.nodes(ast.Call):
+        name = called(node)
+        if name in IMPURE_CALLS or name.startswith("random.") or name == "Random":
+            yield node.lineno, f"calls {name}(): pass time, randomness and data as arguments"
 
 
 def reachable(start: str, edges: dict[str, set[str]]) -> list[str]:
@@ -263,7 +263,7 @@ def impure_cores(files: dict[str, Source], cores: Iterable[str]) -> list[str]:
 
 
 def test_protocol_cores_do_no_io() -> None:
-    found = impure_cores(product(parsed_sources()), CORES)
+    found = impure_cores(product(), CORES)
     assert not found, "\n".join(found)
 
 
@@ -314,7 +314,7 @@ def redeclared_attributes(files: dict[str, Source]) -> list[str]:
 
 
 def test_attributes_are_declared_once() -> None:
-    found = redeclared_attributes(product(parsed_sources()))
+    found = redeclared_attributes(product())
     assert not found, "\n".join(found)
 
 
@@ -341,7 +341,7 @@ def repeated_classes(files: dict[str, Source]) -> list[str]:
 
 
 def test_class_names_are_unique_in_a_package() -> None:
-    found = repeated_classes(product(parsed_sources()))
+    found = repeated_classes(product())
     assert not found, "\n".join(found)
 
 

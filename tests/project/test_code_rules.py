@@ -62,9 +62,7 @@ def slow_imports(source: Source) -> Found:
 
 
 def swallowed_exceptions(source: Source) -> Found:
-    for node in source.nodes():
-        if not isinstance(node, ast.ExceptHandler):
-            continue
+    for node in source.nodes(ast.ExceptHandler):
         wide = node.type is None or ast.unparse(node.type) in ("Exception", "BaseException")
         silent = all(
             isinstance(statement, ast.Pass | ast.Continue)
@@ -76,7 +74,7 @@ def swallowed_exceptions(source: Source) -> Found:
 
 
 def shells(source: Source) -> Found:
-    for node in source.nodes():
+    for node in source.nodes(ast.keyword, ast.Call):
         if isinstance(node, ast.keyword) and node.arg == "shell":
             yield node.value.lineno, "shell=: give the program and its arguments as a list"
         if isinstance(node, ast.Call) and called(node) in ("os.system", "os.popen"):
@@ -84,15 +82,15 @@ def shells(source: Source) -> Found:
 
 
 def syncs(source: Source) -> Found:
-    for node in source.nodes():
+    for node in source.nodes(ast.Attribute, ast.Name):
         name = getattr(node, "attr", None) or getattr(node, "id", None)
         if name in ("fsync", "fdatasync", "F_FULLFSYNC"):
             yield node.lineno, f"{name}: what is durable is decided in engine/storage"
 
 
 def sleeps(source: Source) -> Found:
-    for node in source.nodes():
-        if isinstance(node, ast.Call) and called(node).split(".")[-1] == "sleep":
+    for node in source.nodes(ast.Call):
+        if called(node).split(".")[-1] == "sleep":
             yield node.lineno, "sleeping is not synchronisation: wait for what you wait for"
 
 
@@ -113,7 +111,7 @@ old C library, and lacks many of them on any Linux."""
 def optional_names(source: Source) -> Found:
     """Reject an optional name unless the file asks for it with `hasattr`."""
     used, checked = [], set()
-    for node in source.nodes():
+    for node in source.nodes(ast.Attribute, ast.ImportFrom, ast.Call):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             used.append((node.lineno, f"{node.value.id.lstrip('_')}.{node.attr}"))
         elif isinstance(node, ast.ImportFrom):
@@ -142,13 +140,15 @@ def missing_docstring(source: Source) -> Found:
         yield 1, "a module opens with what it is for"
 
 
-def pattern_rule(pattern: str, why: str) -> Callable[[Source], Found]:
-    """Return a rule that applies a regular expression to each line."""
+def pattern_rule(pattern: str, words: str, why: str) -> Callable[[Source], Found]:
+    """Return a rule that applies a regular expression to the lines of a file. Each match contains
+    one of `words`, which are much faster to search."""
 
     def find(source: Source) -> Found:
-        for number, line in enumerate(source.text.splitlines(), 1):
-            if found := re.search(pattern, line):
-                yield number, f"{found[0]!r}: {why}"
+        if any(word in source.text for word in words.split()):
+            for number, line in enumerate(source.text.splitlines(), 1):
+                if found := re.search(pattern, line):
+                    yield number, f"{found[0]!r}: {why}"
 
     return find
 
@@ -231,14 +231,20 @@ RULES = [
         "nothing is left over",
         outside_rule_tests,
         pattern_rule(
-            r"\b(FIXME|TODO|XXX|xfail)\b", "do it, or say in the docs that it is not there"
+            r"\b(FIXME|TODO|XXX|xfail)\b",
+            "FIXME TODO XXX xfail",
+            "do it, or say in the docs that it is not there",
         ),
         sample("docs/x.md", "It works (TODO: test).\n"),
     ),
     Rule(
         "no path of one machine",
         outside_rule_tests,
-        pattern_rule(r"(?<![\w.$}>*])/(work|root|home)/", "this path exists on one machine only"),
+        pattern_rule(
+            r"(?<![\w.$}>*])/(work|root|home)/",
+            "/work/ /root/ /home/",
+            "this path exists on one machine only",
+        ),
         sample("Makefile", "PY = /root/venv/bin/python\n"),
     ),
     Rule(
@@ -246,6 +252,7 @@ RULES = [
         lambda path: python_files("engine", "cmd", "tests")(path) and "addresses" not in path,
         pattern_rule(
             r"(localhost|127\.0\.0\.1|\]):[0-9]{2,5}\b",
+            "localhost: 127.0.0.1: ]:",
             "another process may use this port: use 0 or *",
         ),
         sample("tests/x.py", 'ADDRESS = "tcp://127.0.0.1:5555"\n'),
@@ -255,6 +262,7 @@ RULES = [
         lambda path: python_files("tests")(path) and path != "tests/conftest.py",
         pattern_rule(
             r"\bsettings\(.*\bdeadline=|\bdeadline=None\b|\bsuppress_health_check=",
+            "deadline= suppress_health_check=",
             "tests/conftest.py sets this for all tests",
         ),
         sample("tests/x.py", "@settings(max_examples=5, deadline=200)\n"),
@@ -273,7 +281,7 @@ def violations(rule: Rule, files: Iterable[Source]) -> list[str]:
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name.replace(" ", "-"))
 def test_rule_holds(rule: Rule) -> None:
-    found = violations(rule, parsed_sources())
+    found = violations(rule, parsed_sources(*FOLDERS))
     assert not found, f"{rule.name}:\n" + "\n".join(found)
 
 
@@ -341,10 +349,9 @@ def test_registry_rule_detects_its_samples(path: str, text: str, tmp_path: Path)
 def sizes(source: Source) -> Iterator[tuple[str, int, int]]:
     """Yield (name, lines, limit) of each function."""
     if source.path.endswith(".py"):
-        for node in source.nodes():
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                lines = (node.end_lineno or node.lineno) - node.lineno + 1
-                yield f"{source.path}:{node.name}", lines, FUNCTION_LINES_MAX
+        for node in source.nodes(ast.FunctionDef, ast.AsyncFunctionDef):
+            lines = node.end_lineno - node.lineno + 1
+            yield f"{source.path}:{node.name}", lines, FUNCTION_LINES_MAX
     elif source.path.endswith(".pyx"):
         for name, lines in kernel_functions(source.text.splitlines()):
             yield f"{source.path}:{name}", lines, FUNCTION_LINES_MAX
@@ -383,7 +390,7 @@ def too_long(files: Iterable[Source], known: dict[str, int]) -> list[str]:
 
 
 def test_functions_stay_short() -> None:
-    found = too_long(parsed_sources(), TOO_LONG)
+    found = too_long(parsed_sources(*FOLDERS), TOO_LONG)
     assert not found, "\n".join(found)
 
 

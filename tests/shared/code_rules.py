@@ -5,10 +5,11 @@ from __future__ import annotations
 import ast
 import gc
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ("engine", "ext", "cmd", "tests", "benchmarks", "docs", "datasets")
@@ -33,8 +34,19 @@ def _parsed(text: str) -> ast.Module:
 
 
 @cache
-def _nodes(text: str) -> list[ast.AST]:
-    return list(ast.walk(_parsed(text)))
+def _nodes_by_type(text: str) -> defaultdict[type, list[Any]]:
+    """Walk a syntax tree once for all rules; `ast.walk` takes three times as long."""
+    found, nodes = defaultdict(list), [_parsed(text)]
+    for node in nodes:
+        if isinstance(node, ast.AST):
+            found[type(node)].append(node)
+            for name in node._fields:
+                child = getattr(node, name)
+                if type(child) is list:
+                    nodes += child
+                elif name != "ctx" and isinstance(child, ast.AST):
+                    nodes.append(child)
+    return found
 
 
 class Source(NamedTuple):
@@ -46,9 +58,10 @@ class Source(NamedTuple):
     def tree(self) -> ast.Module:
         return _parsed(self.text)
 
-    def nodes(self) -> list[ast.AST]:
-        """Return all nodes of the syntax tree."""
-        return _nodes(self.text)
+    def nodes(self, *types: type[ast.AST]) -> list[Any]:
+        """Return the nodes of the syntax tree that have one of these types."""
+        by_type = _nodes_by_type(self.text)
+        return [node for one in types for node in by_type[one]]
 
     @property
     def module(self) -> str:
@@ -85,14 +98,14 @@ def sources(root: Path = ROOT) -> list[Source]:
 
 
 @cache
-def parsed_sources() -> list[Source]:
-    """Return `sources`, with the Python files parsed. Their trees are excluded from garbage
-    collections, each of which would visit millions of nodes, also in later tests."""
+def parsed_sources(*folders: str) -> list[Source]:
+    """Return `sources`, with the Python files of `folders` parsed. Their trees are excluded from
+    garbage collections, each of which would visit millions of nodes, also in later tests."""
     gc.collect()
     gc.disable()
     try:
         for source in sources():
-            if source.path.endswith(".py"):
+            if python_files(*folders)(source.path):
                 source.nodes()
         gc.freeze()
     finally:
@@ -116,9 +129,9 @@ def imports(source: Source, typing_too: bool = True) -> list[tuple[int, str, tup
 
 
 def _find_imports(source: Source, typing_too: bool) -> Iterator[tuple[int, str, tuple[str, ...]]]:
-    skipped = set() if typing_too else {n.lineno for n in typing_only(source.tree())}
-    for node in source.nodes():
-        if getattr(node, "lineno", 0) in skipped:
+    skipped = set() if typing_too else {node.lineno for node in typing_only(source)}
+    for node in source.nodes(ast.Import, ast.ImportFrom, ast.Call):
+        if node.lineno in skipped:
             continue
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -137,16 +150,20 @@ def names_of(node: ast.ImportFrom) -> tuple[str, ...]:
 
 def called(node: ast.Call) -> str:
     """Return the function of a call as written: `os.fsync`, `open`."""
-    return node.func.id if isinstance(node.func, ast.Name) else ast.unparse(node.func)
+    return _dotted_name(node.func)
 
 
-def typing_only(tree: ast.Module) -> tuple[ast.stmt, ...]:
+def _dotted_name(node: ast.expr) -> str:
+    if isinstance(node, ast.Attribute):
+        return f"{_dotted_name(node.value)}.{node.attr}"
+    return node.id if isinstance(node, ast.Name) else "(...)"
+
+
+def typing_only(source: Source) -> tuple[ast.stmt, ...]:
     """Return the imports under `if TYPE_CHECKING:`."""
     return tuple(
         statement
-        for node in ast.walk(tree)
-        if isinstance(node, ast.If)
-        and isinstance(node.test, ast.Name)
-        and node.test.id == "TYPE_CHECKING"
+        for node in source.nodes(ast.If)
+        if isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
         for statement in node.body
     )
