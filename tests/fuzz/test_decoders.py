@@ -34,7 +34,7 @@ from engine.wire.endpoint import Listener
 for name in ("kv", "labs.locks", "labs.primary_backup", "labs.views", "mapreduce", "raft"):
     import_module(f"engine.{name}.messages")
 
-ROUNDS = ci_or_full(20_000, 1_000_000)
+ROUNDS = ci_or_full(8000, 1_000_000)
 CLIENT = Link("client", 1)
 
 

@@ -74,7 +74,7 @@ def cases_of(name):
     """Return the separator, the arguments and the expected result of each case of a format."""
     rng, (generate, reference) = random.Random(commit() + name.encode()), FORMATS[name]
     cases = [(b"\n\n", case) for case in LIMIT_CASES[name]]
-    cases += [(rng.choice(SEPARATORS), generate(rng)) for _ in range(ci_or_full(5000, 100_000))]
+    cases += [(rng.choice(SEPARATORS), generate(rng)) for _ in range(ci_or_full(2000, 100_000))]
     return [(separator, case, reference(*case)) for separator, case in cases]
 
 

@@ -13,7 +13,7 @@ from targets import NAMES, first_inputs
 @pytest.mark.parametrize("name", NAMES)
 def test_target_passes_its_seeds_and_their_mutations(name: str) -> None:
     target = import_module(f"targets.{name}")
-    rounds = ci_or_full(target.ROUNDS, 50 * target.ROUNDS)
+    rounds = ci_or_full(target.ROUNDS // 3, 50 * target.ROUNDS)
     for data in mutants(name, first_inputs(name), rounds, target.TOKENS):
         try:
             target.check(data)

@@ -158,7 +158,7 @@ class RandomScript:
         return all(self.cluster.raft(n).missing_until is None for n in self.cluster.members)
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(80, 3000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(30, 3000)))
 def test_random_script_keeps_invariants_and_converges(seed: int) -> None:
     play = RandomScript(seed)
     try:

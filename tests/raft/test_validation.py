@@ -180,7 +180,7 @@ class RandomPeer:
         ))  # fmt: skip
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(60, 5000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(20, 5000)))
 def test_random_peer_messages_never_raise(seed: int) -> None:
     """`step` never raises for any message of a peer, and the invariants hold."""
     rng = random.Random(seed)

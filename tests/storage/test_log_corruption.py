@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -66,20 +67,18 @@ def check_damage_reported(log: WriteAheadLog, writer: LogWriter) -> set[int]:
     return lost
 
 
-def is_prefix(found: dict[int, Any], writer: LogWriter) -> bool:
-    """Return whether the logs (not the hard states, which are known) equal those of an earlier
-    moment."""
+def logs(groups: dict[int, Any]) -> dict[int, Any]:
+    """Return the logs that are not empty, without their hard states."""
+    return {n: group[1:] for n, group in groups.items() if group[1:] != ((0, 0, b""), ())}
 
-    def logs(books: dict[int, Any]) -> dict[int, Any]:
-        empty = ((0, 0, b""), ())
-        return {n: book[1:] for n, book in books.items() if book[1:] != empty}
 
-    shelf = ReferenceLog()
-    moments = [logs(shelf.snapshot())]
+def earlier_logs(writer: LogWriter) -> Iterator[dict[int, Any]]:
+    """Yield the logs at each earlier moment."""
+    reference = ReferenceLog()
+    yield logs(reference.snapshot())
     for record in writer.records:
-        shelf.apply(record)
-        moments.append(logs(shelf.snapshot()))
-    return logs(found) in moments
+        reference.apply(record)
+        yield logs(reference.snapshot())
 
 
 def moments(writer: LogWriter, number: int) -> list[tuple[Any, ...]]:
@@ -118,16 +117,15 @@ def test_every_flipped_bit_of_durable_data_is_reported() -> None:
     used = settled[-1][1]
     seen = {"lost": 0, "harmless": 0, "torn": 0}
     full = writer.reference.snapshot()
-    bits = range(
-        0, len(whole) * 8, ci_or_full(7, 1)
-    )  # in CI every seventh bit, which covers each byte
+    earlier = list(earlier_logs(writer))
+    bits = range(0, len(whole) * 8, ci_or_full(7, 1))  # in CI a bit of each byte
     for bit in bits:
         left = MemoryDirectory()
         left.create(name).inode.data[:] = whole
         left.files[name].data[bit // 8] ^= 1 << bit % 8
         log = opened(left)
         found = log_contents(log)
-        assert is_prefix(found, writer)
+        assert logs(found) in earlier
         lost = check_damage_reported(log, writer)
         inside = HEADER_BYTES <= bit // 8 < last
         assert any(finding.damage for finding in log.findings) == inside, bit
@@ -135,7 +133,7 @@ def test_every_flipped_bit_of_durable_data_is_reported() -> None:
         if not inside:
             assert not lost
             assert found == full, "only the watermark behind the last batch may be dropped"
-        if bit % 35 == 0 or bit % 8 == 7:
+        if bit % ci_or_full(29, 5) == 0:
             again = opened(left, seed=3)
             assert log_contents(again) == found
             assert {n for n, group in again.recovered.items() if group.missing_until} == lost

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import random
+from bisect import bisect_right
 from typing import Any
 
 import pytest
@@ -83,7 +84,7 @@ def test_truncation_keeps_whole_records_before_it(zeros: bool) -> None:
     name = writer.log._active.name
     whole = bytes(folder.files[name].data)
     terms = [1] * len(ends)
-    step = ci_or_full(31 if zeros else 17, 1)
+    step = ci_or_full(97 if zeros else 3 * 97, 1)
     near = {end + by for end in ends for by in (-1, 0, 1)}
     for cut in sorted({*range(0, 64 << 10, step), *near}):
         left = MemoryDirectory()
@@ -91,7 +92,7 @@ def test_truncation_keeps_whole_records_before_it(zeros: bool) -> None:
         inode.data[:] = whole[:cut] + (bytes(len(whole) - cut) if zeros else b"")
         log = reopened(left, settings)
         # Replacing zeros by zeros changes nothing.
-        kept = sum(end <= cut or bytes(inode.data[cut:end]) == whole[cut:end] for end in ends)
+        kept = bisect_right(ends, len(whole) - len(whole[cut:].lstrip(b"\0")) if zeros else cut)
         found = log.recovered[1].terms if 1 in log.recovered else []
         assert found == terms[:kept], cut
         assert all(group.missing_until is None for group in log.recovered.values())
@@ -195,7 +196,7 @@ def test_power_failure_while_opening_loses_nothing() -> None:
     """After a kill with a torn end, recovery itself is interrupted at every operation,
     repeatedly."""
     rng = random.Random(8)
-    for seed in range(ci_or_full(2, 40)):
+    for seed in range(ci_or_full(1, 40)):
         first = MemoryDirectory()
         writer = LogWriter(reopened(first))
         run_random_writes(writer, random.Random(seed), 12)

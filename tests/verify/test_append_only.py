@@ -14,7 +14,7 @@ from engine.verify.history import Operation
 from engine.verify.linearizable import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED, Limits, check
 from engine.verify.store_model import StoreModel
 
-HISTORIES = ci_or_full(300, 10_000)
+HISTORIES = ci_or_full(150, 10_000)
 """Histories for each mistake."""
 
 

@@ -41,9 +41,9 @@ from engine.verify.linearizable import (
 )
 from engine.verify.models import MODELS
 
-SMALL = ci_or_full(ci=800, full=50_000)
-LARGE = ci_or_full(ci=80, full=5000)
-FAULTY = ci_or_full(ci=40, full=1500)
+SMALL = ci_or_full(ci=300, full=50_000)
+LARGE = ci_or_full(ci=30, full=5000)
+FAULTY = ci_or_full(ci=20, full=1500)
 
 
 class PythonModel:

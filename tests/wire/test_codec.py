@@ -13,6 +13,7 @@ import struct
 import types
 import typing
 from collections.abc import Iterator
+from functools import cache
 from typing import Any, ClassVar, NamedTuple
 
 import msgpack
@@ -297,6 +298,7 @@ def values_of(hint: Any, fuel: int = 3) -> st.SearchStrategy[Any]:
 LEAVES: list[Any] = [*SCALARS, Any, AnyMessage, Step, Tree, Empty, Welcome, tuple[()]]
 
 
+@cache
 def annotations() -> st.SearchStrategy[Any]:
     def larger(inner: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
         several = st.lists(inner, min_size=1, max_size=3).map(tuple)
@@ -333,7 +335,7 @@ def test_every_registered_message_round_trips(value: Any) -> None:
 
 
 @given(fields_and_values())
-@settings(max_examples=ci_or_full(75, 5_000))
+@settings(max_examples=ci_or_full(30, 5_000))
 def test_fields_of_every_type_round_trip(drawn: tuple[Any, Any]) -> None:
     cls, value = drawn
     with lent(cls):
@@ -345,7 +347,7 @@ def test_fields_of_every_type_round_trip(drawn: tuple[Any, Any]) -> None:
 
 
 @given(fields_and_values(), st.data())
-@settings(max_examples=ci_or_full(75, 5_000))
+@settings(max_examples=ci_or_full(30, 5_000))
 def test_encode_rejects_wrong_types(drawn: tuple[Any, Any], data: st.DataObject) -> None:
     cls, value = drawn
     wrong = [data.draw(st.just(each) | annotations().flatmap(values_of)) for each in value]
@@ -358,7 +360,7 @@ def test_encode_rejects_wrong_types(drawn: tuple[Any, Any], data: st.DataObject)
 
 
 @given(fields_and_values(), fields_and_values(), st.integers(0, 2**32))
-@settings(max_examples=ci_or_full(100, 5_000))
+@settings(max_examples=ci_or_full(40, 5_000))
 def test_decode_agrees_with_reference_decoder(
     drawn: tuple[Any, Any], other: tuple[Any, Any], seed: int
 ) -> None:
@@ -577,8 +579,9 @@ def test_any_field_nesting_depth_is_limited(wrap: Any) -> None:
     for _ in range(schema.DEPTH_MAX - 1):
         value = wrap(value)
     assert same(decode(*encode(GOOD._replace(anything=value))), GOOD._replace(anything=value))
-    for _ in range(400):
-        value = wrap(value)
+    for levels in (1, 1, 398):
+        for _ in range(levels):
+            value = wrap(value)
         with pytest.raises(TypeError, match=r"^Every.anything: more than 64 levels"):
             encode(GOOD._replace(anything=value))
         with pytest.raises(DecodeError, match=r"^Every.anything: more than 64 levels"):

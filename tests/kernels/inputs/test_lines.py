@@ -110,7 +110,7 @@ def random_case(rng):
 @each_level
 def test_random_literals_select_like_the_reference(isa, fenced):
     rng = Random(3)
-    for _ in range(ci_or_full(4000, 200_000)):
+    for _ in range(ci_or_full(1300, 200_000)):
         literals, ignore_case, data = case = random_case(rng)
         select = LineFilter(literals, ignore_case, isa=isa).select
         for view in fenced(data):

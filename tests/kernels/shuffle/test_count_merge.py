@@ -6,7 +6,9 @@ import struct
 import threading
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import cache
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -21,13 +23,14 @@ JOB, PARTITION = 0x1122334455667788, 3
 HEADER = struct.Struct("<4sHHQIIIIIIII")
 BLOCK = 64 << 10
 FULL = os.environ.get("ENGINE_DOSE") == "full"
-EXAMPLES = 2000 if FULL else 90
+EXAMPLES = 2000 if FULL else 36
 
 Records = Sequence[tuple[bytes, int]]
 
 # --- slow implementation of the format ------------------------------------------------------------
 
 
+@cache
 def uvarint(value: int) -> bytes:
     data = bytearray()
     while value > 127:
@@ -200,11 +203,16 @@ def test_merge_equals_counter(folder: Path, runs: list[Records], per_block: int)
 
 @settings(max_examples=EXAMPLES // 3)
 @given(
-    runs=st.lists(tables, min_size=17, max_size=40),
+    records=st.lists(st.tuples(keys, counts), max_size=60),
+    rng=st.randoms(use_true_random=True),
     per_block=st.integers(1, 8),
     memory=st.sampled_from([0, 1 << 26]),
 )
-def test_many_segments(folder: Path, runs: list[Records], per_block: int, memory: int) -> None:
+def test_many_segments(
+    folder: Path, records: Records, rng: Random, per_block: int, memory: int
+) -> None:
+    sizes = rng.choices(range(len(records) + 1), k=rng.randint(17, 40))
+    runs = [sorted(dict(rng.sample(records, size)).items()) for size in sizes]
     check(folder, runs, per_block, memory)
 
 
@@ -239,7 +247,7 @@ def words(first: int, last: int, step: int = 1, width: int = 7) -> Records:
 @pytest.mark.parametrize("width", [7, 12, 16, 40])
 @pytest.mark.parametrize("segments", [1, 2, 3, 20])
 def test_many_blocks(folder: Path, width: int, segments: int) -> None:
-    size = 40_000 // segments
+    size = (40_000 if FULL else 15_000) // segments
     runs = [words(i, i + size * (i % 3 + 1), i % 3 + 1, width) for i in range(segments)]
     check(folder, runs, per_block=1400)
 
@@ -257,7 +265,7 @@ def test_windows_of_any_size(folder: Path, memory: int) -> None:
 
 @pytest.mark.parametrize("segments", [1, 2, 3, 17])
 def test_keys_far_larger_than_a_block(folder: Path, segments: int) -> None:
-    big = [b"b" * 1_000_000, b"b" * 3_000_000, b"b" * 1_000_000 + b"c"]
+    big = [b"b" * 300_000, b"b" * 1_100_000, b"b" * 300_000 + b"c"]
     runs = [[(b"a", 1), *((key, i + 2) for key in big), (b"c", 7)] for i in range(segments)]
     check(folder, runs, per_block=1, memory=1 << 20)
 

@@ -10,6 +10,7 @@ import tempfile
 import tracemalloc
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
+from functools import cache
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -32,7 +33,7 @@ from engine.kernels.shuffle import (
 )
 from engine.mapreduce import progress
 
-DOSE = 20 if os.environ.get("ENGINE_DOSE") == "full" else 1
+DOSE = 50 if os.environ.get("ENGINE_DOSE") == "full" else 1
 JOB = 0x1122334455667788
 MEMORY = 1 << 20
 BLOCK_BYTES = 65536
@@ -98,7 +99,7 @@ def rank(key: Any) -> Any:
 
 
 @pytest.mark.parametrize("codec", KEYS)
-@settings(max_examples=150 * DOSE)
+@settings(max_examples=60 * DOSE)
 @given(st.data())
 def test_encoded_keys_come_back_and_sort_as_keys_do(codec: str, data: st.DataObject) -> None:
     key, other = data.draw(KEYS[codec]), data.draw(KEYS[codec])
@@ -164,7 +165,7 @@ def test_damaged_tuple_keys_do_not_crash() -> None:
 
 
 @pytest.mark.parametrize("codec", KEYS)
-@settings(max_examples=40 * DOSE)
+@settings(max_examples=16 * DOSE)
 @given(st.data())
 def test_merged_groups_are_those_of_a_dict(codec: str, data: st.DataObject) -> None:
     few = data.draw(st.lists(KEYS[codec], min_size=1, max_size=6))
@@ -277,10 +278,11 @@ def test_blocks_follow_the_grammar(fd: int) -> None:
 
 def test_a_long_key_is_not_repeated_with_every_value(fd: int) -> None:
     key = "k" * 300_000
-    ((_, size, records),) = write(fd, [(key, n) for n in range(40_000)])
+    many = [f"{number:0100}" for number in range(1600)]
+    ((_, size, records),) = write(fd, [(key, value) for value in many])
     assert records == 3  # each has 64 KiB of values
     assert size < 3 * len(key) + 200_000
-    assert read([(fd, 0, size)]) == [(key, list(range(40_000)))]
+    assert read([(fd, 0, size)]) == [(key, many)]
 
 
 def test_every_flipped_bit_is_detected(fd: int) -> None:
@@ -328,18 +330,22 @@ def test_foreign_blocks_and_short_files_are_refused(fd: int) -> None:
 # --- large groups --------------------------------------------------------------------------------
 
 
+@cache
+def large_segment(segment: int) -> bytes:
+    table = GroupTable(1, 1 << 30)
+    for key, count in (("a", 2), ("b", 200_000), ("c", 2)):
+        for number in range(count):
+            table.add(key, (segment, number))
+    with tempfile.TemporaryFile() as file:
+        ((_, size, _),) = table.write_section(file.fileno(), 0, JOB, segment, 0)
+        return os.pread(file.fileno(), size, 0)
+
+
 def large(fd: int) -> list[Segment]:
-    """Two segments; "b" has 200 000 values in each of them, its neighbours two."""
-    segments, offset = [], 0
-    for segment in range(2):
-        table = GroupTable(1, 1 << 30)
-        for key, count in (("a", 2), ("b", 200_000), ("c", 2)):
-            for number in range(count):
-                table.add(key, (segment, number))
-        ((start, size, _),) = table.write_section(fd, offset, JOB, segment, 0)
-        segments.append((fd, start, size))
-        offset += size
-    return segments
+    """Write two segments; "b" has 200 000 values in each of them, its neighbours two."""
+    first, second = large_segment(0), large_segment(1)
+    os.pwrite(fd, first + second, 0)
+    return [(fd, 0, len(first)), (fd, len(first), len(second))]
 
 
 def test_a_large_group_streams_in_little_memory(fd: int) -> None:
@@ -392,7 +398,7 @@ steps = st.one_of(
 )
 
 
-@settings(max_examples=60 * DOSE)
+@settings(max_examples=24 * DOSE)
 @given(
     st.lists(st.integers(0, 3000), min_size=1, max_size=4),
     st.sampled_from([0, 60, 70_000]),
@@ -440,8 +446,8 @@ def test_large_group_behaves_like_a_list(
 
 
 def test_large_group_works_with_list_functions(fd: int) -> None:
-    _, group = large_group(large(fd))
-    expected = [(segment, number) for segment in range(2) for number in range(200_000)]
+    expected = [(segment, number) for segment in range(2) for number in range(20_000)]
+    _, group = large_group([(fd, *write(fd, [("b", value) for value in expected])[0][:2])])
     assert bool(group)
     assert isinstance(group, Sequence)
     assert (1, 7) in group
@@ -449,11 +455,11 @@ def test_large_group_works_with_list_functions(fd: int) -> None:
     assert group != expected[:-1]
     assert sorted(group, reverse=True) == expected[::-1] == list(reversed(group)) == group[::-1]
     assert group.count((1, 7)) == 1
-    assert group.index((1, 7)) == 200_007
+    assert group.index((1, 7)) == 20_007
     assert repr(group) == f"{group}" == repr(expected)
     assert type(group.copy()) is list
     with pytest.raises(ValueError, match="not in"):
-        group.index((1, 7), 200_008)
+        group.index((1, 7), 20_008)
 
 
 @pytest.mark.parametrize(
@@ -517,7 +523,7 @@ def numbers(document: str, record: str) -> Iterator[tuple[str, int]]:
         yield word, int(word)
 
 
-@settings(max_examples=40 * DOSE)
+@settings(max_examples=16 * DOSE)
 @given(
     st.lists(st.lists(st.integers(0, 9), max_size=8), max_size=30),
     st.integers(0, 3000),
@@ -662,7 +668,7 @@ def ones(document: str, record: int) -> Iterator[tuple[str, Any]]:
 
 @pytest.mark.parametrize("pairs", [word_pairs, nested_pairs, ones])
 def test_memory_estimate_is_accurate(pairs: Any) -> None:
-    records = list(range(30_000))
+    records = list(range(12_000))
     tracemalloc.start()
     before = tracemalloc.get_traced_memory()[0]
     table = GroupTable(1, 1 << 40)

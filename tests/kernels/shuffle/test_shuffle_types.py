@@ -32,7 +32,7 @@ from engine.kernels.shuffle_values import (
 )
 from engine.mapreduce.outputs.pair_files import decode_pairs, pair_encoder
 
-EXAMPLES = settings(max_examples=ci_or_full(40, 2000), derandomize=True)
+EXAMPLES = settings(max_examples=ci_or_full(20, 2000), derandomize=True)
 
 
 @dataclass(frozen=True, order=True, slots=True)

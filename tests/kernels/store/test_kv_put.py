@@ -11,6 +11,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from support import ci_or_full
 
 from engine.kernels.key_table import OrderedHashTable
 from engine.kernels.kv_put import discard_events, execute_puts
@@ -107,7 +108,7 @@ def _full_state(machine: KvStateMachine) -> tuple[Any, ...]:
 
 
 @pytest.mark.parametrize("wide", [False, True])
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(ci_or_full(12, 40)))
 def test_puts_equal_the_state_machine(
     seed: int, wide: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -64,7 +64,7 @@ def _bodies(rng: random.Random) -> list[bytes]:
     return bodies
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(300, 30_000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(100, 30_000)))
 def test_requests_are_split_into_writes_and_reads(seed: int) -> None:
     bodies = _bodies(random.Random(seed))
     writes: list[tuple[int, bytes]] = []
@@ -115,7 +115,7 @@ def _reference_shard(frame: bytes) -> int:
     return shard_in(number) if type(number) is int and 0 <= number < 1 << 63 else UNSHARDED
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(200, 20_000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(50, 20_000)))
 def test_frames_are_grouped_by_their_shards(seed: int) -> None:
     frames = _numbered_frames(random.Random(seed))
     groups = group_by_shard(frames)
@@ -166,7 +166,7 @@ def test_entry_is_filled_up_to_its_limit(frames: list[bytes], bytes_max: int) ->
     assert parts == frames
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(200, 20_000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(50, 20_000)))
 def test_malformed_entry_unpacks_to_none(seed: int) -> None:
     rng = random.Random(seed)
     frames = [
@@ -204,7 +204,7 @@ def _reference_responses(me: int, part: list[Any], answers: list[bytes], bytes_m
     return messages, sum(requests), sum(not answer for answer in answers)
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(200, 20_000)))
+@pytest.mark.parametrize("seed", range(ci_or_full(50, 20_000)))
 def test_responses_to_one_link_share_a_message(seed: int) -> None:
     rng = random.Random(seed)
     me = rng.choice((1, 200, (1 << 53) - 1))

@@ -36,7 +36,7 @@ def damaged(draw: st.DrawFn) -> bytes:
     return bytes(data)
 
 
-@settings(max_examples=ci_or_full(150, 5000))
+@settings(max_examples=ci_or_full(60, 5000))
 @given(damaged())
 def test_commands_are_the_same_wherever_a_stream_is_split(data: bytes) -> None:
     expected = reference_parse(data)

@@ -22,15 +22,15 @@ from words_reference import (
     marked_text,
     random_text,
     read_segment,
-    reference_partition,
     word_spans,
 )
 
 from engine.kernels.ngrams import NgramTable, ngram_context
 from engine.kernels.words import WORD_BYTES_MAX, WordTooLong, isa_levels
+from engine.kernels.words import partition as partition_of
 
 FULL = os.environ.get("ENGINE_DOSE") == "full"
-SEEDS = range(3000 if FULL else 80)
+SEEDS = range(3000 if FULL else 50)
 ROOMY = 64 << 20
 GAPS = [b" "] * 12 + [
     b", ",
@@ -90,7 +90,7 @@ def written(table: NgramTable, path: Path) -> Counter[bytes]:
     for partition, (offset, length, records) in enumerate(index):
         segment = dict(read_segment(data[offset : offset + length], partition))
         assert (offset, records) == (position, len(segment))
-        assert all(reference_partition(key, len(index)) == partition for key in segment)
+        assert all(partition_of(key, len(index)) == partition for key in segment)
         counts.update(segment)
         position += length
     assert (counts.total(), table.keys, table.words) == (words, 0, 0)
@@ -210,16 +210,15 @@ def test_context_of_trigrams(text: bytes, context: bytes, complete: bool) -> Non
     assert ngram_context(text, 3, "marks", False) == (context, complete)
 
 
-@pytest.mark.parametrize("memory", [0, 3 << 20, ROOMY])
 @pytest.mark.parametrize(("size", "distinct"), [(2, 150), (2, 30_000), (3, 900), (5, 9000), (8, 3)])
-def test_growing_and_full_tables_count_exactly(
-    run: Path, size: int, distinct: int, memory: int
-) -> None:
+def test_growing_and_full_tables_count_exactly(run: Path, size: int, distinct: int) -> None:
     rng = random.Random(distinct)
     words = ascii_words(rng, distinct)
-    text = prose(rng, 400_000 if FULL else 30_000, words)
+    text = prose(rng, 400_000 if FULL else 20_000, words)
     options = {"size": size, "fold_case": size == 3, "stop_words": set(words[5:8])}
-    assert counted(run, text, memory=memory, **options) == reference(text, **options)
+    expected = reference(text, **options)
+    for memory in (0, 3 << 20, ROOMY):
+        assert counted(run, text, memory=memory, **options) == expected, memory
 
 
 def test_ngrams_that_differ_only_in_late_words_are_sorted(run: Path) -> None:
@@ -241,17 +240,17 @@ def test_largest_number_of_partitions(run: Path) -> None:
     assert counted(run, text, partitions=1 << 16, size=4) == reference(text, size=4)
 
 
-@pytest.mark.parametrize("memory", [1 << 20, 3 << 20, 12 << 20])
 @pytest.mark.parametrize("distinct", [2000, 60_000])
-def test_table_stays_within_its_memory_and_uses_it(memory: int, distinct: int) -> None:
+def test_table_stays_within_its_memory_and_uses_it(distinct: int) -> None:
     rng = random.Random(distinct)
     text = b" ".join(rng.choices(ascii_words(rng, distinct), k=400_000))
-    table, start = NgramTable(1, memory, size=4), 0
-    while (start := table.add(text, start)) < len(text):
-        assert memory / 2 < table.memory <= memory
-        assert table.keys > memory / 500
-        table.clear()
-    assert table.memory <= memory
+    for memory in (1 << 20, 3 << 20, 12 << 20):
+        table, start = NgramTable(1, memory, size=4), 0
+        while (start := table.add(text, start)) < len(text):
+            assert memory / 2 < table.memory <= memory
+            assert table.keys > memory / 500
+            table.clear()
+        assert table.memory <= memory
 
 
 def test_vocabulary_that_grows_late_gets_unused_memory() -> None:

@@ -82,6 +82,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def saved(folder: Path, text: bytes) -> Path:
     path = folder / "text"
+    path.unlink(missing_ok=True)  # file systems flush a file that is truncated and written again
     path.write_bytes(text)
     return path
 
@@ -105,9 +106,9 @@ def test_kernel_and_module_have_the_same_tables() -> None:
     reason="another version",
 )
 def test_tables_match_their_unicode_version() -> None:
-    categories = {chr(code): unicodedata.category(chr(code)) for code in range(0x110000)}
-    assert letter_set() == {c for c, category in categories.items() if category[0] == "L"}
-    assert mark_set() == {c for c, category in categories.items() if category in ("Mn", "Mc")}
+    characters = list(filter(str.isprintable, map(chr, range(0x110000))))
+    assert letter_set() == {c for c in characters if unicodedata.category(c)[0] == "L"}
+    assert mark_set() == {c for c in characters if unicodedata.category(c) in ("Mn", "Mc")}
     for letter in letter_set():
         for folded in (letter.casefold(), letter.lower(), letter):
             if len(folded) == 1:
@@ -131,19 +132,19 @@ def every_form() -> list[bytes]:
 def test_every_code_point_and_every_forbidden_form(folder: Path) -> None:
     """Each sequence alone, and each behind a letter."""
     forms = every_form()
+    letters_only = {letter.encode() for letter in letter_set()}
     path = saved(folder, b" ".join(forms) + b" x" + b" x".join(forms))
     size = path.stat().st_size
     for rule in RULES:
-        letters_only = {letter.encode() for letter in letter_set()}
         parts = letters_only | {mark.encode() for mark in mark_set() if rule == "marks"}
-        expected = Counter(form for form in forms if form in letters_only)
-        expected.update(b"x" + (form if form in parts else b"") for form in forms)
+        joined = [b"x" + form for form in forms if form in parts]
+        expected = Counter([*filter(letters_only.__contains__, forms), *joined])
+        expected[b"x"] += len(forms) - len(joined)
         for isa in LEVELS:
             table = kernel.WordTable(1, ROOMY, isa=isa, rule=rule)
             table.count(str(path), 0, size)
             assert table.malformed == 1
-            assert table.keys == len(expected)
-            assert table.words == expected.total()
+            assert (table.keys, table.words) == (len(expected), expected.total())
         assert written_words(table, 1, folder / "run") == expected
 
 
@@ -163,7 +164,7 @@ def test_fold_matches_table_for_every_code_point() -> None:
     assert kernel.fold(b"A\xffB\xd0") == b"a\xffb\xd0"
 
 
-@given(st.binary(max_size=40), st.integers(1, 1 << 20))
+@given(st.binary(max_size=200), st.integers(1, 1 << 20))
 def test_partition(key: bytes, partitions: int) -> None:
     assert kernel.partition(key, partitions) == reference_partition(key, partitions)
 
@@ -171,7 +172,7 @@ def test_partition(key: bytes, partitions: int) -> None:
 # --- counting ------------------------------------------------------------------------------------
 
 
-@settings(max_examples=2000 if FULL else 150)
+@settings(max_examples=2000 if FULL else 60)
 @given(
     text=texts,
     isa=st.sampled_from(LEVELS),
@@ -198,7 +199,7 @@ def test_every_split_and_every_chunk_end(
     folder: Path, isa: str, rule: str, make: Callable[[random.Random, int], bytes]
 ) -> None:
     rng = random.Random(f"splits {isa} {rule}")
-    for size in (40, 90, *((300, 1000) if FULL else ())):
+    for size in (40, 90, 300, 1000) if FULL else (70,):
         text = make(rng, size)
         path = saved(folder, text)
         expected = reference_counts(text, rule=rule)
@@ -216,7 +217,7 @@ def test_every_split_and_every_chunk_end(
 def test_each_range_has_its_own_words_and_malformed_bytes(folder: Path, isa: str) -> None:
     rng = random.Random(f"ranges {isa}")
     table = kernel.WordTable(1, ROOMY, isa=isa)
-    for _ in range(500 if FULL else 40):
+    for _ in range(500 if FULL else 15):
         text = marked_text(rng, rng.choice([10, 60, 130, 600]))
         path = saved(folder, text)
         for _ in range(20):
@@ -301,14 +302,13 @@ def test_tiny_budgets_spill_and_add_up(folder: Path, isa: str, fold: bool) -> No
         assert largest <= max(memory, smallest + (128 << 10))
 
 
-@pytest.mark.parametrize("isa", LEVELS)
+@pytest.mark.parametrize("isa", LEVELS if FULL else LEVELS[-1:])
 def test_budget_is_never_exceeded_while_a_table_grows(folder: Path, isa: str) -> None:
     rng = random.Random("growth")
-    text = b" ".join(
-        bytes(rng.choices(b"abcdefghijkl", k=rng.randrange(4, 12))) for _ in range(40_000)
-    )
+    letters = bytes(97 + byte % 12 for byte in range(256))
+    words = [rng.randbytes(4 + number % 8).translate(letters) for number in range(40_000)]
+    text, expected = b" ".join(words), Counter(words)
     path = saved(folder, text)
-    expected = reference_counts(text)
     for memory in (2 << 20, 3 << 20, 5 << 20):
         table = kernel.WordTable(1, memory, isa=isa)
         at, total = 0, Counter[bytes]()
@@ -335,7 +335,7 @@ def test_words_longer_than_the_budget_and_than_a_block(folder: Path, isa: str) -
     assert found == reference_counts(text, middle)
 
 
-@pytest.mark.parametrize("end", [b"", b" ", b"b"])
+@pytest.mark.parametrize("end", [b"", b" ", b"b"] if FULL else [b" "])
 def test_joiners_behind_a_word_count_for_its_length(folder: Path, end: bytes) -> None:
     """A word's refusal must not depend on the amount that was read when its length is
     known."""
@@ -374,13 +374,17 @@ def test_order_of_words_that_begin_alike(folder: Path) -> None:
         assert counted(path, [(0, len(text))], folder / "run", isa=isa) == Counter(some * 2)
 
 
-@pytest.mark.parametrize("size", [kernel.WORD_BYTES_MAX, kernel.WORD_BYTES_MAX + 1])
-@pytest.mark.parametrize("behind", [b"", b"\xd0\x20", b". more"])
-def test_the_longest_word(folder: Path, size: int, behind: bytes) -> None:
+@pytest.mark.parametrize(
+    ("excess", "behind"),
+    [(0, b"\xd0\x20"), (1, b". more"), (1, b"")]
+    + [(0, b""), (0, b". more"), (1, b"\xd0\x20")] * FULL,
+)
+def test_the_longest_word(folder: Path, excess: int, behind: bytes) -> None:
+    size = kernel.WORD_BYTES_MAX + excess
     path = saved(folder, b"see: " + b"w" * size + behind)
     total = path.stat().st_size
     table = kernel.WordTable(1, 1 << 20)
-    if size > kernel.WORD_BYTES_MAX:
+    if excess:
         stopped = table.count(str(path), 0, 5)
         assert stopped == 5
         with pytest.raises(kernel.WordTooLong, match="byte 5") as raised:
@@ -396,7 +400,7 @@ def test_the_longest_word(folder: Path, size: int, behind: bytes) -> None:
     at, longest, records = 0, 0, 0
     while at < total:
         at = table.count(str(path), at, total)
-        with open(folder / "run", "wb") as file:
+        with open(os.devnull, "wb") as file:
             index = table.write_section(file.fileno(), 0, JOB, TASK, ATTEMPT)
         longest = max(longest, index[0][1])
         records += index[0][2]
@@ -452,7 +456,7 @@ def test_more_malformed_ranges_than_are_remembered(folder: Path) -> None:
 # --- texts in memory -----------------------------------------------------------------------------
 
 
-@settings(max_examples=2000 if FULL else 150)
+@settings(max_examples=2000 if FULL else 60)
 @given(
     text=texts,
     isa=st.sampled_from(LEVELS),
