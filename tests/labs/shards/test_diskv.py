@@ -43,20 +43,16 @@ def three_replicas(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DiskLab
         yield lab
 
 
-@pytest.fixture(scope="module")
-def five_replicas(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DiskLab]:
-    with DiskLab(tmp_path_factory.mktemp("diskv"), 5, replicas=5) as lab:
-        yield lab
-
-
 @pytest.fixture
 def lab(three_replicas: DiskLab, request: pytest.FixtureRequest) -> Iterator[Any]:
     yield from run_test(three_replicas, request)
 
 
 @pytest.fixture
-def larger(five_replicas: DiskLab, request: pytest.FixtureRequest) -> Iterator[Any]:
-    yield from run_test(five_replicas, request)
+def larger(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Any]:
+    """Return a store of five replicas, which cost more while idle than their start does."""
+    with DiskLab(tmp_path, 5, replicas=5) as lab:
+        yield from run_test(lab, request)
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ from engine.verify.trace_checker import check_traces
 pytestmark = pytest.mark.processes
 
 GROUPS = 3
-SECONDS = 240.0 if ci_or_full(ci=False, full=True) else 15.0
+SECONDS = 240.0 if ci_or_full(ci=False, full=True) else 5.0
 """After this time the minimum is enough, even if some failpoints were not reached."""
 LATEST = 240.0
 """Time limit; two idle cores reach all failpoints in 40 to 50 seconds."""

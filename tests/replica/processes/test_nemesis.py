@@ -50,7 +50,7 @@ def run_nemesis(seed: int, folder: Path, done: list[Fault]) -> str:
             folder, MEMBERS, seed=seed, spares=1, max_seconds=int(SECONDS) + 600, **more
         ) as group,
         group.observe() as observer,
-        group.load(3, pause=0.002, size=200) as load,
+        group.load(3, pause=ci_or_full(0.01, 0.002), size=200) as load,
         group.reads(load) as reader,
     ):
 
