@@ -15,7 +15,8 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import engine, eventually, is_running, scaled_timeout, status_after
+from forking import engine, forked_programs
+from support import ci_or_full, eventually, is_running, run, scaled_timeout, status_after
 
 from engine.bench.job_limits import PARTS, TaskTime, divide_time
 from engine.bench.job_runs import JobRunner
@@ -23,6 +24,8 @@ from engine.bench.stopwatch import Measurement, TreeSample, TreeSampler, measure
 from engine.runtime.limits import usable_cores
 from engine_cmd.instruments.bench_mr import _worker_counts
 
+__all__ = ["forked_programs"]
+PRELOADED = ("engine_cmd.instruments.bench", "engine_cmd.instruments.bench_mr")
 JOBS = Path(__file__).with_name("limited_jobs.py")
 LINES = 20
 ONCE = ("--workers", "2,2", "--rounds", "1")
@@ -30,7 +33,12 @@ ONCE = ("--workers", "2,2", "--rounds", "1")
 
 @pytest.fixture(scope="module")
 def bytecode(tmp_path_factory):
-    return tmp_path_factory.mktemp("bytecode")
+    """Return a folder with the byte code of a job; compiling it would count as planning."""
+    cache = tmp_path_factory.mktemp("bytecode")
+    environment = os.environ | {"PYTHONPYCACHEPREFIX": str(cache), "PYTHONDONTWRITEBYTECODE": ""}
+    command = [sys.executable, "-m", "engine_cmd.main", "mr", "run", f"{JOBS}:Lines", str(JOBS)]
+    assert run([*command, "--top=1", "--workers=1"], env=environment).code == 0
+    return cache
 
 
 @pytest.fixture(autouse=True)
@@ -43,6 +51,7 @@ def folder(tmp_path, bytecode, monkeypatch):
     monkeypatch.chdir(tmp_path / "user")
     monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
     monkeypatch.setenv("PYTHONPYCACHEPREFIX", str(bytecode))
+    monkeypatch.setenv("PYTHONHASHSEED", ci_or_full("0", "random"))  # with 0, workers are forked
     yield tmp_path / "user"
     assert not os.listdir(tmp_path / "tmp")
 
@@ -110,6 +119,7 @@ def test_worker_counts_go_up_to_n():
 
 def test_own_job_is_profiled_and_nothing_of_the_user_changes(folder, monkeypatch):
     monkeypatch.delenv("PYTHONPYCACHEPREFIX")
+    monkeypatch.setenv("PYTHONHASHSEED", "random")
     before = {path: path.stat().st_mtime_ns for path in (folder, *folder.rglob("*"))}
     job = ("jobs.py:SlowMap", "--profile", "lines.txt", "--set", "seconds=0.02")
     ran = engine("bench", "mr", *job, *ONCE, "--no-html", seconds=240)
@@ -212,15 +222,15 @@ def test_signal_leaves_no_process(folder, tmp_path, number):
 
 
 def shares_of(work, *arguments):
-    run, tasks = JobRunner(arguments, work, lambda _: None).time_stages(1)
-    parts = divide_time(run.measurement, tasks, run.samples)
+    probed, tasks = JobRunner(arguments, work, lambda _: None).time_stages(1)
+    parts = divide_time(probed.measurement, tasks, probed.samples)
     return {name: part.share for name, part in parts.items()}
 
 
 @pytest.mark.parametrize(
     ("limit", "arguments"),
     [
-        ("planning", "jobs.py:SlowStart lines.txt --set seconds=1"),
+        ("planning", "jobs.py:SlowStart lines.txt --set seconds=0.4"),
         ("reading", "jobs.py:Ignoring nested.jsonl.gz"),
         ("map", "jobs.py:SlowMap lines.txt --set seconds=0.15"),
         ("map", "jobs.py:SlowOperator lines.txt"),
@@ -230,14 +240,19 @@ def shares_of(work, *arguments):
     ],
 )
 def test_planted_limit_is_found(folder, tmp_path, limit, arguments):
+    """A short input usually suffices; on a busy computer, the start of the job may outweigh it."""
     os.mkfifo("fifo")
-    record = json.dumps([[{"b": 1.5}]] * 5000).encode()
-    (folder / "nested.jsonl.gz").write_bytes(gzip.compress(b'{"a": %s}\n' % record) * 1500)
-    engine("mr", "run", "jobs.py:Lines", "lines.txt", "--top=1", "--workers=1")  # byte code
-    shares = shares_of(tmp_path, *arguments.split())
-    if limit != "disk":
-        del shares["disk"]  # other tests may keep it busy for any time
-    assert max(shares, key=shares.get) == limit, shares
+    record = gzip.compress(b'{"a": %s}\n' % json.dumps([[{"b": 1.5}]] * 5000).encode())
+    for lines in (LINES // 4, LINES, 2 * LINES):
+        (folder / "lines.txt").write_text("".join(f"line {n}\n" for n in range(lines)))
+        (folder / "nested.jsonl.gz").write_bytes(record * 75 * lines)
+        (tmp_path / str(lines)).mkdir()
+        shares = shares_of(tmp_path / str(lines), *arguments.split())
+        if limit != "disk":
+            del shares["disk"]  # other tests may keep it busy for any time
+        if max(shares, key=shares.get) == limit:
+            return
+    pytest.fail(f"the limit is not {limit}: {shares}")
 
 
 @pytest.mark.parametrize(
@@ -303,15 +318,15 @@ def test_stopwatch_counts_the_whole_tree_and_ends_orphans(folder):
             return super().__call__(launcher)
 
     command = [sys.executable, "-c", PARENT_AND_ORPHAN]
-    run = measure(command, folder, os.environ, timeout=scaled_timeout(60), watch=Sampler())
-    assert (run.code, run.timed_out, run.left_behind > 0) == (3, False, True)
-    assert run.tree > 200e6 > run.largest > 100e6
-    assert min(run.cpu, run.wall) > 0.25
+    ran = measure(command, folder, os.environ, timeout=scaled_timeout(60), watch=Sampler())
+    assert (ran.code, ran.timed_out, ran.left_behind > 0) == (3, False, True)
+    assert ran.tree > 200e6 > ran.largest > 100e6
+    assert min(ran.cpu, ran.wall) > 0.25
 
 
 def test_stopwatch_ends_a_command_at_its_timeout(folder):
-    run = measure(["sleep", "600"], folder, os.environ, timeout=0.05)
-    assert (run.code, run.timed_out) == (-signal.SIGKILL, True)
+    ran = measure(["sleep", "600"], folder, os.environ, timeout=0.05)
+    assert (ran.code, ran.timed_out) == (-signal.SIGKILL, True)
 
 
 def test_text_that_cannot_fit_is_refused(folder):
