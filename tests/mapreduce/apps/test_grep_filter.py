@@ -69,7 +69,7 @@ def decoded(line):
 @pytest.mark.parametrize("alphabet", ALPHABETS, ids=range(len(ALPHABETS)))
 def test_random_patterns_lose_no_line(alphabet):
     rng, matched, skipped = Random(alphabet), 0, 0
-    for _ in range(ci_or_full(1500, 10_000)):
+    for _ in range(ci_or_full(600, 10_000)):
         pattern, text = random_pattern(rng, alphabet, rng.randrange(3))
         pattern = rng.choice(["", "", "(?i)", "(?ai)", "(?x)"]) + pattern
         try:

@@ -25,14 +25,17 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+from forking import engine, forked_programs
 from mapreduce import input_jobs
 from mapreduce.input_jobs import collected
-from support import ci_or_full, engine, eventually, import_or_skip, run, scaled_timeout
+from support import ci_or_full, eventually, import_or_skip, run, scaled_timeout
 
 from engine.errors import UsageError
 from engine.mapreduce.inputs.input_files import public_name
 from engine.mapreduce.inputs.listing import find_inputs
 
+__all__ = ["forked_programs"]
+PRELOADED = ("fsspec.implementations.http", "s3fs", "engine.mapreduce.inputs.remote.remote_files")
 COLLECT = ("mr", "run", f"{input_jobs.__file__}:Collect", "--out", "out", "--reducers", "1")
 LOGIN = "ada:hunter2"
 SMALL_FILES = 130
@@ -132,7 +135,7 @@ def leave_killed_job(app: str, *urls: str) -> None:
         f"import sys; sys.path.append({TESTS!r}); from mapreduce.input_jobs import *; "
         f"leave_killed_job(request(*sys.argv[1:])._replace(app={app!r}, job=None))"
     )
-    ran = run([sys.executable, "-c", program, *urls])
+    ran = engine(*urls, code=program)
     assert ran.code == 0, ran.err
 
 
@@ -246,7 +249,7 @@ with RemoteFile(entry.source, entry.identity) as file:
 def test_seeks_as_between_columns_request_little_more_than_is_read(web):
     data = random.Random(1).randbytes(6_000_000)
     publish({"ranges": data})
-    assert run([sys.executable, "-c", SEEKING_PROGRAM, f"{web.url}/ranges"]).err == ""
+    assert engine(f"{web.url}/ranges", code=SEEKING_PROGRAM).err == ""
     assert sum(web.sizes) < 1.1 * len(data)
     assert len(web.sizes) < 50
 
