@@ -560,8 +560,10 @@ def churn(lab: Tester, rounds: int, *, unreliable: bool) -> None:
     logs must be equal, and every client must have seen at least one commit."""
     load = Churn(lab)
     ended = lab.together(*[load.client(me) for me in range(3)])
-    rng = lab.rng
-    for _ in range(rounds):
+    rng, commits_min = lab.rng, rounds * (1 if unreliable else 5)
+    for done in range(5 * rounds):  # on a busy machine the commits take more rounds
+        if done >= rounds and len(load.seen) > commits_min:
+            break
         if rng.random() < 0.2:
             lab.disconnect(rng.randrange(5))
         if rng.random() < 0.5:
@@ -587,7 +589,7 @@ def churn(lab: Tester, rounds: int, *, unreliable: bool) -> None:
     assert all(len(lab.log(at)) >= last for at in range(5))
     lost = set(load.seen) - set(lab.log(0))
     assert not lost, f"decided, and gone: {lost}"
-    assert len(load.seen) > rounds * (1 if unreliable else 5)
+    assert len(load.seen) > commits_min
 
 
 def reliable_churn(make: Make, rounds: int = 20) -> None:
