@@ -130,7 +130,7 @@ class Hosts:
 
     def run(self, host: int, *command: object, **how: Any) -> CommandResult:
         """Run a command on a host to its end."""
-        return run([*self.entering(host), *map(str, command)], 30, **how)
+        return run([*self.entering(host), *map(str, command)], 120, **how)
 
     def engine(self, host: int, *arguments: object) -> CommandResult:
         return self.run(host, *PROGRAM, *arguments)

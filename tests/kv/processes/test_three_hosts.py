@@ -166,13 +166,18 @@ def test_replica_moves_to_another_host(started: tuple[Site, CommandResult]) -> N
 
 def test_five_documented_commands_start_a_sharded_store(tmp_path: Path) -> None:
     need_namespaces()
-    commands = five_commands("engine shards init")
+    *commands, status = five_commands("engine shards init").splitlines()
     with Hosts(tmp_path, SPARE) as hosts:
         site = Site(hosts)
         try:
-            ran = site.shell(commands)
+            ran = site.shell("\n".join(commands))
             assert (ran.code, ran.err) == (0, ""), ran
-            assert ran.out.count("owns 8 shards, serves 8") == 2
+
+            def all_groups_serve() -> bool:  # the put has waited for one group only
+                code, out, err = site.shell(status)
+                return (code, out.count("owns 8 shards, serves 8"), err) == (0, 2, "")
+
+            eventually(all_groups_serve)
             site.stop("db1")
             ran = hosts.run(SPARE, sys.executable, "-c", APPLICATION, cwd=site.folder)
             assert ran == (0, "b'hello'\n", "")
