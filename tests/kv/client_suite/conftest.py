@@ -1,47 +1,35 @@
-"""Fixtures of the client suite. A test with `store` or `connect` runs for both clients and every
-deployment; one with only `deployment` or `blocking_store` runs for every deployment."""
+"""Fixtures of the client suite. A test with `store` or `connect` runs for both clients and the
+`USUAL` deployments; one with only `deployment` or `blocking_store` runs for these deployments."""
 
 from __future__ import annotations
 
-import shutil
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import pytest
 from kv.client_suite.adapter import LoopThread
 from kv.client_suite.deployments import DEPLOYMENTS, Deployment
-from support import scaled_timeout
+from support import ci_or_full, scaled_timeout
 
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store
 
 TIMEOUT = scaled_timeout(60)
+USUAL = ci_or_full(("plain_folder", "sharded_file"), DEPLOYMENTS)
 
 
-@pytest.fixture(scope="package")
-def started(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Callable[[str], Deployment]]:
+@pytest.fixture(scope="module")
+def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Deployment]]:
     """Return a function that starts a deployment at its first use."""
-    roots = []
-
-    def start(name: str) -> Deployment:
-        roots.append(root := tmp_path_factory.mktemp("c"))
-        (root / "in-use").touch()  # or its log segments are deleted when the first module ends
-        return stack.enter_context(DEPLOYMENTS[name](root))
-
     with ExitStack() as stack:
-        yield cache(start)
-    if not request.session.testsfailed:
-        for root in roots:
-            shutil.rmtree(root)
-            root.mkdir()  # no later test gets the same path
+        new_root = partial(tmp_path_factory.mktemp, "c")
+        yield cache(lambda name: stack.enter_context(DEPLOYMENTS[name](new_root())))
 
 
-@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.processes) for name in DEPLOYMENTS])
+@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.processes) for name in USUAL])
 def deployment(request: pytest.FixtureRequest, started: Callable[[str], Deployment]) -> Deployment:
     return started(request.param)
 

@@ -93,5 +93,5 @@ DEPLOYMENTS: dict[str, Callable[[Path], AbstractContextManager[Deployment]]] = {
 
 
 def only(*names: str) -> pytest.MarkDecorator:
-    """Return a mark for a slow test that runs on these deployments; in a soak, on all."""
+    """Return a mark for a test that runs on these deployments; in a soak, on all."""
     return pytest.mark.parametrize("deployment", ci_or_full(names, (*DEPLOYMENTS,)), indirect=True)

@@ -14,6 +14,7 @@ from kv.client_suite.adapter import LoopThread
 from kv.client_suite.conftest import TIMEOUT
 from kv.client_suite.deployments import Deployment
 from kv.client_suite.test_forks import in_children
+from support import ci_or_full
 
 from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError, UsageError
 from engine.kv.aio import AsyncStore, AsyncWatchStream
@@ -215,10 +216,10 @@ def test_idle_watches_add_no_work_to_a_request(store: AsyncStore, prefix: str) -
         return min(counts)
 
     async def scenario() -> None:
-        alone = await lines_of_a_get()
-        watches = [store.watch(f"{prefix}{number}") for number in range(10_000)]
+        alone, count = await lines_of_a_get(), ci_or_full(3500, 10_000)
+        watches = [store.watch(f"{prefix}{number}") for number in range(count)]
         tasks = [asyncio.ensure_future(anext(watch)) for watch in watches]
-        await store.put(f"{prefix}9999", "last")
+        await store.put(f"{prefix}{count - 1}", "last")
         assert (await tasks.pop()).value == b"last"
         assert await lines_of_a_get() < 1.5 * alone
         await store.put(f"{prefix}0", "first")

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 from kv.client_suite.conftest import TIMEOUT
-from kv.client_suite.deployments import Deployment, only
+from kv.client_suite.deployments import DEPLOYMENTS, Deployment, only
 from support import ci_or_full, eventually, import_or_skip, run
 
 from engine.errors import EngineError
@@ -153,6 +153,7 @@ with Store(sys.argv[1], timeout=None) as store:
 """
 
 
+@only(*DEPLOYMENTS)
 def test_requests_import_no_module(deployment: Deployment, tag: str) -> None:
     """A child that is forked while another thread imports a module waits for it for ever."""
     assert run_program(IMPORTS, deployment.cluster, tag) == "[]\n"
@@ -191,8 +192,9 @@ def application(environ, start_response):
 """
 
 
-@pytest.mark.parametrize("threads", [1, 4], ids=["sync", "gthread"])
-@only("plain_folder", "sharded_file")
+@pytest.mark.parametrize(
+    ("deployment", "threads"), [("plain_folder", 1), ("sharded_file", 4)], indirect=["deployment"]
+)
 def test_gunicorn_with_preload(
     deployment: Deployment, blocking_store: Store, prefix: str, tmp_path: Path, threads: int
 ) -> None:

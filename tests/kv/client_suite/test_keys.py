@@ -7,7 +7,7 @@ from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
-from kv.client_suite.deployments import Deployment
+from kv.client_suite.deployments import DEPLOYMENTS, Deployment, only
 
 from engine.errors import (
     ConnectionFailed,
@@ -27,6 +27,7 @@ def put_until_definite(store: Store, key: str, version: int) -> int:
             return store.put_version(key, "", version)
 
 
+@only(*DEPLOYMENTS)
 def test_put_append_and_delete(store: Store, prefix: str) -> None:
     key = prefix.encode()
     assert store.get(key) is None
@@ -68,6 +69,7 @@ def test_transaction_runs_one_branch(store: Store, tag: str) -> None:
     assert (again.succeeded, again.answers[0][2]) == (False, b"2")
 
 
+@only(*DEPLOYMENTS)
 def test_transaction_across_shards_is_refused_whole(
     store: Store, deployment: Deployment, prefix: str
 ) -> None:
@@ -77,6 +79,7 @@ def test_transaction_across_shards_is_refused_whole(
     assert len(list(store.prefix(prefix))) == (0 if deployment.is_sharded else 30)
 
 
+@only(*DEPLOYMENTS)
 def test_ranges(store: Store, prefix: str) -> None:
     keys = [f"{prefix}{n:02}".encode() for n in range(12)]
     for key in keys:
@@ -131,6 +134,7 @@ def test_invalid_arguments_are_refused(store: Store, prefix: str) -> None:
     assert store.get(prefix) is None
 
 
+@only(*DEPLOYMENTS)
 def test_timeouts_tell_whether_a_write_may_be_done(
     connect: Callable[..., Store], deployment: Deployment, prefix: str
 ) -> None:
@@ -146,6 +150,7 @@ def test_timeouts_tell_whether_a_write_may_be_done(
             unused.put(prefix, "")
 
 
+@only("plain_folder")
 def test_unknown_cluster_is_refused(connect: Callable[..., Store]) -> None:
     with pytest.raises(UsageError):
         connect("")

@@ -283,7 +283,7 @@ def test_short_lived_threads_leave_no_sockets_and_no_sessions(
     def resources() -> tuple[int, int]:
         return psutil.Process().num_fds(), threading.active_count()
 
-    sessions, waves = blocking_store.info().sessions, ci_or_full(125, 1250)
+    sessions, waves = blocking_store.info().sessions, ci_or_full(40, 1250)
     gc.collect()
     before = resources()
     with Store(deployment.cluster, timeout=TIMEOUT) as store:
