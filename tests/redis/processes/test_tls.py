@@ -19,7 +19,7 @@ from kv.running_cluster import Cluster, cluster
 from raw_redis_client import RawRedisClient, encode_command, require_program
 from support import engine, eventually, import_or_skip, scaled_timeout
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.new_interpreters]
 
 HOST = "127.0.0.1"
 
