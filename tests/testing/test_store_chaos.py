@@ -17,6 +17,7 @@ import pytest
 from support import REPORT_LINES, SOAK_FACTOR, TIME_FACTOR, ci_or_full, eventually
 
 from engine.errors import EngineError
+from engine.testing.chaos import workload
 from engine.testing.chaos.fault_plan import (
     FAULT_KINDS,
     Fault,
@@ -55,6 +56,7 @@ UNSAFE = {
 check notices it first depends on timing."""
 PATIENCE = 6
 """Factor of all timeouts where the store, and not its speed, is tested."""
+REPLICAS = ci_or_full(3, 5)
 FAULTS_MAX = 50
 """Maximum number of faults; most runs need one or two, and end with the first violation."""
 
@@ -65,7 +67,7 @@ def attack(
     seed: int,
     unsafe: str = "",
     *,
-    replicas: int = 5,
+    replicas: int = REPLICAS,
     factor: float = TIME_FACTOR,
 ) -> ChaosRun:
     """Run a plan, and return the run."""
@@ -77,6 +79,12 @@ def attack(
     chaos = ChaosRun(config, print)
     chaos.run()
     return chaos
+
+
+@pytest.fixture
+def light_load(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Except in a soak, give clients longer pauses: the faults of shards take long."""
+    monkeypatch.setattr(workload, "PAUSE_SECONDS", ci_or_full(4, 1) * workload.PAUSE_SECONDS)
 
 
 def until_kinds(faults: Iterable[Fault], kinds_min: int) -> Iterator[Fault]:
@@ -128,6 +136,7 @@ def check_history_file(folder: Path) -> list[Any]:
         return check(read_history(history, "history", StoreModel().problem), StoreModel())
 
 
+@pytest.mark.usefixtures("light_load")
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 20)))
 def test_sharded_store_survives_moves_and_lost_disks(seed: int, tmp_path: Path) -> None:
     faults = [("move:leader", 0.5), ("lost-disk:minority", 0.2), ("move:quiet", 0.3)]
@@ -138,6 +147,7 @@ def test_sharded_store_survives_moves_and_lost_disks(seed: int, tmp_path: Path) 
     assert overall_verdict(check_history_file(tmp_path / "run")) == LINEARIZABLE
 
 
+@pytest.mark.usefixtures("light_load")
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 5)))
 def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
     seed: int, tmp_path: Path
