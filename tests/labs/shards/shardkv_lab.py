@@ -34,7 +34,7 @@ REQUEST_SECONDS = 2 * SECONDS
 """Limit of every request. Some wait until the test restarts a group."""
 STATUS_SECONDS = 5.0
 SEGMENT_BYTES = 4096
-POLL_SECONDS = 0.03
+POLL_SECONDS = 0.06
 
 
 def is_settled(found: GroupShards | None, configuration: ShardConfiguration) -> bool:

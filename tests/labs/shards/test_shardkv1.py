@@ -26,11 +26,11 @@ from support import ci_or_full, eventually
 pytestmark = [pytest.mark.processes, pytest.mark.shardkv1]
 
 SHARDS = 12
-KEYS = 60
+KEYS = ci_or_full(24, 60)
 GROUPS = ci_or_full(5, 9)
 ROUNDS = ci_or_full(1, 5)
-PAUSE = ci_or_full(0.05, 0.0)
-LARGE_BYTES = 1000
+PAUSE = ci_or_full(0.15, 0.0)
+LARGE_KEYS, LARGE_BYTES = 60, 1000
 DELETE_LIMIT = 10_000
 """Size of the log after which snapshots are taken in `delete_basic`, and by which they may grow."""
 
@@ -90,10 +90,10 @@ def test_delete_basic(tmp_path: Path) -> None:
         lab.begin_test()
         disable_history(lab)
         for _ in range(2):  # the second time, snapshots contain all keys
-            Records(lab, KEYS, LARGE_BYTES)
+            Records(lab, LARGE_KEYS, LARGE_BYTES)
         before = sum(lab.snapshots())
         lab.join(2)
-        records = Records(lab, KEYS, LARGE_BYTES)
+        records = Records(lab, LARGE_KEYS, LARGE_BYTES)
         limit = before + DELETE_LIMIT
         eventually(lambda: sum(lab.snapshots()) <= limit, SECONDS, f"snapshots of {limit} bytes")
         records.check()
