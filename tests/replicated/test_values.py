@@ -71,6 +71,9 @@ def test_saved_value_has_the_same_bytes(value):
     assert codec.pack(copy[1]) == codec.pack(value)
 
 
+pytestmark = pytest.mark.new_interpreters  # a test needs the real `subprocess.Popen`
+
+
 def test_worked_example():
     assert codec.pack((1, "a")).hex(" ") == "93 c7 00 05 01 a1 61"
 

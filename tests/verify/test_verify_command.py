@@ -101,7 +101,7 @@ def test_search_stays_within_the_available_memory(tmp_path: Path) -> None:
     program_text = (
         "from engine.runtime import limits, process_memory\n"
         "from engine_cmd.main import main\n"
-        "process_memory.available_memory = lambda root: 0\n"
+        "process_memory.available_memory = lambda *_: 0\n"
         "print(main(['verify', 'history.jsonl', '--model', 'register', '--timeout', '20']))\n"
         "assert limits.own_peak_memory() < 120 << 20\n"
     )

@@ -29,6 +29,8 @@ from engine.replica.client_messages import MemberStatus, Status
 from engine.storage.member_dir import create_member_dir
 from engine_cmd.kv.restart import chosen_ports, restart_arguments
 
+pytestmark = pytest.mark.new_interpreters
+
 PATIENT = scaled_timeout(60)
 
 

@@ -24,7 +24,7 @@ from engine.testing.simulations.kv.simulation import SIMULATION, KvCluster
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import Operation
 
-FIXED_SEEDS = (*ci_or_full(ci=(1, 2, 4, 6), full=range(5)), 7, 50340)
+FIXED_SEEDS = (*ci_or_full(ci=(1, 2, 3, 4, 6), full=range(5)), 7, 50340)
 """Seeds that reach all frequent events; one of them has no faults."""
 FRESH_SEEDS = ci_or_full(ci=2, full=10_000)
 HUNTS = ci_or_full(ci=1, full=9)
@@ -78,7 +78,8 @@ def test_seeds_violate_no_invariant() -> None:
     calm = [report for report in reports if report.counters.get("no faults")]
     assert {report.counters["leaders elected"] for report in calm} == {1}, calm
     assert not any(report.counters.get("unknown with leader") for report in calm), calm
-    check_events(reports, frequent_events(REACHED, len(reports)))
+    sample = ci_or_full(reports[: len(FIXED_SEEDS)], reports)  # a few fresh seeds are no sample
+    check_events(sample, frequent_events(REACHED, len(sample)))
 
 
 def test_idle_processes_do_not_spin() -> None:

@@ -80,7 +80,8 @@ def test_seeds_violate_no_invariant() -> None:
     reports = check_seeds(SIMULATION, [*FIXED_SEEDS, *fresh])
     calm = [report for report in reports if report.counters.get("no faults")]
     assert {report.counters["leaders elected"] for report in calm} == {1}, calm
-    check_events(reports, frequent_events(REACHED, len(reports)))
+    sample = ci_or_full(reports[: len(FIXED_SEEDS)], reports)  # a few fresh seeds are no sample
+    check_events(sample, frequent_events(REACHED, len(sample)))
 
 
 @pytest.fixture
