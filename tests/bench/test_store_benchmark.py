@@ -159,7 +159,7 @@ def test_write_is_carried_out_once_when_the_leader_fails_before_its_answer_arriv
         ("--clients 1,,2", "'' is not a number"),
         ("--value-bytes 1X", "is not a size"),
         ("--value-bytes 1G", "more than 256 MiB"),
-        ("--seconds nan", "is not a number of seconds"),
+        ("--seconds nan", "is not a number from 0.01 to 86,400"),
         ("--dir missing", "no such folder"),
         ("--cluster redis://:s3cret@localhost", "with --redis"),
         ("--reddis=redis://:s3cret@localhost", "perhaps you mean --redis"),
