@@ -45,7 +45,7 @@ PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope --timeout 900
 SUITES := $(addprefix test-,processes labs instruments extras packaging releases spark redis)
 .PHONY: $(SUITES)
 
-test: $(VENV)/.ready  ## the quick tests of every part: under five minutes on two cores
+test: $(VENV)/.ready  ## the quick tests of every part: five to six minutes on two cores
 	$(PYTEST) --suite quick $(PYTEST_ARGS)
 
 test-processes:  ## jobs, stores and the command line on real processes, under faults

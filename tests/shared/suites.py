@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 QUICK = "quick"
 SUITES = {
-    # Five minutes on two cores, with nothing but the extra `test`. It has every file that is not
+    # The suite that needs nothing but the extra `test`. It has every file that is not
     # named below, and these of other suites' folders, so that it covers every part.
     QUICK: """
         bench/test_compare cli/test_cli cli/test_keys_cli cli/test_old_spellings
