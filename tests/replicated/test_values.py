@@ -22,6 +22,7 @@ from engine.replicated.json_values import from_json, to_json
 from engine.replicated.text_values import from_text
 from engine.replicated.values import UnsupportedValue, ValueCodec
 
+pytestmark = pytest.mark.new_interpreters  # a test needs the real `subprocess.Popen`
 CLASSES = Path(__file__).with_name("example_classes.py")
 BOX = load_class(f"{CLASSES}:Box")
 codec, examples = BOX.codec, sys.modules[BOX.cls.__module__]
@@ -69,9 +70,6 @@ def test_saved_value_has_the_same_bytes(value):
     copy = codec.load(codec.save([value, value]))
     assert copy == [value, value]
     assert codec.pack(copy[1]) == codec.pack(value)
-
-
-pytestmark = pytest.mark.new_interpreters  # a test needs the real `subprocess.Popen`
 
 
 def test_worked_example():

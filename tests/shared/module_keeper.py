@@ -1,4 +1,4 @@
-"""One keeper for all clusters of a test module: a fork costs a tenth of a new interpreter.
+"""Fixture that forks the servers of a test module from one keeper, which saves their imports.
 
 A folder of tests opts in by importing `keeper_of_module` in its `conftest.py`.
 """

@@ -28,7 +28,7 @@ from engine.testing.simulations.raft.simulated_node import SimulatedNode
 from engine.testing.simulations.raft.simulation import SIMULATION
 
 FIXED_SEEDS = (*ci_or_full(ci=(1, 3, 5, 8, 13, 21, 27, 41, 321), full=range(50)), 2_952_245_944)
-"""Those of CI have short runs that reach all frequent events; one of them has no faults."""
+"""Seeds whose runs reach all frequent events; one of them has no faults."""
 FRESH_SEEDS = ci_or_full(ci=2, full=20_000)
 HUNTS = ci_or_full(ci=1, full=9)
 CAUGHT_WITHIN = 600
