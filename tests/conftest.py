@@ -155,8 +155,7 @@ def large_files_deleted(
     """Delete the large files of a module's tests if all of them pass.
 
     Every replica preallocates a segment, so a run would leave gigabytes, and pytest keeps three
-    runs. The folders stay, so that no later test gets the same path. A folder with a file `in-use`
-    belongs to servers that outlive the module, and is left alone.
+    runs. The folders stay, so that no later test gets the same path.
     """
     base = tmp_path_factory.getbasetemp()
     older, failures = set(base.iterdir()), request.session.testsfailed
@@ -164,8 +163,6 @@ def large_files_deleted(
     if request.session.testsfailed > failures:
         return
     for top in set(base.iterdir()) - older:
-        if (top / "in-use").exists():
-            continue
         for folder, _, names in os.walk(top):
             for path in (Path(folder, name) for name in names):
                 with contextlib.suppress(OSError):

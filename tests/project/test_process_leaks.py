@@ -82,12 +82,6 @@ def test_large_files_stay_only_after_a_failure(flags: tuple[str, ...], tmp_path:
     assert left == {"test_bad0/log", "test_bad0/segment", "test_good0/log"}
 
 
-def test_large_files_of_a_folder_in_use_stay(tmp_path: Path) -> None:
-    module = LARGE.format(name="good", passes="not (tmp_path / 'in-use').touch()")
-    assert "1 passed" in run_planted(tmp_path, good=module).out
-    assert (tmp_path / "temp" / "test_good0" / "segment").exists()
-
-
 def test_environment_does_not_change_between_tests(request: pytest.FixtureRequest) -> None:
     """A process that another thread starts during such a change fails with "Bad address"."""
     assert not [name for name, value in os.environ.items() if request.node.nodeid in value]
