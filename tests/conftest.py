@@ -24,10 +24,12 @@ import _pytest.runner
 import hypothesis
 import psutil
 import pytest
+from forking import forked_processes
 from suites import SUITES, suite_of
 from support import REPORT_LINES, power_or_skip, scaled_timeout
 from support import ci_or_full as support_dose
 
+__all__ = ["forked_processes"]
 RUN_VARIABLE = "ENGINE_TEST_RUN"
 ALLOWED_PROCESSES = ("multiprocessing.resource_tracker",)
 """Processes that the standard library starts once and that end with the interpreter."""
@@ -80,10 +82,16 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return suite_of(collection_path.relative_to(Path(__file__).parent).as_posix()) != suite or None
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     """Exclude the collected tests from garbage collections, which would visit all of them."""
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)

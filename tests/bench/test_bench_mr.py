@@ -15,8 +15,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from forking import engine, forked_programs
-from support import ci_or_full, eventually, is_running, run, scaled_timeout, status_after
+from support import ci_or_full, engine, eventually, is_running, run, scaled_timeout, status_after
 
 from engine.bench.job_limits import PARTS, TaskTime, divide_time
 from engine.bench.job_runs import JobRunner
@@ -24,8 +23,9 @@ from engine.bench.stopwatch import Measurement, TreeSample, TreeSampler, measure
 from engine.runtime.limits import usable_cores
 from engine_cmd.instruments.bench_mr import _worker_counts
 
-__all__ = ["forked_programs"]
-PRELOADED = ("engine_cmd.instruments.bench", "engine_cmd.instruments.bench_mr")
+pytestmark = pytest.mark.forked_programs(
+    "engine_cmd.instruments.bench", "engine_cmd.instruments.bench_mr"
+)
 JOBS = Path(__file__).with_name("limited_jobs.py")
 LINES = 20
 ONCE = ("--workers", "2,2", "--rounds", "1")

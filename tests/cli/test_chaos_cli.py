@@ -14,17 +14,17 @@ from pathlib import Path
 
 import psutil
 import pytest
-from forking import engine, forked_programs
-from support import eventually, scaled_timeout, status_after
+from support import engine, eventually, scaled_timeout, status_after
 
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.mutants import MUTANTS
 from engine.testing.chaos.power_loss.controller import find_library
 from engine_cmd.instruments.chaos import _config, _parser, _print_verdict
 
-__all__ = ["forked_programs"]
-PRELOADED = ("engine_cmd.instruments.chaos", "engine.testing.chaos.runner")
-pytestmark = pytest.mark.processes
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.forked_programs("engine_cmd.instruments.chaos", "engine.testing.chaos.runner"),
+]
 
 PLAN = [Fault("kill:leader", 0.2, 1), Fault("quiet", 0.2, 2)]
 

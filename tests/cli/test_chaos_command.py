@@ -17,14 +17,14 @@ from threading import Timer
 
 import psutil
 import pytest
-from forking import engine, forked_programs
-from support import ci_or_full, eventually, is_running, scaled_timeout, status_after
+from support import ci_or_full, engine, eventually, is_running, scaled_timeout, status_after
 
 from engine.testing.program_run import KINDS, program_faults, program_kinds
 
-__all__ = ["forked_programs"]
-PRELOADED = ("engine_cmd.instruments.chaos", "engine.testing.program_run")
-pytestmark = pytest.mark.processes
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.forked_programs("engine_cmd.instruments.chaos", "engine.testing.program_run"),
+]
 
 COUNTER = sys.executable, str(Path(__file__).parents[1] / "testing/programs/counter.py")
 TIMEOUT = scaled_timeout(180)

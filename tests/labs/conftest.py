@@ -16,9 +16,6 @@ from typing import Any
 
 import pytest
 from lab_runner import load_factory
-from module_keeper import keeper_of_module
-
-__all__ = ["keeper_of_module"]
 
 Factory = Callable[[Path, int], AbstractContextManager[Any]]
 

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 import support
-from forking import engine, forked_programs
+from support import engine
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job, Pipeline, run
 from engine.mapreduce.apps.wordcount import WordCount
 
-__all__ = ["forked_programs"]
+pytestmark = pytest.mark.forked_programs
 PROGRAM = """\
 import os
 import signal

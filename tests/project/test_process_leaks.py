@@ -45,12 +45,11 @@ def test_{name}(tmp_path):
 def run_planted(folder: Path, *flags: str, **modules: str) -> CommandResult:
     """Run test modules under our `conftest.py`. They get a temporary root of their own: in the
     shared one, pytest would end by deleting earlier runs, which can take minutes."""
-    for name in ("conftest.py", "shared/suites.py", "shared/support.py"):
-        shutil.copy(ROOT / "tests" / name, folder)
+    shutil.copy(ROOT / "tests/conftest.py", folder)
     for name, text in modules.items():
         header = "import os, signal, subprocess, sys, tempfile\n"
         (folder / f"test_{name}.py").write_text(header + text)
-    (folder / "pytest.ini").write_text("[pytest]\npythonpath = .\n")
+    (folder / "pytest.ini").write_text(f"[pytest]\npythonpath = '{ROOT}/tests/shared'\n")
     command = [sys.executable, "-m", "pytest", "-q", "--import-mode=importlib", "--basetemp=temp"]
     return run([*command, *flags], cwd=folder, env={**os.environ, "ENGINE_TIME_FACTOR": "0.2"})
 

@@ -1,109 +1,92 @@
-"""Forks the programs of a test module from a process that has imported the code of jobs.
+"""Fixture that forks the processes of a test module from keepers, since imports are most of the
+processor time of a short command, a small job or a replica's start.
 
-    from forking import engine, forked_programs
+In `FOLDERS`, the commands of the store and `engine mr` are forked (`forked_process`), and so are
+the servers of those who ask for `shared_keeper`. Two marks of a module change that:
 
-    __all__ = ["forked_programs"]
-    PRELOADED = ("fsspec",)  # further modules, if they are installed
+* `forked_programs(MODULE, …)`: also fork `python -c`, `engine chaos` and `engine bench`, in any
+  folder, with these further imports if they are installed;
+* `new_interpreters`: fork no command, because the interpreter's own start is the subject.
 
-Imports are most of the processor time of a small job. That process has the hash seed of workers, so
-these are forked too. A soak starts new interpreters, and so does a test that sets PYTHONHASHSEED to
-another seed or changes PYTHONPATH.
+In a soak, no command is forked either.
 """
 
 from __future__ import annotations
 
-import json
 import os
-import signal
 import subprocess
-import sys
-import tempfile
-from contextlib import suppress
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache, partial
 from importlib.util import find_spec
 from pathlib import Path
 
+import psutil
 import pytest
-from support import CommandResult, ci_or_full, scaled_timeout
+from forked_process import ARGUMENT_BYTES, STORE_VERBS, ForkingPopen
+from support import ci_or_full, eventually, is_running
 
-from engine.runtime.interpreter import has_exited, has_pidfd, pidfd_open
+from engine.runtime.interpreter import has_pidfd
 from engine.testing.chaos.keeper import Keeper
+from engine.testing.temporary_store import REDIS_MODULES, REPLICA_MODULES
 
-MODULES = """
-ctypes engine_cmd.main engine_cmd.mr.results engine.mapreduce.client engine.mapreduce.runners
-engine.mapreduce.apps.index engine.mapreduce.apps.stream engine.mapreduce.environments.coordinator
-engine.mapreduce.execution.native_executor engine.mapreduce.execution.python_executor
-engine.mapreduce.execution.worker engine.mapreduce.scheduling.scheduler
-engine.runtime.workers.zygote_process engine.wire.listening_socket multiprocessing.popen_fork
-""".split()  # noqa: SIM905
+FOLDERS = ("cli", "kv", "labs", "mapreduce", "redis", "replica", "replicated", "shards", "web")
+COMMAND_MODULES = "ctypes engine_cmd.main engine.testing.chaos.keeper locale pkgutil"
+JOB_MODULES = f"""{COMMAND_MODULES} engine_cmd.mr.results engine.mapreduce.client
+engine.mapreduce.runners engine.mapreduce.apps.index engine.mapreduce.apps.stream
+engine.mapreduce.environments.coordinator engine.mapreduce.execution.native_executor
+engine.mapreduce.execution.python_executor engine.mapreduce.execution.worker
+engine.mapreduce.scheduling.scheduler engine.runtime.workers.zygote_process
+engine.wire.listening_socket multiprocessing.popen_fork"""
+SERVER_MODULES = f"""{COMMAND_MODULES} {" ".join([*REPLICA_MODULES, *REDIS_MODULES])}
+engine.kv.admin.lifecycle engine.kv.class_data engine.kv.class_folder engine.kv.client.store
+engine.kv.hosts.replica engine.labs.disk_replica engine.labs.locks.process
+engine.labs.primary_backup.process engine.labs.views.process engine.shards.deployments.store_start
+engine.testing.chaos.failpoint_hooks engine.testing.chaos.proxy.connection engine.wire.curve_server
+engine_cmd.raft msgpack psutil"""
 
-_running: list[tuple[Keeper, str | None]] = []
-"""The keeper of the current module, and the PYTHONPATH of its programs."""
+_keeper: Callable[[str], Keeper] | None = None
+_lock = threading.Lock()
+
+
+def _keeper_with(modules: str) -> Keeper | None:
+    with _lock:
+        return _keeper(modules) if _keeper else None
+
+
+def shared_keeper() -> Keeper | None:
+    """Return the module's keeper for servers, which the first call starts; None elsewhere."""
+    return _keeper_with(SERVER_MODULES)
+
+
+def _start_keeper(stack: ExitStack, modules: str) -> Keeper:
+    installed = [name for name in modules.split() if find_spec(name.partition(".")[0])]
+    room = ["os"] * (ARGUMENT_BYTES // 3)
+    path = os.pathsep.join(filter(None, [os.path.dirname(__file__), os.environ.get("PYTHONPATH")]))
+    # With the hash seed of workers, these are forked too.
+    keeper = stack.enter_context(Keeper([*installed, *room], PYTHONHASHSEED="0", PYTHONPATH=path))
+    children = psutil.Process(keeper.pid).children
+    stack.callback(eventually, lambda: not any(map(is_running, children())), 30, "leftovers")
+    return keeper
 
 
 @pytest.fixture(scope="module", autouse=True)
-def forked_programs(request):
-    if ci_or_full(ci=False, full=True) or not has_pidfd():
+def forked_processes(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Enable `shared_keeper` and replace `subprocess.Popen`. A keeper starts at its first use."""
+    mark = request.node.get_closest_marker
+    programs = mark("forked_programs")
+    jobs = partial(_keeper_with, " ".join([JOB_MODULES, *(programs.args if programs else ())]))
+    keepers = dict.fromkeys(["mr", *(("-c", "chaos", "bench") if programs else ())], jobs)
+    if any(request.path.is_relative_to(Path(__file__).parents[1] / name) for name in FOLDERS):
+        keepers |= dict.fromkeys(STORE_VERBS, shared_keeper)
+    elif not programs:
         yield
         return
-    more = getattr(request.module, "PRELOADED", ())
-    path = os.environ.get("PYTHONPATH")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONHASHSEED", "0")
-        patch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
-        keeper = Keeper([*MODULES, *(name for name in more if find_spec(name.partition(".")[0]))])
-    with keeper:
-        _running.append((keeper, path))
+    with ExitStack() as stack:
+        patch = stack.enter_context(pytest.MonkeyPatch.context())
+        patch.setitem(globals(), "_keeper", cache(partial(_start_keeper, stack)))
+        if has_pidfd() and ci_or_full(ci=not mark("new_interpreters"), full=False):
+            ForkingPopen.configure(keepers)
+            patch.setattr(subprocess, "Popen", ForkingPopen)
         yield
-        _running.clear()
-
-
-class ForkedProcess:
-    """A forked program, with the methods of `subprocess.Popen`."""
-
-    def __init__(self, kept):
-        self._kept, self.pid, self.poll = kept, kept.pid, kept.poll
-
-    def wait(self, timeout=None):
-        with suppress(ProcessLookupError), open(pidfd_open(self.pid)) as descriptor:
-            if not has_exited(descriptor.fileno(), -1 if timeout is None else int(1000 * timeout)):
-                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout)
-        return self._kept.wait()
-
-    def send_signal(self, number):
-        """Send a signal to the process alone, and not to its group as the keeper would."""
-        if self.poll() is None:
-            with suppress(ProcessLookupError):
-                os.kill(self.pid, number)
-
-    def kill(self):
-        self.send_signal(signal.SIGKILL)
-
-
-def start_python(code, arguments, out, err, cwd=".", env=None):
-    """Start Python code, or `engine` if it is None, in a new session; `out` and `err` are files."""
-    env = dict(os.environ if env is None else env)
-    keeper, path = _running[0] if _running else (None, None)
-    if keeper is None or (env.get("PYTHONHASHSEED", "0"), env.get("PYTHONPATH")) != ("0", path):
-        command = [sys.executable, *(["-c", code] if code else ["-m", "engine_cmd.main"])]
-        streams = {"stdin": subprocess.DEVNULL, "stdout": out, "stderr": err}
-        return subprocess.Popen(
-            [*command, *arguments], cwd=cwd, env=env, start_new_session=True, **streams
-        )
-    with tempfile.NamedTemporaryFile("w", dir=keeper.folder, delete=False) as file:
-        code = code or "from engine_cmd.main import main; main()"
-        json.dump([os.path.abspath(cwd), env, code, ["-c", *map(str, arguments)]], file)
-    streams = {"stdout": out.fileno(), "stderr": err.fileno()}
-    return ForkedProcess(keeper.run_module("forked_main", [file.name], **streams))
-
-
-def engine(*arguments, code=None, seconds=60.0, **options):
-    """Run `engine …`, or Python code with these arguments, to its end, as `support.run` does."""
-    with tempfile.TemporaryFile("a+") as out, tempfile.TemporaryFile("a+") as err:
-        process = start_python(code, arguments, out, err, **options)
-        try:
-            status = process.wait(scaled_timeout(seconds))
-        finally:
-            process.kill()
-            process.wait()
-        out.seek(0), err.seek(0)
-        return CommandResult(status, out.read(), err.read())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import signal
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -13,9 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import psutil
-from forking import start_python
+from support import engine_command, is_running, scaled_timeout
 from support import eventually as until
-from support import is_running, scaled_timeout
 
 __all__ = ["until"]
 APPS = Path(__file__).parents[1] / "mapreduce/processes/apps"
@@ -41,7 +41,9 @@ class Program:
         self.out = folder / f"program-{number}.out"
         self.err = folder / f"program-{number}.err"
         with open(self.out, "wb") as out, open(self.err, "wb") as err:
-            self.process = start_python(code, self.arguments, out, err)
+            streams = {"stdin": subprocess.DEVNULL, "stdout": out, "stderr": err}
+            command = engine_command(*arguments, code=code)
+            self.process = subprocess.Popen(command, start_new_session=True, **streams)
 
     @property
     def pid(self) -> int:

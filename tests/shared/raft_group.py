@@ -25,7 +25,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, Self
 
-from module_keeper import shared_keeper
+from forking import shared_keeper
 from support import eventually, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown

@@ -26,11 +26,13 @@ from engine.errors import EngineError
 T = TypeVar("T")
 
 TIME_FACTOR = float(os.environ.get("ENGINE_TIME_FACTOR", "1"))
-SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "3"))
+SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "9"))
 REPORT_LINES = pytest.StashKey[list[str]]()
 """Lines for the end of the test report, in the stash of pytest's configuration: figures that are
 shown even if nothing failed."""
 IN_CI = bool(os.environ.get("CI"))
+QUICK_BUILD = {} if "CCACHE_DIR" in os.environ else {"ENGINE_CFLAGS": "-O0"}
+"""Variables for a build of the kernels: without optimization, unless ccache has the objects."""
 
 
 def ci_or_full(ci: T, full: T) -> T:
@@ -136,7 +138,14 @@ def run(command: Sequence[str], seconds: float = 60.0, **options: Any) -> Comman
     return CommandResult(completed.returncode, completed.stdout, completed.stderr)
 
 
-def engine(*arguments: str, seconds: float = 60.0, **options: Any) -> CommandResult:
-    """Run `engine …` as a user would, in a process of its own."""
-    command = [sys.executable, "-m", "engine_cmd.main", *arguments]
-    return run(command, seconds, **options)
+def engine_command(*arguments: object, code: str | None = None) -> list[str]:
+    """Return the command line of `engine …`, or of Python code with these arguments."""
+    program = ("-c", code) if code else ("-m", "engine_cmd.main")
+    return [sys.executable, *program, *map(str, arguments)]
+
+
+def engine(
+    *arguments: Any, code: str | None = None, seconds: float = 60.0, **options: Any
+) -> CommandResult:
+    """Run `engine …` as a user would, or Python code with these arguments, in a new process."""
+    return run(engine_command(*arguments, code=code), seconds, **options)

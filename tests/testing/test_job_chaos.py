@@ -10,15 +10,15 @@ from itertools import product
 
 import psutil
 import pytest
-from forking import engine, forked_programs
 from harness import APPS, programs, until, write_books
-from support import ci_or_full, import_or_skip, is_running, status_after
+from support import ci_or_full, engine, import_or_skip, is_running, status_after
 
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.testing.job_chaos.fault_plan import POINTS, plan_faults
 
-__all__ = ["forked_programs"]
-PRELOADED = ("engine_cmd.instruments.mr_chaos", "engine.testing.job_chaos.runner", "email.utils")
+pytestmark = pytest.mark.forked_programs(
+    "engine_cmd.instruments.mr_chaos", "engine.testing.job_chaos.runner", "email.utils"
+)
 JOBS = APPS / "chaos_jobs.py"
 TEXTS = {
     "a.txt": "to be or not to be\nthat is the question\nwhether tis nobler in the mind\n",

@@ -40,18 +40,18 @@ POLL_SECONDS = 0.002
 
 
 class Keeper(Closeable):
-    """Owner's side of a keeper that imports `modules`. Thread-safe.
+    """Owner's side of a keeper that imports `modules`, with further `variables`. Thread-safe.
 
     `folder` is a new folder in `parent`, by default in that for temporary files. `sockets` is
     another one with a short path, which is the TMPDIR of modules. Raises UsageError if they cannot
     be created; all methods raise ConnectionFailed if the keeper has died.
     """
 
-    def __init__(self, modules: Sequence[str], parent: str = "") -> None:
+    def __init__(self, modules: Sequence[str], parent: str = "", **variables: str) -> None:
         self._lock, self._number, self._received = Lock(), 0, b""
         self.folder = self.sockets = ""
         self._channel, theirs = socket.socketpair()
-        environment = without_systemd(os.environ)
+        environment = without_systemd(os.environ | variables)
         environment.pop("ENGINE_KEYS", None)  # they belong to another store
         command = [sys.executable, "-P", "-m", "engine.testing.chaos.keeper_process"]
         with theirs:

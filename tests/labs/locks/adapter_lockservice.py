@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from module_keeper import shared_keeper
+from forking import shared_keeper
 from support import TIME_FACTOR, eventually, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError

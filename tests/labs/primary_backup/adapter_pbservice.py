@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from module_keeper import shared_keeper
+from forking import shared_keeper
 from support import TIME_FACTOR, scaled_timeout
 
 from engine.errors import ConnectionFailed, OutcomeUnknown

@@ -21,9 +21,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from forking import shared_keeper
 from labs.rpc import rpc_server
 from labs.rpc.rpc_server import Answer, Log, Number, Request, Text, Wrong
-from module_keeper import shared_keeper
 from support import TIME_FACTOR, scaled_timeout
 
 from engine.errors import ConnectionFailed, EngineError, UsageError

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from module_keeper import shared_keeper
+from forking import shared_keeper
 from support import TIME_FACTOR, scaled_timeout
 
 from engine.labs.views.client import View, Views

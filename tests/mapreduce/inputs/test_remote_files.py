@@ -25,17 +25,17 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from forking import engine, forked_programs
 from mapreduce import input_jobs
 from mapreduce.input_jobs import collected
-from support import ci_or_full, eventually, import_or_skip, run, scaled_timeout
+from support import ci_or_full, engine, eventually, import_or_skip, run, scaled_timeout
 
 from engine.errors import UsageError
 from engine.mapreduce.inputs.input_files import public_name
 from engine.mapreduce.inputs.listing import find_inputs
 
-__all__ = ["forked_programs"]
-PRELOADED = ("fsspec.implementations.http", "s3fs", "engine.mapreduce.inputs.remote.remote_files")
+pytestmark = pytest.mark.forked_programs(
+    "fsspec.implementations.http", "s3fs", "engine.mapreduce.inputs.remote.remote_files"
+)
 COLLECT = ("mr", "run", f"{input_jobs.__file__}:Collect", "--out", "out", "--reducers", "1")
 LOGIN = "ada:hunter2"
 SMALL_FILES = 130

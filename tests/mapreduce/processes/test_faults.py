@@ -12,12 +12,10 @@ from collections import Counter
 
 import psutil
 import pytest
-from forking import forked_programs
 from harness import APPS, digest, programs, until, write_books
 from support import ci_or_full, is_running
 
-__all__ = ["forked_programs"]
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.forked_programs]
 
 RUN = "\nimport sys\nfrom engine_cmd.main import main\nsys.exit(main(sys.argv[1:]))"
 

@@ -15,7 +15,6 @@ from contextlib import suppress
 
 import psutil
 import pytest
-from forking import forked_programs
 from harness import until
 from mapreduce.processes.fault_bench import (
     FILES,
@@ -29,8 +28,7 @@ from support import ci_or_full, scaled_timeout
 
 from engine.mapreduce import messages
 
-__all__ = ["forked_programs"]
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.forked_programs]
 every_phase = pytest.mark.parametrize("phase", ["map", "shuffle", "reduce"])
 TIMEOUT = ("--record-timeout", scaled_timeout(1))
 

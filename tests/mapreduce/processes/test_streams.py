@@ -20,15 +20,13 @@ from zlib import crc32
 
 import psutil
 import pytest
-from forking import forked_programs
 from harness import APPS, digest, merged, programs, until
 from support import ci_or_full, is_running
 
 from engine.mapreduce import client
 from engine.mapreduce.request import Request
 
-__all__ = ["forked_programs"]
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.forked_programs]
 
 HOOKS = APPS / "streamed.py"
 JOBS = {"words": ("wordcount", ()), "ngrams": ("wordcount", (("ngram", "3"),))}

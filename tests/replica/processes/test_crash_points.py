@@ -26,7 +26,7 @@ from engine.verify.trace_checker import check_traces
 
 pytestmark = pytest.mark.processes
 
-GROUPS = 3
+GROUPS = ci_or_full(2, 3)
 SECONDS = 240.0 if ci_or_full(ci=False, full=True) else 5.0
 """After this time the minimum is enough, even if some failpoints were not reached."""
 LATEST = 240.0
@@ -34,7 +34,7 @@ LATEST = 240.0
 SEGMENTS = ("16384", "8192")
 """Segment sizes of alternate starts: leftover segments of another size are removed, not reused."""
 POWER_SHARE = 0.9
-PAUSE = 0.002
+PAUSE = ci_or_full(0.005, 0.002)
 UNSYNCED = str(Path(__file__).with_name("raft_no_fsync.py"))
 ADMIN_SECONDS = 0.5
 """Timeout of admin clients; half of the replicas die before they respond."""
