@@ -6,7 +6,7 @@ PY := $(VENV)/bin/python
 CONSTRAINTS = constraints.txt
 PIP_INSTALL = -m pip install --quiet $(if $(CONSTRAINTS),--constraint $(CONSTRAINTS))
 INSTALL = $(PY) $(PIP_INSTALL) --upgrade pip \
-	&& $(PY) $(PIP_INSTALL) $(if $(CONSTRAINTS),--build-constraint $(CONSTRAINTS)) --editable '.[test,lint,build]'
+	&& $(PY) $(PIP_INSTALL) $(if $(CONSTRAINTS),--build-constraint $(CONSTRAINTS)) --editable '.[build]'
 TEXTS ?= texts
 OUT ?= out/wordcount
 WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
@@ -25,11 +25,16 @@ $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/*
 	$(if $(filter-out ext/%,$?),$(INSTALL),$(PY) setup.py --quiet build_ext --inplace)
 	@touch $@
 
-# Spark, Arrow and an S3 server take a gigabyte, so only the suites that need them install them.
-$(VENV)/.extras: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
-	$(PY) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"]["test-extras"], sep="\n")' > $@.txt
-	$(PY) $(PIP_INSTALL) --requirement $@.txt
+# Extras of pyproject.toml, for the targets that need them: Spark, Arrow and an S3 server take a
+# gigabyte. Few of their modules are ever imported, so none is compiled beforehand.
+$(VENV)/.tools: EXTRAS = test lint
+$(VENV)/.extras: EXTRAS = test-extras
+$(VENV)/.extras: | $(VENV)/.tools
+$(VENV)/.tools $(VENV)/.extras: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
+	@$(PY) -c 'import sys, tomllib; extras = tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"]; print(*(line for name in sys.argv[1:] for line in extras[name]), sep="\n")' $(EXTRAS) > $@.txt
+	$(PY) $(PIP_INSTALL) --no-compile --requirement $@.txt
 	@touch $@
+TOOLS := $(VENV)/.ready $(VENV)/.tools
 
 kernels: $(VENV)/.ready  ## rebuild the compiled loops after editing ext/
 
@@ -42,30 +47,31 @@ wordcount: $(VENV)/.ready  ## fetch the books and count their words on every cor
 TEST_WORKERS ?= $(shell expr $(WORKERS) + 1)
 PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope --timeout 900
 # tests/shared/suites.py has the files of each suite.
-SUITES := $(addprefix test-,processes labs instruments extras packaging releases spark redis)
+SUITES := $(addprefix test-,processes exhaustive labs instruments extras packaging releases spark redis)
 .PHONY: $(SUITES)
 
-test: $(VENV)/.ready  ## the quick tests of every part: five to six minutes on two cores
+test: $(TOOLS)  ## the quick tests of every part: under five minutes on two cores
 	$(PYTEST) --suite quick $(PYTEST_ARGS)
 
 test-processes:  ## jobs, stores and the command line on real processes, under faults
+test-exhaustive:  ## kernels, parsers and logs with every code point, cut or flipped bit
 test-labs:  ## the teaching services, and the tests of the labs by name
 test-instruments: $(VENV)/.extras  ## benchmarks, fault injection, simulations and the model checker
 test-extras: $(VENV)/.extras  ## Parquet, URLs, S3, pages in a browser, other processors
-test-packaging:  ## the sdist and the wheel, and the README's commands in a new environment
-test-releases:  ## upgrades from the earlier releases, which are built from the history
+test-packaging:  ## the sdist and the wheel, and the commands of the README and of the manual
+test-releases:  ## the API of the earlier releases, and upgrades from them; needs the history
 test-spark: $(VENV)/.extras  ## jobs on a Spark cluster; needs Java
 test-redis:  ## Redis clients and libraries, beside a real Redis; needs Node.js
-$(SUITES): test-%: $(VENV)/.ready
+$(SUITES): test-%: $(TOOLS)
 	$(PYTEST) --suite $* $(PYTEST_ARGS)
 
 test-all: test $(SUITES)  ## all suites
 
-docs: $(VENV)/.ready  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
-	$(PY) $(PIP_INSTALL) 'mkdocs>=1.6,<2'
+docs: $(TOOLS)  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
+	$(PY) $(PIP_INSTALL) --no-compile 'mkdocs>=1.6,<2'
 	$(PY) -m mkdocs build --strict
 
-lint: $(VENV)/.ready  ## style, types, kernels
+lint: $(TOOLS)  ## style, types, kernels
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check .
 	$(VENV)/bin/mypy
@@ -130,15 +136,15 @@ bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture
 figures: $(VENV)/.ready  ## draw the picture again from the saved results of `make bench`
 	$(PY) benchmarks/figures.py
 
-soak: $(VENV)/.ready $(VENV)/.extras  ## all cases, and ENGINE_SOAK_FACTOR (3) times the seeds and repetitions
+soak: $(TOOLS) $(VENV)/.extras  ## all cases, and ENGINE_SOAK_FACTOR (9) times the seeds and repetitions
 	ENGINE_DOSE=full $(PYTEST) --timeout 7200 $(PYTEST_ARGS)
 
 # atheris has wheels for few platforms, so only this target installs it.
-fuzz: $(VENV)/.ready  ## make fuzz TARGET=resp SECONDS=600: fuzz parsers with coverage guidance and sanitizers
+fuzz: $(TOOLS)  ## make fuzz TARGET=resp SECONDS=600: fuzz parsers with coverage guidance and sanitizers
 	$(PY) $(PIP_INSTALL) 'atheris>=3'
 	$(PY) tests/fuzz/long_run.py $(TARGET) $(or $(SECONDS),600)
 
-lab: $(VENV)/.ready  ## make lab LAB=mr N=5 IMPL=mine:make: one lab's tests, N times, until one fails
+lab: $(TOOLS)  ## make lab LAB=mr N=5 IMPL=mine:make: one lab's tests, N times, until one fails
 	@for i in $$(seq 1 $(or $(N),1)); do $(PY) -m pytest -q -m '$(or $(LAB),mr)' $(if $(IMPL),--impl '$(IMPL)') tests/labs || exit 1; done
 
 clean:  ## remove what the other targets made

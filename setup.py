@@ -7,6 +7,7 @@ A kernel includes files of its own folder and of `ext/common`, and no others.
 Where it does not compile, for example with musl, the installation goes on without it.
 
 `ENGINE_CFLAGS` adds compiler flags that override those of the kernels: `-O0` builds much faster.
+With `CYTHON_CACHE_DIR`, builds in different folders share the C files that Cython writes.
 """
 
 import multiprocessing
@@ -23,6 +24,8 @@ if sys.platform == "win32":
     sys.exit("engine needs POSIX processes, signals and ipc sockets: use Linux, macOS or WSL 2.")
 
 COMMON = Path("ext/common")
+# Debug information would be seven eighths of the wheel. The warning is slow on generated code.
+FLAGS = ["-O3", "-g0", "-fno-strict-aliasing", "-Wno-misleading-indentation"]
 sources = sorted(Path("ext").glob("*/*.pyx"))
 if not sources:
     sys.exit("No ext/*/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
@@ -34,8 +37,7 @@ extensions = [
         [str(path)],
         depends=sorted(map(str, [*path.parent.glob("*.h"), *COMMON.glob("*.h")])),
         include_dirs=[str(path.parent), str(COMMON)],
-        # Debug information would be seven eighths of the wheel.
-        extra_compile_args=["-O3", "-g0", "-fno-strict-aliasing", *more_flags],
+        extra_compile_args=[*FLAGS, *more_flags],
     )
     for path in sources
 ]
@@ -45,6 +47,7 @@ if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, an
     extensions = cythonize(
         extensions,
         build_dir="build/cython",
+        cache=os.environ.get("CYTHON_CACHE_DIR"),
         include_path=[str(COMMON)],
         nthreads=min(os.cpu_count() or 1, len(sources)) if can_fork else 0,
         # engine/kernels/__init__.py has the rules that make a kernel safe without the GIL.

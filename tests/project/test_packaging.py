@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import pytest
 from code_rules import ROOT, kernel_sources
-from support import import_or_skip, run
+from support import QUICK_BUILD, import_or_skip, run
 
 from engine import __version__
 
@@ -49,11 +49,9 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
     for path in ROOT.iterdir():
         if path.is_file() and not path.name.startswith("."):
             shutil.copy(path, copy)
-    setup = copy / "setup.py"
-    setup.write_text(setup.read_text().replace('"-O3"', '"-O0"'))  # halves the time
     dist = tmp_path_factory.mktemp("dist")
     command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", str(dist), str(copy)]
-    ran = run(command, seconds=300)
+    ran = run(command, seconds=600, env=os.environ | QUICK_BUILD)
     assert ran.code == 0, ran.out[-4000:] + ran.err[-4000:]
     return Built(next(dist.glob("*.tar.gz")), next(dist.glob("*.whl")))
 

@@ -1,7 +1,7 @@
 """The blocks of the README work in their order, in one shell, from a fresh copy of the tree.
 
-`make wordcount` creates a real virtual environment from the package registry, and compiles the
-kernels without optimization. The texts are generated beforehand, so no other host is reached.
+`make wordcount` creates a real virtual environment from the package registry, and builds the
+kernels. The texts are generated beforehand, so no other host is reached.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, matches
-from support import engine, run, scaled_timeout
+from support import QUICK_BUILD, engine, run, scaled_timeout
 
 SUBSTITUTES = {
     "sudo apt install": "! command -v dpkg || dpkg --status",
@@ -70,7 +70,7 @@ def user_environment() -> dict[str, str]:
         "PATH": os.pathsep.join(path),
         "PYTHON": os.path.realpath(sys.executable),
         "PIP_COMPILE": "false",
-        "ENGINE_CFLAGS": "-O0",
+        **QUICK_BUILD,
         "ENGINE_SEGMENT_BYTES": os.environ["ENGINE_SEGMENT_BYTES"],
     }
 

@@ -85,6 +85,6 @@ def test_every_suite_has_its_files_and_runs_in_ci() -> None:
     assert not [one for one in PREFIXES if not any(file.startswith(one) for file in files)]
     if not (ROOT / ".ci").exists():
         pytest.skip("an sdist has no .ci folder")
-    commands = (ROOT / ".ci/run").read_text().partition("\nmake kernels\n")[2]
+    commands = (ROOT / ".ci/run").read_text().partition("\nmake kernels")[2]
     targets = {"test" if suite == QUICK else f"test-{suite}" for suite in SUITES}
     assert targets <= set(commands.split())

@@ -18,6 +18,9 @@ from support import IN_CI, CommandResult, engine, run
 ROOT = Path(__file__).parents[2]
 RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b"}
 CURRENT = "current"
+UNUSED_KERNELS = """corpus count_merge counts groups histories history_parser linear linearizability
+record_sort shuffle table text_generator words"""
+"""Kernels of jobs and of the checker, which are half of a release's build."""
 NEW_OPERATION = 16
 WITH_NEW_OPERATION = f"""
 from engine.kv import commands, format_level
@@ -52,7 +55,9 @@ def _build(commit: str, folder: Path) -> None:
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder, filter="data")
     setup = folder / "setup.py"
-    setup.write_text(setup.read_text().replace('"-O3"', '"-O0"'))
+    setup.write_text(setup.read_text().replace('"-O3"', '"-O0", "-Wno-misleading-indentation"'))
+    for name in UNUSED_KERNELS.split():
+        (folder / "ext" / f"{name}.pyx").unlink(missing_ok=True)
     built = run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], 900, cwd=folder)
     assert built.code == 0, built.err
     (folder / "built").touch()

@@ -11,20 +11,28 @@ SUITES = {
     QUICK: """
         bench/test_compare cli/test_cli cli/test_keys_cli cli/test_old_spellings
         cli/test_plain_flags cli/test_suggestions kv/client_suite/test_coordination
-        kv/processes/test_up labs/locks/test_lock_server labs/primary_backup/test_store_server
+        kv/processes/test_up.py labs/locks/test_lock_server labs/primary_backup/test_store_server
         labs/views/test_view_service mapreduce/processes/test_faults playground/
-        replica/processes/test_faults shards/admin/test_shard_map shards/test_shards_command
-        testing/chaos/test_fault_plan testing/chaos/test_invariants testing/simulations/test_kv
+        shards/admin/test_shard_map shards/test_shards_command
+        testing/chaos/test_fault_plan testing/chaos/test_invariants
         testing/simulations/test_mapreduce testing/simulations/test_raft
     """,
     "processes": """
         cli/ kv/client_suite/ kv/locks/test_locked_command kv/processes/
         mapreduce/loading/test_programs mapreduce/monitoring/test_watching
         mapreduce/outputs/test_store_sink mapreduce/processes/ project/test_minimal_python
-        replica/processes/ replicated/test_chaos replicated/test_service shards/admin/
+        replica/processes/ replicated/test_chaos replicated/test_service
+        runtime/test_supervisor shards/admin/
         shards/deployments/ shards/group/test_copies shards/group/test_lease_time
         shards/group/test_old_locks shards/group/test_target_down shards/test_maintenance_of_clients
         shards/test_quota shards/test_store_in_use web/processes/
+    """,
+    "exhaustive": """
+        fuzz/test_hostile kernels/shuffle/test_count_merge kernels/store/test_key_table
+        kernels/words/test_words kv/server/test_quiet_watches mapreduce/apps/test_count_options
+        mapreduce/apps/test_grep_filter mapreduce/inputs/test_archives mapreduce/test_job_model
+        replica/test_deferrable_acks replica/test_event_trace storage/test_log_corruption
+        wire/test_codec
     """,
     "labs": "labs/",
     "instruments": "bench/ benchmarks/ cli/test_chaos project/test_process_leaks testing/",
@@ -43,8 +51,11 @@ SUITES = {
     """,
     "spark": "mapreduce/spark/",
     "redis": "redis/processes/",
-    "packaging": "project/test_optional_library project/test_packaging project/test_readme",
-    "releases": "releases/",
+    "packaging": """
+        project/test_documentation project/test_manual project/test_optional_library
+        project/test_packaging project/test_readme
+    """,
+    "releases": "releases/ test_public_api",
 }
 """Beginnings of paths below tests/. The longest one that fits a file counts."""
 
