@@ -128,7 +128,8 @@ def test_own_job_is_profiled_and_nothing_of_the_user_changes(folder, monkeypatch
     table = ran.out.partition("hottest functions; own time includes libraries\n")[2]
     rows = [line.split() for line in table.partition("\n\n")[0].splitlines()[1:]]
     assert {row[0] for row in rows} == {"burn", "SlowMap.map", "SlowMap.cheap", "Lines.reduce"}
-    assert (rows[0][0], rows[0][3], rows[0][4].split(":")[0]) == ("burn", str(LINES), "jobs.py")
+    assert (rows[0][0], rows[0][4].split(":")[0]) == ("burn", "jobs.py")
+    assert LINES <= int(rows[0][3]) <= 2 * LINES  # the idle worker may run a copy of a slow task
     assert "The limit is " in ran.out
     assert "The input has only 1 split, so not all of the 2 workers can map" in ran.out
 

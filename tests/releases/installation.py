@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b"}
 CURRENT = "current"
 UNUSED_KERNELS = """corpus count_merge counts groups histories history_parser linear linearizability
-record_sort shuffle table text_generator words"""
+record_sort shuffle text_generator words"""
 """Kernels of jobs and of the checker, which are half of a release's build."""
 NEW_OPERATION = 16
 WITH_NEW_OPERATION = f"""

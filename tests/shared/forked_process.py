@@ -33,8 +33,8 @@ from engine_cmd.main import main
 
 STORE_VERBS = ("kv", "shards", "raft", "keys")
 READ_EARLY = ("PYTHON", "LD_", "LANG", "LC_", "TZ", "FSSPEC_", "ENGINE_")
-"""Beginnings of the variables that the interpreter or an import reads, except for `READ_LATE`."""
-READ_LATE = ("ENGINE_CLUSTER", "ENGINE_KEYS", "ENGINE_SEGMENT_BYTES")
+"""Beginnings of the variables that the interpreter or an import reads, except for `HARMLESS`."""
+HARMLESS = ("ENGINE_CLUSTER", "ENGINE_KEYS", "ENGINE_SEGMENT_BYTES", "PYTHONPYCACHEPREFIX")
 OPTIONS = {"stdin", "stdout", "stderr", "env", "cwd", "text", "bufsize", "start_new_session"}
 ARGUMENT_BYTES = 4096
 """Room for a command line, which overwrites that of the keeper."""
@@ -42,7 +42,7 @@ ARGUMENT_BYTES = 4096
 
 def settings_of(environment: Mapping[str, str]) -> dict[str, str]:
     early = (name for name in environment if name.startswith(READ_EARLY))
-    return {name: environment[name] for name in early if name not in READ_LATE}
+    return {"PYTHONHASHSEED": "0"} | {one: environment[one] for one in early if one not in HARMLESS}
 
 
 def arguments_of(command: list[str]) -> list[str]:

@@ -60,12 +60,13 @@ def shared_keeper() -> Keeper | None:
     return _keeper_with(SERVER_MODULES)
 
 
-def _start_keeper(stack: ExitStack, modules: str) -> Keeper:
+def _start_keeper(stack: ExitStack, temporary: str, modules: str) -> Keeper:
     installed = [name for name in modules.split() if find_spec(name.partition(".")[0])]
     room = ["os"] * (ARGUMENT_BYTES // 3)
     path = os.pathsep.join(filter(None, [os.path.dirname(__file__), os.environ.get("PYTHONPATH")]))
-    # With the hash seed of workers, these are forked too.
-    keeper = stack.enter_context(Keeper([*installed, *room], PYTHONHASHSEED="0", PYTHONPATH=path))
+    # With the hash seed of workers, these are forked too. The test may have a TMPDIR of its own.
+    variables = {"PYTHONHASHSEED": "0", "PYTHONPATH": path, "TMPDIR": temporary}
+    keeper = stack.enter_context(Keeper([*installed, *room], **variables))
     children = psutil.Process(keeper.pid).children
     stack.callback(eventually, lambda: not any(map(is_running, children())), 30, "leftovers")
     return keeper
@@ -85,7 +86,9 @@ def forked_processes(request: pytest.FixtureRequest) -> Iterator[None]:
         return
     with ExitStack() as stack:
         patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setitem(globals(), "_keeper", cache(partial(_start_keeper, stack)))
+        patch.setitem(
+            globals(), "_keeper", cache(partial(_start_keeper, stack, os.environ["TMPDIR"]))
+        )
         if has_pidfd() and ci_or_full(ci=not mark("new_interpreters"), full=False):
             ForkingPopen.configure(keepers)
             patch.setattr(subprocess, "Popen", ForkingPopen)
