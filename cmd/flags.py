@@ -257,7 +257,7 @@ def parse_client_flags(
 def cluster_flag(parser: Parser, cluster: str, *old: Old) -> None:
     help_text = f"{cluster} (default: $ENGINE_CLUSTER)"
     default = os.environ.get("ENGINE_CLUSTER")
-    parser.add_argument("--cluster", *old, metavar="ENDPOINT", help=help_text, default=default)
+    parser.add_argument("--cluster", *old, metavar="STORE", help=help_text, default=default)
 
 
 EXISTING_STORE = ("--cluster", Old("--dir"))

@@ -19,7 +19,7 @@ SEGMENT_VARIABLE = "ENGINE_SEGMENT_BYTES"
 
 def add_replica_flags(parser: Parser) -> None:
     """Add flags for the data folder, the endpoints and the timeouts."""
-    parser.option("--dir", "DIR", "made by `engine raft init`", required=True)
+    parser.option("--dir", "DIR", "made by `init`", required=True)
     parser.option(
         "--initial",
         "MEMBER=ENDPOINT,…",

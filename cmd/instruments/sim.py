@@ -17,7 +17,8 @@ SIMULATIONS = {
 """Module of each simulation."""
 
 HELP = """\
-usage: engine sim NAME --seed N [--steps M] [--with-bug B] [--beyond FAULT] [--json]
+usage: engine sim NAME --seed N [--seeds COUNT] [--steps M] [--with-bug B] [--beyond FAULT] [--json]
+       engine sim NAME --hunt
 
 Run a service's own code in the simulator: network, disks, clocks and crashes are drawn from the
 seed, so a failed run can be repeated. The output is the table of events; its last line is their

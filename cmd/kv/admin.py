@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 def up(argv: list[str]) -> int:
     """start a cluster on this machine and supervise it"""
-    description = "Start the cluster in a folder, which is created if missing, and supervise it."
+    description = "Start the store in a folder, which is created if missing, and supervise it."
     parser = kv_parser("up", description)
     _up_flags(parser)
     flags = parser.parse_args(argv)
@@ -92,7 +92,7 @@ def up(argv: list[str]) -> int:
 
 
 def _up_flags(parser: Parser) -> None:
-    parser.option("--dir", "DIR", required=True)
+    parser.option("--dir", "DIR", "folder of the store", required=True)
     parser.option("--replicas", "N", "1 to 9 (default: 3)", type=non_negative_int, default=0)
     parser.flag("--detach", "return once a leader is elected")
     parser.flag("--only", "in the folder of a sharded store, start only group 1 instead of all")
@@ -101,7 +101,7 @@ def _up_flags(parser: Parser) -> None:
     parser.flag("--force-new-cluster", help_text)
     parent_flag(parser)
     parser.hidden_option("--replicate")  # the class of `engine raft up`
-    parser.flag("--json", "print one JSON object once the cluster serves")
+    parser.flag("--json", "print one JSON object once the store serves")
     store_flags(parser)
     timing_flag(parser)
     health_flags.up_flag(parser)
@@ -134,8 +134,8 @@ def _print_started(flags: Namespace, folder: str, supervisor: ReplicaSupervisor)
 
 def down(argv: list[str]) -> int:
     """stop a cluster that is up"""
-    parser = kv_parser("down", "Stop the cluster that runs in a folder; its data stays.")
-    folder_flag(parser, "folder of the cluster")
+    parser = kv_parser("down", "Stop the store that runs in a folder; its data stays.")
+    folder_flag(parser, "folder of the store")
     parser.flag("--json", "one JSON object, errors too")
     flags = parser.parse_args(argv)
     if "://" in flags.dir:

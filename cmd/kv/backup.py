@@ -28,7 +28,7 @@ def backup(argv: list[str]) -> int:
 
 def restore(argv: list[str]) -> int:
     """create a new cluster from a backup"""
-    description = "Create a new cluster in a folder from a backup, for `kv up` or for --hosts."
+    description = "Create a new store in a folder from a backup, for `kv up` or for --hosts."
     parser = kv_parser("restore", description)
     parser.add_argument("file", metavar="FILE")
     parser.option("--dir", "DIR", "a new folder", required=True)

@@ -18,7 +18,7 @@ INFO_LINE = re.compile(r"^engine: \S+ INFO .*\n", re.MULTILINE)
 
 
 def start_detached(argv: list[str], folder: str, as_json: bool) -> int:
-    """Start `engine kv up` with these arguments. Returns 0 once the cluster serves, or else the
+    """Start `engine kv up` with these arguments. Returns 0 once the store serves, or else the
     exit code.
 
     The results of the supervisor are printed, and until the cluster serves also its messages, which

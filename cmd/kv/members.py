@@ -22,7 +22,7 @@ MEMBER_SECONDS = 60.0
 
 def member(argv: list[str]) -> int:
     """add, remove, replace and move replicas, or transfer leadership"""
-    parser = kv_parser("member", "Change the members of a cluster while it serves.")
+    parser = kv_parser("member", "Change the members of a store while it serves.")
     parser.add_argument("what", choices=("list", "add", "remove", "replace", "move", "lead"))
     help_text = "replica id as shown by `engine kv status`"
     parser.add_argument("id", metavar="ID", nargs="?", default="", help=help_text)

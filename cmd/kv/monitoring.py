@@ -37,10 +37,10 @@ def metrics(argv: list[str]) -> int:
 
 
 def dashboard(argv: list[str]) -> int:
-    """serve a dashboard of the cluster"""
+    """serve a dashboard of the store"""
     parser = kv_parser(
         "dashboard",
-        "Serve a dashboard of the cluster to browsers on this machine, until it is "
+        "Serve a dashboard of the store to browsers on this machine, until it is "
         "ended. The same statistics are at /status.json, and at /metrics for Prometheus.",
     )
     parser.option("--listen", "127.0.0.1:PORT", "default: any free port", default="0")

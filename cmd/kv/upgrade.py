@@ -78,7 +78,7 @@ def _groups(flags: Namespace) -> dict[str | None, ClusterEndpoints]:
     from engine.kv.admin.cluster_control import supervisor_pid
     from engine.shards.deployments.host_deployment import HostDeployment
 
-    not_up = NotFoundError(f"No cluster is up in {flags.cluster}; `up` starts the installed code.")
+    not_up = NotFoundError(f"No store is up in {flags.cluster}; `up` starts the installed code.")
     if (store := whole_sharded_store(flags)) is None:
         endpoints = resolve_endpoints(flags)
         if endpoints.folder and not supervisor_pid(endpoints.folder):

@@ -197,7 +197,7 @@ def read_cluster(folder: str) -> tuple[list[ReplicaInfo], DirectoryIdentity | No
         inode, device = int(home["inode"]), int(home["device"])
         return replicas, DirectoryIdentity(inode, device, str(home["path"]))
     except OSError as error:
-        missing = f"{folder} has no cluster: create one with `engine kv up --dir`."
+        missing = f"{folder} has no store: create one with `engine kv up --dir`."
         raise unreadable_file(name, error, missing=missing) from None
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError) as error:
         raise RefusedError(f"{name} is damaged{cause(error)}: restore it from a backup.") from None
@@ -377,7 +377,7 @@ def new_cluster(folder: str, replica_count: int) -> list[ReplicaInfo]:
         )
     replica_count = replica_count or 3
     if not 1 <= replica_count <= REPLICAS_MAX:
-        raise UsageError(f"A cluster has 1 to {REPLICAS_MAX} replicas, not {replica_count}.")
+        raise UsageError(f"A group has 1 to {REPLICAS_MAX} replicas, not {replica_count}.")
     folders = [os.path.join(os.path.abspath(folder), str(n)) for n in range(1, replica_count + 1)]
     members = [create_member_dir(path) for path in folders]
     if any(os.listdir(os.path.join(path, "log")) for path in folders):

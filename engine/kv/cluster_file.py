@@ -239,7 +239,7 @@ def _share_a_port(one: HostAddress, other: HostAddress) -> bool:
 
 def _check_count(count: int) -> None:
     if not 1 <= count <= REPLICAS_MAX:
-        raise UsageError(f"A cluster has 1 to {REPLICAS_MAX} replicas, not {count}.")
+        raise UsageError(f"A group has 1 to {REPLICAS_MAX} replicas, not {count}.")
 
 
 def _check_ports(addresses: list[HostAddress]) -> None:

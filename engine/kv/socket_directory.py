@@ -56,7 +56,7 @@ class SocketDirectory:
         descriptor = _create_and_lock(self.path)
         if descriptor is None:
             raise RefusedError(
-                f"{self.path} was removed and is used by another cluster: stop this one and start "
+                f"{self.path} was removed and is used by another store: stop this one and start "
                 "it again."
             )
         os.close(self._descriptor)

@@ -67,7 +67,7 @@ def check_health(cluster: ClusterStatus) -> Health:
     if cluster.problem:
         return Health(CRITICAL, (cluster.problem,))
     if not cluster.statuses:
-        return Health(CRITICAL, ("No replica answers: is the cluster up?",))
+        return Health(CRITICAL, ("No replica answers: is the store up?",))
     group = group_members(cluster)
     reachable_voters = [number for number in group.voters if number in cluster.statuses]
     reachable = f"{len(reachable_voters)} of {group.votes} voters reachable"

@@ -711,7 +711,7 @@ def test_missing_cluster_is_reported(
     verb: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     words = (verb, *arguments_for(verb, tmp_path), "--cluster", str(tmp_path / "none"))
-    assert_fails(capsys, 3, "has no cluster: create one with `engine kv up --dir`", *words)
+    assert_fails(capsys, 3, "has no store: create one with `engine kv up --dir`", *words)
 
 
 def arguments_for(verb: str, folder: Path) -> list[str]:
@@ -778,7 +778,7 @@ def test_up_prints_addresses_and_down_stops_cluster(
         ran = run_cli(capsys, "down", "--dir", folder)
     assert ran == (0, "", "")
     assert not os.path.exists(sockets)
-    assert_fails(capsys, 3, f"No cluster is up in {folder}", "down", "--dir", folder)
+    assert_fails(capsys, 3, f"No store is up in {folder}", "down", "--dir", folder)
     assert_fails(
         capsys, 3, f"The folder {folder}/none does not exist", "down", "--dir", f"{folder}/none"
     )
@@ -799,7 +799,7 @@ def test_up_prints_addresses_and_down_stops_cluster(
 
 def test_up_refuses_invalid_flags(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = str(tmp_path / "s")
-    assert_fails(capsys, 2, "A cluster has 1 to 9 replicas, not 10", "up", "--dir", folder,
+    assert_fails(capsys, 2, "A group has 1 to 9 replicas, not 10", "up", "--dir", folder,
           "--replicas", "10")  # fmt: skip
     assert_fails(capsys, 2, "--dir", "up")
     assert_fails(capsys, 2, "is not a number", "up", "--dir", folder, "--replicas", "x")
@@ -1074,7 +1074,7 @@ def half_restored(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         with pytest.raises(KeyboardInterrupt):
             backups.restore(str(tmp_path / "backup"), folder, 3)
     assert_fails(capsys, 6, "a restore was interrupted", "up", "--dir", folder, "--detach")
-    assert_fails(capsys, 3, "has no cluster", "status", "--cluster", folder)
+    assert_fails(capsys, 3, "has no store", "status", "--cluster", folder)
     assert_fails(capsys, 6, "is not empty", "restore", str(tmp_path / "backup"), "--dir", folder)
 
 

@@ -98,7 +98,7 @@ def test_blocks_work_in_their_order(tmp_path: Path) -> None:
         stopped = engine("kv", "down", "--dir", str(tmp_path / "engine/store"))
         shutil.rmtree(tmp_path / "engine/.venv", ignore_errors=True)
     assert ran.code == 0, ran.out[-3000:] + ran.err[-3000:]
-    assert "No cluster is up" in stopped.err
+    assert "No store is up" in stopped.err
     assert f"load from {tmp_path}/engine/engine/kernels" in ran.out
     for (commands, shown), out in zip(steps(), ran.out.split(f"{SEPARATOR}\n"), strict=False):
         if shown is not None:

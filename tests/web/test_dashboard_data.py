@@ -145,9 +145,9 @@ def test_keys_are_hidden_by_default() -> None:
 
 def test_missing_cluster_serializes_to_json() -> None:
     data = DashboardData("store")
-    data.add_sample(cluster_status(problem="store has no cluster.", seats=0))
+    data.add_sample(cluster_status(problem="store has no store.", seats=0))
     state = data.as_json(10)
-    assert (state["level"], state["sentences"]) == ("bad", ("store has no cluster.",))
+    assert (state["level"], state["sentences"]) == ("bad", ("store has no store.",))
     assert (state["leader"], state["term"], state["revision"], state["replicas"]) == (None,) * 3 + (
         [],
     )

@@ -79,7 +79,7 @@ def test_reconnected_replica_is_polled_again() -> None:
 def test_folder_without_cluster_is_reported(tmp_path: Path) -> None:
     with StatusPoller() as poller:
         status = poller.poll({"a": str(tmp_path)})["a"]
-    assert "has no cluster" in status.problem
+    assert "has no store" in status.problem
     assert (status.members, status.leader) == ((), 0)
 
 

@@ -55,12 +55,12 @@ def store_status(
         (
             store_status(*PLACES[:2], LOST, second=SILENT),
             CRITICAL,
-            "1 of 3 shards are not served. Group 2: No replica answers: is the cluster up?",
+            "1 of 3 shards are not served. Group 2: No replica answers: is the store up?",
         ),
         (
             store_status(*PLACES, controller=SILENT),
             WARNING,
-            "2 groups serve all 3 shards. Shard controller: No replica answers: is the cluster up?",
+            "2 groups serve all 3 shards. Shard controller: No replica answers: is the store up?",
         ),
         (
             store_status(*PLACES[:2], members=1, second=SILENT),

@@ -168,7 +168,9 @@ def _is_intact(path: str) -> bool:
 
 def existing_file_error(path: str) -> RefusedError:
     """Return the error for a backup whose file exists."""
-    return RefusedError(f"{path} exists already: name a new file.")
+    return RefusedError(
+        f"{path} exists already: name a new file, or replace a backup with --force."
+    )
 
 
 def publish_file(temporary: str, path: str) -> None:

@@ -74,7 +74,7 @@ def stop_cluster(folder: str) -> int:
     NotFoundError if the cluster is not up."""
     pid = supervisor_pid(folder)
     if not pid:
-        raise NotFoundError(f"No cluster is up in {folder}.")
+        raise NotFoundError(f"No store is up in {folder}.")
     _send_signal(pid, signal.SIGTERM)
     deadline, poll = monotonic() + 2 * SHUTDOWN_SECONDS, select.poll()
     while supervisor_pid(folder) == pid or _is_alive(pid):  # it releases the lock before it exits

@@ -52,7 +52,7 @@ def force_new_local_store(folder: str) -> None:
     """Reduce the stopped cluster of `engine kv up` to its best survivor, unless a majority of its
     replicas is intact. Raises EngineError."""
     if not os.path.exists(os.path.join(folder, "cluster.json")):
-        raise NotFoundError(f"{folder} has no cluster that --force-new-cluster could continue.")
+        raise NotFoundError(f"{folder} has no store that --force-new-cluster could continue.")
     if is_marked_as_sharded(folder):
         raise sharded_store_error()
     with lock_directory(folder):

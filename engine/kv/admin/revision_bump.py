@@ -57,7 +57,7 @@ def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
             revision = now // MICROSECOND
             if now < max(CLOCK_MIN, time) or revision <= old_revision:
                 raise RefusedError(
-                    "The clock of this machine is behind the old cluster, and the new one must not "
+                    "The clock of this machine is behind the old store, and the new one must not "
                     "repeat its revisions: set the clock first."
                 )
             offset = now - time

@@ -154,5 +154,5 @@ def test_timeouts_tell_whether_a_write_may_be_done(
 def test_unknown_cluster_is_refused(connect: Callable[..., Store]) -> None:
     with pytest.raises(UsageError):
         connect("")
-    with pytest.raises(NotFoundError, match="has no cluster"):
+    with pytest.raises(NotFoundError, match="has no store"):
         connect("/no/such/folder")

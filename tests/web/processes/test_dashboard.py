@@ -178,7 +178,7 @@ def test_metrics_and_data_of_a_sharded_store(
         stop_cluster(group_folder(folder, 3))
         sentences = [
             "1 of 4 shards are not served.",
-            "Group 3: No replica answers: is the cluster up?",
+            "Group 3: No replica answers: is the store up?",
         ]
         eventually(lambda: page.status()["sentences"] == sentences, description="a missing group")
         assert page.status()["level"] == "bad"
@@ -349,7 +349,7 @@ def test_dashboard_reports_stopped_and_removed_cluster(
         eventually(lambda: served.status()["level"] == "good", description="all to be well")
         made.down()
         shutil.rmtree(made.dir)
-        eventually(lambda: "has no cluster" in served.status()["sentences"][0])
+        eventually(lambda: "has no store" in served.status()["sentences"][0])
         assert served.status()["replicas"] == []
         served.end()
 
@@ -367,7 +367,7 @@ def test_misuse(
     )
     ran = engine("kv", verb, "--cluster", str(tmp_path), "--listen", "0", "--json")
     assert (ran.code, ran.err) == (3, "")
-    assert "has no cluster" in json.loads(ran.out)["error"]
+    assert "has no store" in json.loads(ran.out)["error"]
     served = serve(verb, *at, "--listen", "127.0.0.1:0")
     taken = re.findall(r"//([\d.:]+)/", served.address)[0]
     ran = engine("kv", verb, *at, "--listen", taken)
