@@ -104,7 +104,9 @@ class JobUnderFaults:
         paths = map(str, corpus.inputs.paths)
         self._words = ["mr", "run", app, *paths, "--workers", str(WORKERS), "--json", "--out"]
         out = work / "reference"
-        self.seconds: float = self._run(out)["seconds"]
+        reference = self._run(out)
+        self.seconds: float = reference["seconds"]
+        self._splits: int = reference["notes"]["splits"]
         self._expected = output_files(out)
         shutil.rmtree(out)
 
@@ -153,14 +155,14 @@ class JobUnderFaults:
         command = [*engine_command(), *self._words, str(out)]
 
         def is_due() -> bool:
-            state = read_job_state(out, folder / "journal")
+            state = read_job_state(out, folder / "journal", self._splits)
             return state is not None and 3 * state.tasks_done >= len(state.run_of)
 
         quiet = subprocess.DEVNULL  # the workers report that their coordinator has exited
         with subprocess.Popen(command, stdout=quiet, stderr=quiet, env=environment()) as process:
             wait_until("a third of the splits", lambda: process.poll() is not None or is_due())
             process.kill()
-        state = read_job_state(out, folder / "journal")
+        state = read_job_state(out, folder / "journal", self._splits)
         if state is None:
             raise SystemExit("The job ended before it could be killed: choose a larger input.")
         finished = state.tasks_done + len(state.outputs)
@@ -177,7 +179,7 @@ def output_files(out: Path) -> Any:
     return json.loads((out / "manifest.json").read_text())["files"]
 
 
-def read_job_state(out: Path, copy: Path) -> JobState | None:
+def read_job_state(out: Path, copy: Path, splits: int) -> JobState | None:
     """Return the state in a job's journal, or None. A copy is read, since opening may repair it."""
     try:
         journal, records = Journal.open(str(shutil.copy(out / ".job" / "journal", copy)))
@@ -186,7 +188,7 @@ def read_job_state(out: Path, copy: Path) -> JobState | None:
     journal.close()
     if not records:
         return None
-    state = JobState(len(records[0].splits), records[0].partitions)
+    state = JobState(splits, records[0].partitions)
     for record in records[1:]:
         state.apply(record)
     return state
