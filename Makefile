@@ -39,7 +39,7 @@ TOOLS := $(VENV)/.ready $(VENV)/.tools
 kernels: $(VENV)/.ready  ## rebuild the compiled loops after editing ext/
 
 wordcount: $(VENV)/.ready  ## fetch the books and count their words on every core
-	@$(PY) -m engine_cmd.main data fetch --to $(TEXTS) $(if $(MIRROR),--mirror $(MIRROR))
+	@$(PY) -m engine_cmd.main data fetch --out $(TEXTS) $(if $(MIRROR),--mirror $(MIRROR))
 	@$(PY) -m engine_cmd.main mr run wordcount $(TEXTS) --out $(OUT) --workers $(WORKERS) --top 10 $(if $(RESUME),--resume,--force)
 
 # Tests that start processes often wait, so there is one more worker than there are cores. A test

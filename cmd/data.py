@@ -10,7 +10,7 @@ from argparse import Namespace
 from textwrap import fill
 from typing import TYPE_CHECKING
 
-from engine_cmd.flags import CommandGroup, print_json
+from engine_cmd.flags import CommandGroup, Old, print_json
 
 if TYPE_CHECKING:
     from engine.corpora.fetch import Report
@@ -26,9 +26,10 @@ SOURCE_LABELS = {
 }
 EXAMPLES = """\
 examples:
-  engine data fetch --to texts
-  engine data generate --to texts --size 1G
+  engine data fetch --out texts
+  engine data generate --out texts --size 1G
 """
+OUT = ("--out", Old("--to"))
 
 
 def fetch(argv: list[str]) -> int:
@@ -41,7 +42,7 @@ def fetch(argv: list[str]) -> int:
         "names the source; a complete folder is left unchanged."
     )
     parser = DATA.parser("fetch", fill(description))
-    parser.option("--to", "DIR", "the folder (texts)", default="texts")
+    parser.add_argument(*OUT, metavar="DIR", help="the folder (texts)", default="texts")
     mirrors = (
         "a folder, a .tar[.gz|.xz] or .zip, or a URL of one, with the catalogue's file names or "
         "Project Gutenberg's (cache/epub/N/pgN.txt)"
@@ -62,7 +63,7 @@ def generate(argv: list[str]) -> int:
         "counts (DIR/_counts.tsv). The same arguments give the same bytes on every machine."
     )
     parser = DATA.parser("generate", fill(description))
-    parser.option("--to", "DIR", "the folder", required=True)
+    parser.add_argument(*OUT, metavar="DIR", help="the folder", required=True)
     parser.add_argument("--size", required=True, help="bytes, or 64M, 1G (powers of 1024)")
     parser.option("--seed", "N", "seed of the random generator (1)", type=int, default=1)
     kinds = "natural: like a library of novels; cardinal: up to 5 million different words"
@@ -88,7 +89,7 @@ def _fetch(flags: Namespace) -> int:
     if flags.list:
         return _list(flags.json)
     options = {"any_edition": flags.any_edition, "progress": _print_progress}
-    report = fetch(flags.to, flags.mirror, flags.source, **options)
+    report = fetch(flags.out, flags.mirror, flags.source, **options)
     if report.strangers:
         strangers = ", ".join(report.strangers)
         _print_progress(f"{report.to} also holds {strangers}: a job would read them too")
@@ -139,7 +140,7 @@ def _generate(flags: Namespace) -> int:
     names = ("preset", "script", "distinct", "files", "exponent", "shift", "beta")
     options = {name: getattr(flags, name) for name in names}
     size = parse_size(flags.size)
-    generated = generate(flags.to, size, flags.seed, progress=_print_progress, **options)
+    generated = generate(flags.out, size, flags.seed, progress=_print_progress, **options)
     if flags.json:
         exact, folded = generated.exact._asdict(), generated.folded._asdict()
         print_json(generated._asdict() | {"exact": exact, "folded": folded})

@@ -59,7 +59,7 @@ VERBS = {verb: summary for verbs in GROUPS.values() for verb, summary in verbs.i
 
 EXAMPLES = """\
 examples:
-  engine data fetch --to texts
+  engine data fetch --out texts
   engine mr run wordcount texts --out out --top 10
   engine mr run my_job.py books/*.txt --out out --workers 4
   engine kv up --dir store --detach

@@ -65,7 +65,7 @@ def books(texts: Path, work: Path, count: int = 0) -> Corpus:
     paths = paths[:count] if count else paths
     if not paths:
         raise SystemExit(
-            f"{texts} has no *.txt: fetch books with `engine data fetch --to {texts}`."
+            f"{texts} has no *.txt: fetch books with `engine data fetch --out {texts}`."
         )
     work.mkdir(parents=True, exist_ok=True)
     right = work / f"books-{len(paths)}.counts"

@@ -20,7 +20,7 @@ Exit codes: 0 all outputs are equal, 1 they differ or the job failed."""
 EXAMPLES = """\
 examples:
   engine bench mr                                  the word count of a generated text
-  engine bench mr --books texts --size 1G          after `engine data fetch --to texts`
+  engine bench mr --books texts --size 1G          after `engine data fetch --out texts`
   engine bench mr wordcount 'c4/*.json.gz' --field text
   engine bench mr my_job.py pages --set depth=3 --workers 2,8 --profile
 """

@@ -6,7 +6,7 @@ from argparse import Namespace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from engine_cmd.flags import Parser, int_between, print_json
+from engine_cmd.flags import Old, Parser, int_between, print_json
 from engine_cmd.main import run_guarded
 
 if TYPE_CHECKING:
@@ -23,7 +23,8 @@ and files end with this command (Ctrl-C)."""
 def main(argv: list[str]) -> int:
     """Run the playground until a signal ends it."""
     parser = Parser(prog="engine playground", description=DESCRIPTION)
-    parser.option("--port", "PORT", "default: any free port", type=int_between(0, 65535), default=0)
+    help_text = "default: any free port"
+    parser.add_argument("--listen", Old("--port"), metavar="127.0.0.1:PORT", help=help_text)
     help_text = "duration of an undisturbed round of the word count (default: 30)"
     parser.option("--round-seconds", "S", help_text, type=int_between(1, 300), default=30)
     parser.flag("--json", "print one JSON object when it serves, errors too")
@@ -32,12 +33,14 @@ def main(argv: list[str]) -> int:
 
     from engine.playground.server import run_playground
     from engine.testing.process_group import StopRequest, run_in_process_group
+    from engine.web.http_server import parse_port
 
+    port = parse_port(flags.listen or "0")
     announce = partial(_print_started, flags, os.getpid())
 
     def serve(folder: str, stop: StopRequest) -> int:
         def run(_: list[str]) -> int:
-            run_playground(folder, stop, flags.port, flags.round_seconds, announce)
+            run_playground(folder, stop, port, flags.round_seconds, announce)
             return 0
 
         return run_guarded(run, argv)  # in a child process, which reports its own errors

@@ -9,12 +9,13 @@ SIMULATIONS = {
     "mapreduce": "engine.testing.simulations.mapreduce.simulation",
     "locks": "engine.testing.simulations.locks",
     "views": "engine.testing.simulations.views",
-    "backup": "engine.testing.simulations.primary_backup.simulation",
+    "pb": "engine.testing.simulations.primary_backup.simulation",
     "raft": "engine.testing.simulations.raft.simulation",
     "kv": "engine.testing.simulations.kv.simulation",
     "shards": "engine.testing.simulations.shards.simulation",
 }
 """Module of each simulation."""
+OLD_NAMES = {"backup": "pb"}
 
 HELP = """\
 usage: engine sim NAME --seed N [--seeds COUNT] [--steps M] [--with-bug B] [--beyond FAULT] [--json]
@@ -22,7 +23,7 @@ usage: engine sim NAME --seed N [--seeds COUNT] [--steps M] [--with-bug B] [--be
 
 Run a service's own code in the simulator: network, disks, clocks and crashes are drawn from the
 seed, so a failed run can be repeated. The output is the table of events; its last line is their
-digest. NAME is mapreduce, locks, views, backup, raft, kv or shards; `engine sim NAME --help` lists
+digest. NAME is mapreduce, locks, views, pb, raft, kv or shards; `engine sim NAME --help` lists
 the known bugs that can be patched in, and the faults that the service is not designed to survive.
 """
 
@@ -37,6 +38,7 @@ def main(argv: list[str]) -> int:
         return main(help_arguments(rest))
     if name == DESCRIBE:
         raise Described(dict.fromkeys(SIMULATIONS, ""))
+    name = OLD_NAMES.get(name, name)
     if name not in SIMULATIONS:
         raise UnknownVerb(["sim"], name)
     from importlib import import_module

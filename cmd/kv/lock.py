@@ -26,7 +26,7 @@ def lock(argv: list[str]) -> int:
     )
     help_text = "ttl of the lease in seconds (default: 10)"
     parser.option("--ttl", "S", help_text, type=float, default=10.0)
-    parser.option("--wait", "S", "timeout in seconds (default: none)", type=float)
+    parser.option("--wait", "S", "timeout in seconds, or never (default)", type=_wait_seconds)
     parser.option("--value", "TEXT", "description of this holder (default: host, pid and user)")
     parser.flag("--holder", "only print the holder's value; exit code 3 if the lock is free")
     end = argv.index("--") if "--" in argv else len(argv)
@@ -42,6 +42,11 @@ def lock(argv: list[str]) -> int:
         raise UsageError("--holder does not take the lock: leave out --value, --wait and commands.")
     _print_holder(flags)
     return 0
+
+
+def _wait_seconds(text: str) -> float:
+    """Parse `--wait`, which unlike `--timeout` may be 0."""
+    return float("inf" if text == "never" else text)
 
 
 def _hold(flags: Namespace, command: list[str]) -> int:

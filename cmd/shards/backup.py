@@ -8,9 +8,16 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from engine_cmd.flags import Parser, int_between, non_negative_int, print_result, seconds
+from engine_cmd.flags import (
+    Parser,
+    connection_flags,
+    int_between,
+    non_negative_int,
+    print_result,
+    seconds,
+)
 from engine_cmd.kv.hosts import print_new_cluster, print_steps
-from engine_cmd.shards.flags import open_store, store_parser
+from engine_cmd.shards.flags import folder_parser, open_store, store_parser
 from engine_cmd.shards.hosts import GROUPS_MAX, hosts_flag
 
 if TYPE_CHECKING:
@@ -44,13 +51,15 @@ def backup(argv: list[str]) -> int:
 
 def restore(argv: list[str]) -> int:
     """create a new sharded store from a backup, or restore a lost group"""
-    parser = store_parser(
+    parser = folder_parser(
         "restore",
         "Create a sharded store from a backup in the new folder --dir, for `engine shards up` or "
         "for --hosts. With --group, restore only a lost group of the existing store --cluster: the "
         "other groups keep their data.",
-        names=("--dir", "--cluster"),
+        "the new folder; with --group, the store's folder, cluster file or --clients endpoints",
+        ("--dir", "--cluster"),
     )
+    connection_flags(parser, "")
     parser.add_argument("file", metavar="FILE")
     help_text = "the lost group; repeat the flag if several are lost"
     parser.option("--group", "N", help_text, type=int_between(1, 2**31 - 1), action="append")

@@ -41,9 +41,9 @@ def folder_parser(
     return parser
 
 
-def store_parser(verb: str, description: str, names: Iterable[str] = EXISTING_STORE) -> Parser:
+def store_parser(verb: str, description: str) -> Parser:
     """Return the parser of a verb that connects to a store with `open_store`."""
-    parser = folder_parser(verb, description, "folder, cluster file or --clients endpoints", names)
+    parser = folder_parser(verb, description, "folder, cluster file or --clients endpoints")
     connection_flags(parser, "")
     return parser
 

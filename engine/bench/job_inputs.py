@@ -33,7 +33,7 @@ def find_books(folder: str) -> list[Path]:
     if books := [path for path in paths if path.is_file() and path.stat().st_size]:
         return books
     raise NotFoundError(
-        f"--books {folder} has no *.txt: get books with `engine data fetch --to {folder}`."
+        f"--books {folder} has no *.txt: get books with `engine data fetch --out {folder}`."
     )
 
 

@@ -72,7 +72,7 @@ def staging_dir(folder: str) -> Iterator[str]:
 
     folder = os.path.abspath(folder)
     if os.path.lexists(folder) and not os.path.isdir(folder):
-        raise UsageError(f"{folder}: is not a folder; name another with --to.")
+        raise UsageError(f"{folder}: is not a folder; name another with --out.")
     parent = os.path.dirname(folder)
     try:
         os.makedirs(parent, exist_ok=True)

@@ -182,7 +182,7 @@ def test_failing_job_prints_its_own_error_once():
         ("--html x.html --no-html", 2, "not allowed with"),
         ("wordcont", 3, "wordcont"),
         ("--size much", 2, "is not a size"),
-        ("--books missing", 3, "engine data fetch --to missing"),
+        ("--books missing", 3, "engine data fetch --out missing"),
         ("--scratch missing", 2, "make it first"),
         ("--workers 1,x", 2, "a list such as"),
         ("--memory much", 2, "not an amount of memory"),

@@ -473,7 +473,7 @@ def test_lock_excludes(three: Cluster, tmp_path: Path) -> None:
         assert ran.code == 5
         assert ran.err.startswith("engine: The lock ex is held by 'host=")
         with programs(tmp_path) as start:
-            waiting = start(*lock, "--", "sh", "-c", "echo $ENGINE_LOCK_TOKEN")
+            waiting = start(*lock, "--wait=never", "--", "sh", "-c", "echo $ENGINE_LOCK_TOKEN")
             with Store(three.dir) as store:
                 eventually(
                     lambda: store.count("ex/", "ex0") == 2, description="the second process to wait"

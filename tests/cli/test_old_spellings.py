@@ -60,6 +60,8 @@ def test_help_shows_no_old_spelling(capsys):
         ("raft ", "members", "member"),
         ("raft ", "lead", "member"),
         ("kv lease ", "alive", "keep-alive"),
+        ("sim ", "backup", "pb"),
+        ("data generate --", "--to", "--out"),
         ("kv down --", "--dir", "--cluster"),
         ("shards status --", "--dir", "--cluster"),
         ("shards up --", "--cluster", "--dir"),

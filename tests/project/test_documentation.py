@@ -23,7 +23,7 @@ EXAMPLES = re.findall(r"^\$ engine (sim .+)\n((?:.+\n)+?)```$", PAGE.read_text()
 
 
 def test_documentation_has_examples() -> None:
-    assert {command.split()[1] for command, _ in EXAMPLES} == {"locks", "views", "backup"}
+    assert {command.split()[1] for command, _ in EXAMPLES} == {"locks", "views", "pb"}
     assert not matches("a b", "a c")
     assert matches("a b c d", "a … c …")
 

@@ -87,7 +87,7 @@ def any_figures(line: str) -> str:
 def test_blocks_work_in_their_order(tmp_path: Path) -> None:
     copy_tree(tmp_path / "tree")
     texts = str(tmp_path / "tree/texts")
-    assert engine("data", "fetch", "--source", "generate", "--to", texts).code == 0
+    assert engine("data", "fetch", "--source", "generate", "--out", texts).code == 0
     script = "".join(f"{commands}\necho {SEPARATOR}\n" for commands, _ in steps())
     for start, substitute in SUBSTITUTES.items():
         assert script.count(start) == 1

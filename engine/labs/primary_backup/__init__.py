@@ -25,7 +25,7 @@ What it does not survive
 
 * The death of all servers that have the data, because it is in memory only: primary and backup at
   once, or the primary during the copy to a new backup. Then no server is promoted, and requests
-  wait forever rather than be answered without data (`engine sim backup --beyond both_die`).
+  wait forever rather than be answered without data (`engine sim pb --beyond both_die`).
 * The death and restart of the view service (`engine.labs.views`).
 * A primary that reaches the view service but not its backup, while the backup reaches the view
   service too: both look alive, and no request can be answered until they reach each other. This is

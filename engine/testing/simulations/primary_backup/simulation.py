@@ -201,7 +201,7 @@ UNSUPPORTED_FAULTS = {
     "amnesia": "the view service restarts without its state, and makes a new server primary",
 }
 
-SIMULATION = SimulationRunner("backup", StoreCluster, MUTANTS, UNSUPPORTED_FAULTS, OLD_NAMES)
+SIMULATION = SimulationRunner("pb", StoreCluster, MUTANTS, UNSUPPORTED_FAULTS, OLD_NAMES)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())
