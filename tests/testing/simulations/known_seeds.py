@@ -4,12 +4,6 @@ A change of the core or of the simulation may make a seed useless. The test then
 only takes longer; `engine sim NAME --with-bug BUG --seeds N` finds a new one.
 """
 
-from __future__ import annotations
-
-from support import ci_or_full
-
-from engine.testing.simulator.runner import SimulationRunner
-
 RAFT = {
     "acknowledged_before_fsync": 0,
     "applied_before_commit": 0,
@@ -166,13 +160,3 @@ SHARDS = {
     "watch_misses_changes": 5003,
     "watch_restarts_when_store_is_sharded": 5004,
 }
-
-
-def known_seed_finds(simulation: SimulationRunner, mutant: str, seeds: dict[str, int]) -> bool:
-    """Return whether the known seed of a mutant finds it. A soak test uses no known seeds, so that
-    it searches fresh ones."""
-    seed = ci_or_full(ci=seeds, full={}).get(mutant)
-    problem = "" if seed is None else simulation.run_seed(seed, mutant).problem
-    is_broken = problem.startswith(("TypeError", "AttributeError", "NameError"))
-    assert not is_broken, f"the mutant no longer fits the code that it patches: {problem}"
-    return bool(problem)

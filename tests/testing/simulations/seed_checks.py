@@ -9,14 +9,18 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
 from hashlib import blake2b
+from itertools import chain
 from unittest.mock import patch
 
 from code_rules import ROOT
-from support import run
+from support import ci_or_full, run
 
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import SeedReport, SimulationRunner
+
+SAMPLE_MIN = 15
+"""Number of mutants whose searches have a meaningful median."""
 
 
 @cache
@@ -77,6 +81,50 @@ def check_no_spinning(
             simulation.run_seed(seed)
             (name, period), count = iterations.most_common(1)[0]
             assert count <= limit, f"seed {seed}: {name} runs {count} times at {10 * period} ms"
+
+
+def check_mutant_is_found(
+    simulation: SimulationRunner,
+    mutant: str,
+    known_seeds: Mapping[str, int],
+    starts: Iterable[int],
+    limit: int,
+) -> list[int]:
+    """Check that the known seed finds a mutant, or else a search of `limit` seeds from each of
+    `starts`; return the lengths of the searches. A soak test uses no known seeds."""
+    seed = ci_or_full(ci=known_seeds, full={}).get(mutant)
+    if seed is not None and (problem := simulation.run_seed(seed, mutant).problem):
+        is_broken = problem.startswith(("TypeError", "AttributeError", "NameError"))
+        assert not is_broken, f"the mutant no longer fits the code that it patches: {problem}"
+        return []
+    lengths = []
+    for start in starts:
+        length = simulation.seeds_until_found(mutant, range(start, start + limit))
+        assert length is not None, f"{mutant} is not found in {limit} seeds from {start}"
+        lengths.append(length)
+    return lengths
+
+
+def check_median_search(lengths: Mapping[str, list[int]], limit: int) -> str:
+    """Check that half of the searches took at most `limit` seeds, if they are a sample of the
+    mutants; return a line for the report."""
+    searched = [counts for counts in lengths.values() if counts]
+    line = f"{len(lengths)} planted bugs caught, {len(searched)} of them by fresh seeds"
+    if not searched:
+        return line
+    counts = sorted(chain(*searched))
+    median = counts[len(counts) // 2]
+    assert median <= limit or len(searched) < SAMPLE_MIN
+    return f"{line}: {median} (median), {counts[-1]} at most"
+
+
+def check_mutant_is_removed(simulation: SimulationRunner, mutant: str, seed: int) -> None:
+    """Check that the code is as before after a run that found a mutant."""
+    patches = list(chain(*simulation.mutants.values()))
+    before = [one.owner.__dict__[one.name] for one in patches]
+    assert simulation.run_seed(seed, mutant).problem
+    assert not simulation.run_seed(seed).problem
+    assert before == [one.owner.__dict__[one.name] for one in patches]
 
 
 def check_equal_traces(simulation: SimulationRunner, seed: int, other_seed: int) -> SeedReport:

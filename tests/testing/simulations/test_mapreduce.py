@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import pytest
 from support import ci_or_full
-from testing.simulations.known_seeds import MAPREDUCE, known_seed_finds
+from testing.simulations.known_seeds import MAPREDUCE
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
+    check_mutant_is_found,
+    check_mutant_is_removed,
     check_seeds,
 )
 
@@ -55,19 +57,13 @@ def test_seeds_violate_no_invariant() -> None:
 
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_mutant_is_found(mutant: str) -> None:
-    if known_seed_finds(SIMULATION, mutant, MAPREDUCE):
-        return
-    starts = range(0, HUNTS * 1000, 1000)
-    tried = [
-        SIMULATION.seeds_until_found(mutant, range(start, start + CAUGHT_WITHIN))
-        for start in starts
-    ]
-    assert None not in tried, f"{mutant} is not found in {CAUGHT_WITHIN} seeds: {tried}"
+    check_mutant_is_found(
+        SIMULATION, mutant, MAPREDUCE, range(0, HUNTS * 1000, 1000), CAUGHT_WITHIN
+    )
 
 
 def test_mutants_are_removed_after_a_run() -> None:
-    assert SIMULATION.run_seed(3, "early_exit").problem
-    assert not SIMULATION.run_seed(3).problem
+    check_mutant_is_removed(SIMULATION, "early_exit", 3)
 
 
 @pytest.mark.parametrize("seed", [7, 1202])

@@ -10,10 +10,13 @@ from functools import partial
 
 import pytest
 from support import REPORT_LINES, ci_or_full
-from testing.simulations.known_seeds import RAFT, known_seed_finds
+from testing.simulations.known_seeds import RAFT
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
+    check_median_search,
+    check_mutant_is_found,
+    check_mutant_is_removed,
     check_no_spinning,
     check_seeds,
     first_seed,
@@ -113,53 +116,24 @@ def test_idle_nodes_do_not_spin(kind: str, request: pytest.FixtureRequest) -> No
 
 # --- mutants -------------------------------------------------------------------------------------
 
-TRIED: dict[str, list[int | None]] = {}
-"""Number of seeds tried, in searches with fresh seeds."""
-CAUGHT: set[str] = set()
+SEARCHES: dict[str, list[int]] = {}
 
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
 def test_mutant_is_found(mutant: str) -> None:
-    if known_seed_finds(SIMULATION, mutant, RAFT):
-        CAUGHT.add(mutant)
-        return
     first = ci_or_full(ci=0, full=first_seed() + SEED_STRIDE)
     starts = range(first, first + HUNTS * SEED_STRIDE, SEED_STRIDE)
-    tried = [
-        SIMULATION.seeds_until_found(mutant, range(start, start + CAUGHT_WITHIN))
-        for start in starts
-    ]
-    TRIED[mutant] = tried
-    assert None not in tried, (
-        f"{mutant} is not found in {CAUGHT_WITHIN} seeds from {first}: {tried}"
-    )
-    CAUGHT.add(mutant)
+    SEARCHES[mutant] = check_mutant_is_found(SIMULATION, mutant, RAFT, starts, CAUGHT_WITHIN)
 
 
 def test_mutants_are_found_within_few_seeds(request: pytest.FixtureRequest) -> None:
-    """Every mutant is found, and half of them within fifty seeds."""
     assert len(SIMULATION.mutants) == 32
-    found = sorted(count for tried in TRIED.values() for count in tried if count is not None)
-    if found:
-        median = found[len(found) // 2]
-        request.config.stash.setdefault(REPORT_LINES, []).append(
-            f"consensus: {len(CAUGHT)} planted bugs caught, {len(TRIED)} of them by fresh seeds: "
-            f"{median} (median), {found[-1]} at most"
-        )
-        assert median <= MEDIAN_MAX or len(TRIED) < len(SIMULATION.mutants) // 2, (
-            "a sixth is no sample"
-        )
+    line = check_median_search(SEARCHES, MEDIAN_MAX)
+    request.config.stash.setdefault(REPORT_LINES, []).append(f"consensus: {line}")
 
 
 def test_mutants_are_removed_after_a_run() -> None:
-    def patched() -> list[object]:
-        return [
-            p.owner.__dict__[p.name] for patches in SIMULATION.mutants.values() for p in patches
-        ]
-
-    before = patched()
-    assert SIMULATION.seeds_until_found("vote_not_persisted", range(20)) is not None
-    assert all(now is previous for now, previous in zip(patched(), before, strict=True))
+    check_mutant_is_removed(SIMULATION, "vote_not_persisted", 0)
 
 
 # --- replays -------------------------------------------------------------------------------------

@@ -7,14 +7,16 @@ Replay a failed seed with `engine sim NAME --seed N`.
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 from support import ci_or_full, engine
-from testing.simulations.known_seeds import SERVICES, known_seed_finds
+from testing.simulations.known_seeds import SERVICES
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
+    check_mutant_is_found,
+    check_mutant_is_removed,
     check_no_spinning,
     check_seeds,
 )
@@ -120,14 +122,7 @@ def test_idle_processes_do_not_spin(name: str) -> None:
 )
 def test_mutant_is_found(name: str, mutant: str) -> None:
     simulation = SERVICE_RUNS[name].simulation
-    if known_seed_finds(simulation, mutant, SERVICES):
-        return
-    starts = range(0, HUNTS * 1000, 1000)
-    tried = [
-        simulation.seeds_until_found(mutant, range(start, start + CAUGHT_WITHIN))
-        for start in starts
-    ]
-    assert None not in tried, f"{mutant} is not found in {CAUGHT_WITHIN} seeds: {tried}"
+    check_mutant_is_found(simulation, mutant, SERVICES, range(0, HUNTS * 1000, 1000), CAUGHT_WITHIN)
 
 
 @cache
@@ -139,20 +134,10 @@ def find_mutant(simulation: SimulationRunner) -> tuple[str, int]:
     return next((mutant, tried - 1) for mutant, tried in found if tried is not None)
 
 
-def patched_functions(simulation: SimulationRunner) -> list[Any]:
-    return [p.owner.__dict__[p.name] for patches in simulation.mutants.values() for p in patches]
-
-
 @pytest.mark.parametrize("name", SERVICE_RUNS)
 def test_mutants_are_removed_after_a_run(name: str) -> None:
     simulation = SERVICE_RUNS[name].simulation
-    before = patched_functions(simulation)
-    mutant, seed = find_mutant(simulation)
-    assert simulation.run_seed(seed, mutant).problem
-    assert not simulation.run_seed(seed).problem
-    assert all(
-        now is previous for now, previous in zip(patched_functions(simulation), before, strict=True)
-    )
+    check_mutant_is_removed(simulation, *find_mutant(simulation))
 
 
 # --- unsupported faults --------------------------------------------------------------------------

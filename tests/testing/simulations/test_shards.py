@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import pytest
 from support import ci_or_full
-from testing.simulations.known_seeds import SHARDS, known_seed_finds
+from testing.simulations.known_seeds import SHARDS
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
+    check_mutant_is_found,
     check_seeds,
     first_seed,
 )
@@ -51,10 +52,8 @@ def test_fixed_seeds_reach_all_events() -> None:
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
 def test_mutant_is_found(mutant: str) -> None:
-    if not known_seed_finds(SIMULATION, mutant, SHARDS):
-        first = ci_or_full(ci=5000, full=first_seed())
-        found = SIMULATION.seeds_until_found(mutant, range(first, first + CAUGHT_WITHIN))
-        assert found is not None, f"{mutant} is not found in {CAUGHT_WITHIN} seeds from {first}"
+    first = ci_or_full(ci=5000, full=first_seed())
+    check_mutant_is_found(SIMULATION, mutant, SHARDS, [first], CAUGHT_WITHIN)
 
 
 def test_enough_mutants_are_planted() -> None:
