@@ -4,6 +4,7 @@ time."""
 from __future__ import annotations
 
 import importlib
+import re
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -55,6 +56,9 @@ def find_error(folder: Path, run: Callable[[int, Path], object]) -> str:
         try:
             run(seed, seed_folder)
         except (AssertionError, EngineError) as error:  # a wrong response, or a server that ended
+            logs = "".join(log.read_text(errors="replace") for log in seed_folder.rglob("*.log"))
+            if broken := re.search("^(Type|Attribute|Name)Error: .*", logs, re.MULTILINE):
+                pytest.fail(f"the mutant no longer fits the code that it patches: {broken[0]}")
             return f"{type(error).__name__}: {error}"
     return ""
 

@@ -10,10 +10,9 @@ from typing import Any
 
 from labs.raft.raft_mutants import CORE_BUGS, PROCESS_BUGS
 
-from engine.kernels.request_frames import pack_responses
 from engine.kv.client.core import ClientCore
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.messages import CLIENT_RESPONSE, LOCAL, READ, Watch
+from engine.kv.messages import LOCAL, READ, Watch
 from engine.kv.server import request_handler
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.sessions import SessionTable
@@ -26,9 +25,9 @@ def _keep_responses(original: Any) -> Any:
     """Store the responses to reads like those to writes."""
     kept: list[Any] = []
 
-    def answer(self: KvRequestHandler, what: str, part: Any, answers: list[bytes]) -> None:
+    def answer(self: KvRequestHandler, what: str, part: Any, answers: list[bytes]) -> Any:
         kept.extend(answers)
-        original(self, what, part, answers)
+        return original(self, what, part, answers)
 
     return answer
 
@@ -47,18 +46,6 @@ def _add_session_data(original: Any) -> Any:
         original(self, session, sequence, time, answer + b"." * 200, *of)
 
     return keep
-
-
-def _respond_in_one_message(_: Any) -> Any:
-    """Send all responses for a link in one message of any length."""
-
-    def answer(self: KvRequestHandler, what: str, part: Any, answers: list[bytes]) -> None:
-        messages, _, _ = pack_responses(
-            self._response_header or self._encode_response_header(), part, answers, 1 << 40
-        )
-        self.replica.send_encoded(CLIENT_RESPONSE, messages)
-
-    return answer
 
 
 def _register_watch_once(original: Any) -> Any:
@@ -114,7 +101,7 @@ SERVER_BUGS: dict[str, tuple[Patch, ...]] = {
     "responses_kept": (Patch(KvRequestHandler, "_answer", _keep_responses),),
     "state_not_loaded": (Patch(KvStateMachine, "restore", _discard_snapshot),),
     "responses_in_one_message": (
-        Patch(KvRequestHandler, "_answer", _respond_in_one_message),
+        Patch(request_handler, "ANSWER_BYTES_MAX", lambda _: 1 << 40),
         Patch(request_handler, "ITERATION_ANSWER_BYTES", lambda _: 1 << 40),
     ),
     "large_sessions": (Patch(SessionTable, "record", _add_session_data),),

@@ -192,6 +192,11 @@ def _respond_before_commit(original: Any) -> Any:
     return batched
 
 
+def _same_number(original: Any) -> Any:
+    """The commands of an entry are all acknowledged with the number of the first one."""
+    return lambda self, requests, before: sum(original(self, [one], before) for one in requests)
+
+
 def _report_unknown_as_failed(original: Any) -> Any:
     """A request of unknown outcome is reported as not executed, and therefore executed again."""
 
@@ -221,6 +226,7 @@ PROCESS_BUGS: dict[str, tuple[Patch, ...]] = {
     "waiters_not_woken": (Patch(RequestHandler, "fail_pending", _nothing),),
     "entry_term_ignored": (Patch(RequestHandler, "apply", _ignore_entry_terms),),
     "response_before_commit": (Patch(RequestHandler, "on_batch_appended", _respond_before_commit),),
+    "same_number_for_all": (Patch(CommandLogHandler, "reply_applied", _same_number),),
     "unknown_reported_as_failed": (
         Patch(CommandLogHandler, "reply_rejected", _report_unknown_as_failed),
     ),

@@ -166,7 +166,7 @@ MUTANTS = [
     Mutant("state_not_loaded", "snapshot4c"),
     Mutant("log_never_compacted", "snapshot4c"),
     Mutant("response_before_commit", "leader_partition4a"),
-    Mutant("same_index_for_all", "concurrent4a"),
+    Mutant("same_number_for_all", "concurrent4a"),
     Mutant("response_before_commit", "shutdown4a"),
 ]
 CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, None)]
