@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from argparse import Namespace
+from argparse import ArgumentTypeError, Namespace
 
 from engine.errors import NotFoundError, UsageError
 from engine_cmd.flags import kv_parser, print_json
@@ -46,7 +46,10 @@ def lock(argv: list[str]) -> int:
 
 def _wait_seconds(text: str) -> float:
     """Parse `--wait`, which unlike `--timeout` may be 0."""
-    return float("inf" if text == "never" else text)
+    try:
+        return float("inf" if text == "never" else text)
+    except ValueError:
+        raise ArgumentTypeError(f"{text!r} is not a number of seconds, nor never") from None
 
 
 def _hold(flags: Namespace, command: list[str]) -> int:

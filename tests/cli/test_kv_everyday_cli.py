@@ -206,6 +206,7 @@ def test_holder_is_shown_and_named_after_a_timeout(kv: Kv, store: Store, start: 
     message = f"engine: The lock job is held by {value!r} with token {found.created}.\n"
     assert kv("lock", "job", "--wait", 0, "--value", "second") == (5, "", message)
     assert kv("lock", "job", "--holder", "--", "true").code == 2
+    assert "is not a number of seconds" in kv("lock", "job", "--wait", "soon").err
     assert kv("lock", "job", "--value", "x" * 1025).code == 2
 
 
