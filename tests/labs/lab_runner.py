@@ -20,6 +20,10 @@ from engine.record import Record
 
 WORKERS = ci_or_full(4, 6)
 SEEDS_MAX = 6
+BROKEN_MUTANT = re.compile(
+    "(Type|Attribute|Name)Error: .*|has failed: .*( argument| has no attribute| is not defined).*"
+)
+"""A traceback in a server's log, or the line before it, since the server may be killed first."""
 
 
 class Mutant(Record):
@@ -57,7 +61,7 @@ def find_error(folder: Path, run: Callable[[int, Path], object]) -> str:
             run(seed, seed_folder)
         except (AssertionError, EngineError) as error:  # a wrong response, or a server that ended
             logs = "".join(log.read_text(errors="replace") for log in seed_folder.rglob("*.log"))
-            if broken := re.search("^(Type|Attribute|Name)Error: .*", logs, re.MULTILINE):
+            if broken := BROKEN_MUTANT.search(logs):
                 pytest.fail(f"the mutant no longer fits the code that it patches: {broken[0]}")
             return f"{type(error).__name__}: {error}"
     return ""
