@@ -115,7 +115,8 @@ def test_follower_restarts_once_for_a_snapshot_that_fits_only_alone(
     cluster = Cluster(limited(start, resource.RLIMIT_DATA, 160), tmp_path / "store", *flags)
     try:
         stored, number = fill(cluster), cluster.leader() % 3 + 1
-        pid = cluster.pids()[number]
+        pids = cluster.pids()
+        pid = pids.pop(number)
         eventually(lambda: cluster.statuses()[number].commands == stored)
         os.kill(pid, signal.SIGSTOP)
         try:
@@ -125,6 +126,9 @@ def test_follower_restarts_once_for_a_snapshot_that_fits_only_alone(
                 while min(one.base for one in get_statuses(others, 30).values()) < behind:
                     revision = store.put("big/0", VALUE)
             resource.prlimit(pid, resource.RLIMIT_DATA, (data_bytes(pid) + 12 * MIB,) * 2)
+            # The leader has queued copies of the first chunk, which alone could exceed that limit.
+            for other in pids.values():
+                os.kill(other, signal.SIGKILL)
         finally:
             os.kill(pid, signal.SIGCONT)
         cluster.wait_until_restarted(number, pid)
