@@ -24,20 +24,22 @@ if sys.platform == "win32":
     sys.exit("engine needs POSIX processes, signals and ipc sockets: use Linux, macOS or WSL 2.")
 
 COMMON = Path("ext/common")
+SUPPORT = "engine.kernels.cython_support"
+"""Module with the code that Cython would otherwise copy into each kernel: a third of their size."""
 # Debug information would be seven eighths of the wheel. The warning is slow on generated code.
 FLAGS = ["-O3", "-g0", "-fno-strict-aliasing", "-Wno-misleading-indentation"]
 sources = sorted(Path("ext").glob("*/*.pyx"))
 if not sources:
     sys.exit("No ext/*/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
 
-more_flags = shlex.split(os.environ.get("ENGINE_CFLAGS", ""))
+flags = [*FLAGS, *shlex.split(os.environ.get("ENGINE_CFLAGS", ""))]
 extensions = [
     Extension(
         f"engine.kernels.{path.stem}",
         [str(path)],
         depends=sorted(map(str, [*path.parent.glob("*.h"), *COMMON.glob("*.h")])),
         include_dirs=[str(path.parent), str(COMMON)],
-        extra_compile_args=[*FLAGS, *more_flags],
+        extra_compile_args=flags,
     )
     for path in sources
 ]
@@ -45,7 +47,8 @@ if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, an
     # Processes that are not forked would run this file again, and a pool needs semaphores.
     can_fork = multiprocessing.get_start_method() == "fork" and os.access("/dev/shm", os.W_OK)
     extensions = cythonize(
-        extensions,
+        [*extensions, Extension(SUPPORT, ["cython_support.c"], extra_compile_args=flags)],
+        shared_utility_qualified_name=SUPPORT,
         build_dir="build/cython",
         cache=os.environ.get("CYTHON_CACHE_DIR"),
         include_path=[str(COMMON)],

@@ -1,7 +1,8 @@
 """Compiled inner loops (Cython), many times faster than the same code in Python.
 
-`ext/SUBJECT/x.pyx` is `engine.kernels.x`, `cmd/x.py` is `engine_cmd.x`. The interface of a kernel,
-`x.pyi`, is in this folder, and a slow reference implementation in `tests/kernels/`.
+`ext/SUBJECT/x.pyx` is `engine.kernels.x`. The interface of a kernel, `x.pyi`, is in this folder,
+and a slow reference implementation in `tests/kernels/`. Cython generates `cython_support`, which
+all kernels import.
 
 * MapReduce: `words` splits and counts text, `shuffle` and `count_merge` write and merge sorted
   runs, `lines` counts and filters lines, `text_generator` generates input

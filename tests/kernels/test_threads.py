@@ -53,7 +53,8 @@ Cython.Build.cythonize = cythonize
 runpy.run_path("setup.py")
 """
     ran = run([sys.executable, "-c", build], cwd=ROOT)
-    assert ran.out.split() == ["True", *[f"engine.kernels.{name}" for name in KERNELS]], ran.err
+    names = [f"engine.kernels.{name}" for name in [*KERNELS, "cython_support"]]
+    assert ran.out.split() == ["True", *names], ran.err
     for path in kernel_sources():
         assert not re.search(r"# *cython:.*freethreading_compatible", path.read_text()), path
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 import platform
 import shutil
 import sys
@@ -31,12 +32,12 @@ def test_wheel_is_built_when_the_library_does_not_compile(tmp_path: Path) -> Non
     (tmp_path / "ext/io/small.pyx").write_text(KERNEL)
     (tmp_path / "ext/power_loss/power_loss.c").write_text('#error "another C library"\n')
     command = [sys.executable, "-m", "build", "--wheel", "--no-isolation", str(tmp_path)]
-    ran = run(command, seconds=120)
+    ran = run(command, seconds=120, env=os.environ | {"ENGINE_CFLAGS": "-O0"})
     assert ran.code == 0, ran.out[-4000:] + ran.err[-4000:]
     (wheel,) = (tmp_path / "dist").glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
-        compiled = [name for name in archive.namelist() if name.endswith(".so")]
-    assert [name.partition(".")[0] for name in compiled] == ["engine/kernels/small"]
+        compiled = {name.partition(".")[0] for name in archive.namelist() if name.endswith(".so")}
+    assert compiled == {"engine/kernels/small", "engine/kernels/cython_support"}
 
 
 def test_missing_library_is_reported_and_skips_tests(
