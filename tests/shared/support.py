@@ -79,13 +79,12 @@ def import_or_skip(module: str, extra: str) -> Any:
     """Import an optional tool. If it is missing, the test is skipped, or fails in CI."""
     import importlib
 
-    try:
-        return importlib.import_module(module)
-    except ImportError:
-        advice = f"{module} is missing: pip install -e '.[{extra}]'"
-        if IN_CI:
-            pytest.fail(advice)
-        pytest.skip(advice)
+    with contextlib.suppress(ImportError):
+        imported = importlib.import_module(module)
+        if imported.__file__:  # not a folder of that name, such as tests/redis
+            return imported
+    advice = f"{module} is missing: pip install -e '.[{extra}]'"
+    return (pytest.fail if IN_CI else pytest.skip)(advice)
 
 
 @contextlib.contextmanager

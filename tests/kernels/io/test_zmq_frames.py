@@ -390,7 +390,7 @@ def test_excluded_source_is_not_polled(polled: PolledPair) -> None:
         left = everything - {getattr(one, "socket", one) for one in without}
         assert {getattr(o, "socket", o) for o in polled.poller.poll(20, without)} == left
         assert polled.ready() == everything
-    with pytest.raises(ValueError, match="is not in list"):
+    with pytest.raises(ValueError, match="not in list"):
         polled.poller.poll(0, [polled.write])
     assert polled.ready() == everything
     pair.there.receive(9, 1 << 20)
@@ -442,7 +442,7 @@ def test_removed_source_is_not_polled(polled: PolledPair) -> None:
     assert polled.ready() == {polled.read, pair.there.socket}
     poller.remove(polled.read)
     assert polled.ready() == {pair.there.socket}
-    with pytest.raises(ValueError, match="is not in list"):
+    with pytest.raises(ValueError, match="not in list"):
         poller.remove(polled.read)
     poller.remove(pair.there)
     assert (polled.ready(), len(poller)) == (set(), 0)

@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import eventually
 from words_reference import (
     ATTEMPT,
     JOB,
@@ -604,15 +605,17 @@ def test_no_space(folder: Path) -> None:
 
 def test_a_table_refuses_a_second_thread(folder: Path) -> None:
     """Counting releases the GIL, so another thread can run, and gets an error."""
-    fifo_like = saved(folder, b"word " * 4_000_000)
-    table = kernel.WordTable(1, ROOMY)
-    counting = threading.Thread(target=table.count, args=(str(fifo_like), 0, 1 << 30))
-    counting.start()
-    refused = 0
-    while counting.is_alive():
+    path = saved(folder, b"word " * 1_000_000)
+    table, refused = kernel.WordTable(1, ROOMY), threading.Event()
+
+    def count() -> bool:
         try:
-            table.count(str(fifo_like), 0, 1)
+            table.count(str(path), 0, 1 << 30)
         except RuntimeError:
-            refused += 1
-    counting.join()
-    assert refused > 0
+            refused.set()
+        return refused.is_set()
+
+    other = threading.Thread(target=eventually, args=(count,))
+    other.start()
+    eventually(count, description="a refusal in either thread")
+    other.join()

@@ -217,6 +217,7 @@ print(list(result), result.summary.deaths)
 
 
 def test_worker_that_waits_for_a_server_is_not_hung(web):
+    import_or_skip("fsspec", "remote")
     lease = scaled_timeout(1)
     refusals = {"/7": Answer(status=429, headers={"Retry-After": 1.5 * lease})}
     line = Answer(b"line\n", 200, TAG)
