@@ -117,7 +117,7 @@ def main() -> None:
     parser.add_argument("target", choices=NAMES)
     parser.add_argument("seconds", type=float, help="CPU time")
     arguments = parser.parse_args()
-    sys.path.append(str(ROOT / "tests/shared"))  # the reference implementations
+    sys.path += [str(ROOT / "tests"), str(ROOT / "tests/shared")]  # the reference implementations
     if (kernels := os.environ.get("SANITIZED_KERNELS")) is None:
         restart_with_sanitizers(arguments.target)
     else:
