@@ -14,7 +14,8 @@ idle server could be one, the service advances to the next view, under two rules
   (In view 1 no server has data, and the first one that pings is the primary.)
 
 The second rule is stricter than in MIT's lab: there the primary delays its acknowledgement for its
-backup, and if the backup dies during the copy, the service is stuck forever.
+backup, and if the backup dies during the copy, the service is stuck forever. For the same
+reason a silent backup is replaced only at a ping of the primary, which may have died meanwhile.
 
 The parts: `messages`; `view_service`, the logic without I/O; `process`, the server process;
 `client`. `engine.testing.simulations.views` tests them in the simulator.

@@ -68,7 +68,7 @@ class ViewService:
             if isinstance(message, Ping | GetView):
                 requests.append((link, message.request_id))
         self._remove_dead(now)
-        self._advance()
+        self._advance(now)
         primary = self.primary, self._incarnations.get(self.primary, 0)
         backup = self.backup, self._incarnations.get(self.backup, 0)
         for link, number in requests:
@@ -131,7 +131,7 @@ class ViewService:
                 return name
         return NO_SERVER
 
-    def _advance(self) -> None:
+    def _advance(self, now: Nanos) -> None:
         if self.number == 0:
             first = next(iter(self._servers), NO_SERVER)
             if first != NO_SERVER:
@@ -140,10 +140,16 @@ class ViewService:
             if not self._is_alive(self.primary):
                 if self._is_alive(self.backup) and self.ready_backup:
                     self._next_view(self.backup, self._pick_spare())
-            elif not self._is_alive(self.backup):
+            elif not self._is_alive(self.backup) and not self._may_need_backup(now):
                 spare = self._pick_spare()
                 if spare != NO_SERVER or self.backup != NO_SERVER:
                     self._next_view(self.primary, spare)
+
+    def _may_need_backup(self, now: Nanos) -> bool:
+        """Return whether a silent backup stays until the primary's next ping. If both fell silent
+        and only the backup returns, a view without it would never be acknowledged."""
+        is_silent = self.backup != NO_SERVER and self.backup not in self._servers
+        return is_silent and self._servers[self.primary].last_seen_at < now
 
     def _next_view(self, primary: str, backup: str) -> None:
         self.number += 1

@@ -217,5 +217,17 @@ def test_missed_pings_are_excused_after_stall(late: int, dead: bool) -> None:
     core.step(now + DEAD - 1, [])
     assert (core.backup == NO_SERVER) == dead
     core.step(now + DEAD - 1, [Received(SERVER, Ping(10, "s1", 1, 2))])
-    core.step(now + DEAD, [])
+    core.step(now + DEAD, [Received(SERVER, Ping(11, "s1", 1, 2))])
     assert core.backup == NO_SERVER
+
+
+def test_late_backup_succeeds_a_primary_that_died_meanwhile() -> None:
+    """A view without it, made before the primary counts as dead, would never be acknowledged."""
+    core = service()
+    client = ViewClient(core)
+    for name, number in (("s1", 0), ("s1", 1), ("s2", 0), ("s2", 2)):
+        client.ping(name, number)
+    client.ping("s1", 2, now=PING_INTERVAL)
+    core.step(DEAD, [])
+    view = client.ping("s2", 2, now=DEAD + PING_INTERVAL)
+    assert (view.number, view.primary, view.backup) == (3, "s2", NO_SERVER)
