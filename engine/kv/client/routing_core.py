@@ -367,6 +367,9 @@ class RoutingCore:
             undecided, self._undecided = self._undecided, []
             for request in (*self.plain.take_requests(), *undecided):
                 request.rejection = ""
+                if request.session_key is not None and not request.send_count:
+                    # Its session was born by a group's clock, which may be far from the shard's.
+                    request.session_key = [b"", 0]
                 self._route(request)
             self._route_watches()
             self.unrouted_watches.clear()

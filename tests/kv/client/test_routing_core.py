@@ -43,6 +43,7 @@ from engine.kv.sharding import (
     shard_in,
     shard_of,
 )
+from engine.kv.state.sessions import session_birth
 from engine.raft.role import NOT_LEADER
 from engine.replica.client_messages import Rejected
 from engine.sansio import SECOND, Event, LinkChanged, Nanos, Received, peer
@@ -162,18 +163,34 @@ def put(shard: int) -> c.Command:
 # --- the configuration ----------------------------------------------------------------------------
 
 
-def test_rejected_requests_are_sent_to_the_groups_of_their_shards() -> None:
+def test_unanswered_requests_are_sent_to_the_groups_of_their_shards() -> None:
     """They keep their sessions, since the store may have carried them out before."""
     client = RoutingHarness()
     pending = [client.submit(put(shard)) for shard in (0, 1, 0)]
     client.step()
     ((address, number, requests),) = client.frames()
-    client.receive(address, Rejected(1, (number,), SHARDED_STORE, 0, False))
+    client.receive(address, Rejected(1, (number + 1,), SHARDED_STORE, 0, False))
     client.receive("a", Configuration(1, 0, two_groups()))
     frames = {address: sent for address, _, sent in client.frames()}
     assert frames == {"a": (requests[0], requests[2]), "c": (requests[1],)}
     client.answer_all()
-    assert [(request.answer, request.send_count) for request in pending] == [(OK, 1)] * 3
+    assert [(request.answer, request.send_count) for request in pending] == [(OK, 2)] * 3
+
+
+def test_rejected_write_gets_a_session_by_the_clock_of_its_shard() -> None:
+    """The shard would take a session that was born by the clock of a group for expired."""
+    client = RoutingHarness()
+    client.receive("a", Time(1, 0, 1000 * SECOND))
+    request = client.submit(put(1))
+    client.step()
+    ((address, number, ((session, *_),)),) = client.frames()
+    assert session_birth(session) == 1000 * SECOND
+    client.receive(address, Rejected(1, (number,), SHARDED_STORE, 0, False))
+    client.receive("a", Configuration(1, 0, two_groups()))
+    ((address, _, ((session, *_),)),) = client.frames()
+    assert (address, session_birth(session)) == ("c", 7)
+    client.answer_all()
+    assert (request.answer, request.send_count) == (OK, 1)
 
 
 def test_replica_without_a_configuration_is_asked_again_later() -> None:

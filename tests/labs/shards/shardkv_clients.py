@@ -86,6 +86,8 @@ class Appenders:
         self._threads = lab.start_clients(lab.shards, self._append)
 
     def _append(self, clerk: Clerk, me: int, over: threading.Event) -> None:
+        # A first write that is lost before the clerk knows of shards may have an unknown outcome.
+        clerk.get(self.keys[me])
         while not over.is_set():
             clerk.append(self.keys[me], unique_text(me, self.counts[me]))
             self.counts[me] += 1
