@@ -67,3 +67,9 @@ def arrow_field(
     Offsets have 64 bits if `wide` is true, otherwise 32. A null is missing; `first_missing` is its
     row in the slice. Raises ValueError if the slice or its offsets do not fit the buffers.
     """
+
+def csv_rows(data: bytes, names: tuple[str, ...], delimiter: bytes) -> list[dict[str, str]]:
+    """Return the rows of a block that `csv_field` accepts, as dicts."""
+
+def arrow_strings(offsets: object, wide: bool, data: object, offset: int, length: int) -> list[str]:
+    """Return a slice of an Arrow string array without nulls as a list. Raises ValueError."""

@@ -19,8 +19,17 @@ class ValueTypeError(TypeError):
 class GroupTable:
     """Map from key to list of values in insertion order, bounded by an estimate of its memory."""
 
-    def __init__(self, partitions: int, memory: int, codec: str = "text") -> None:
-        """`codec`: "any", "text" (str as UTF-8), "bytes", "integer" (signed 64 bit) or "tuple"."""
+    def __init__(
+        self, partitions: int, memory: int, codec: str = "text", aggregation: object = None
+    ) -> None:
+        """`codec`: "any", "text" (str as UTF-8), "bytes", "integer" (signed 64 bit) or "tuple".
+
+        With one of `engine.mapreduce.aggregations`, the table has its partial results in place of
+        the values, and `combine` must yield at least one for each key.
+        """
+    @property
+    def can_combine(self) -> bool:
+        """False if the accumulators of an aggregation have taken all values."""
     @property
     def keys(self) -> int: ...
     @property
@@ -147,12 +156,14 @@ class ReduceLoop:
         flush: Callable[[], None],
         prepare: Callable[[int, Any, Sequence[Any]], Sequence[Any] | None] | None,
         check: Callable[[], None],
+        is_sum: bool = False,
     ) -> None:
         """Rows are appended to `rows`; `flush` must empty it, and is called when it is large.
 
         `row` None makes the rows of `Job.line`. `prepare` gets the number, key and values of each
         group first, and returns the values for `reduce`, or None to skip the group. `check` is
-        called after each large group.
+        called after each large group. With `is_sum`, `reduce` would yield the sum of the values,
+        and is not called for small ints.
         """
     def run(self) -> None:
         """Reduce all groups. After an exception, the next call goes on with the next group."""
@@ -165,3 +176,28 @@ class ReduceLoop:
     """What `reduce` has returned for `key`."""
     pair: Any
     """The last pair that was passed to `row`."""
+
+class MapLoop:
+    """Loop of a job without `reduce`: calls `map` for each record, and `row` for each pair."""
+
+    def __init__(self, row: Callable[[Any, Any], Any] | None, row_type: type) -> None:
+        """`row` None makes lines of the key and the value, without the one that is None."""
+    def feed(
+        self,
+        map_function: Callable[[str, Any], Iterable[tuple[Any, Any]]],
+        document: str,
+        records: Sequence[Any],
+        first: int = 0,
+        page: memoryview | None = None,
+        atomic: bool = True,
+        base: int = 0,
+    ) -> int:
+        """Like `GroupTable.feed`, but it always adds the rows of whole records."""
+    @property
+    def full(self) -> bool: ...
+    def take(self) -> list[Any]:
+        """Return the rows, and begin new ones."""
+    failed_line: int
+
+def plain_json(value: Any) -> bytes | None:
+    """Return the JSON of a value with only the exact types of JSON and finite floats, or None."""

@@ -1,11 +1,12 @@
-"""The text of one field of JSON lines, of CSV rows, or of an Arrow string array."""
+"""Fields of JSON lines, of CSV rows and of Arrow string arrays: as one text, or as objects."""
 
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from libc.stdint cimport uint8_t, uint64_t
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
-from libc.string cimport memcpy
+from libc.string cimport memcmp, memcpy
 
 
 cdef extern from "Python.h":
@@ -22,6 +23,11 @@ cdef extern from "field_text.h" nogil:
         uint8_t *text
         uint64_t *ends
         size_t separator_size, size, count, missing, first_missing
+
+
+cdef extern from "fnv.h" nogil:
+    uint32_t FNV_BASIS
+    uint32_t fnv_continue(uint32_t, const uint8_t *, size_t)
 
 
 cdef extern from "json_field.h" nogil:
@@ -42,6 +48,9 @@ cdef extern from "csv_field.h" nogil:
     size_t csv_field_capacity(size_t size)
     field_status c_csv_field "csv_field"(
         const uint8_t *data, size_t size, const csv_layout *layout, field_text *field)
+    const uint8_t *csv_copy_field(
+        const uint8_t *at, const uint8_t *end, uint8_t delimiter, uint8_t *out, size_t *size,
+        int *has_newline)
 
 
 cdef extern from "arrow_field.h" nogil:
@@ -59,6 +68,9 @@ cdef extern from "arrow_field.h" nogil:
 # glibc maps new pages for every allocation of twice this size.
 cdef enum:
     REUSED_BYTES_MAX = 16 << 20
+
+cdef enum:
+    RECENT_TEXTS = 4096
 
 
 @cython.final
@@ -169,6 +181,65 @@ def csv_field(data, Py_ssize_t column, Py_ssize_t width, bytes delimiter not Non
     with nogil:
         status = c_csv_field(block.at, block.size, &layout, &output.field)
     return output.result(status)
+
+
+def csv_rows(data, tuple names not None, bytes delimiter not None):
+    """Return the rows of a block that `csv_field` accepts, as dicts."""
+    cdef _Input block = _Input(data)
+    cdef const uint8_t *at = block.at
+    cdef const uint8_t *end = block.at + block.size
+    cdef bytes buffer = PyBytes_FromStringAndSize(NULL, csv_field_capacity(block.size))
+    cdef char *text = PyBytes_AS_STRING(buffer)
+    cdef uint8_t mark = delimiter[0]
+    cdef size_t size, row_size, column, width = len(names)
+    cdef int has_newline = 1
+    cdef dict row, empty = dict.fromkeys(names)  # a copy needs no growing
+    cdef list rows = []
+    while at < end:
+        row, row_size, column = empty.copy(), 0, 0
+        while True:
+            at = csv_copy_field(at, end, mark, <uint8_t *>text, &size, &has_newline)
+            if at == NULL:
+                raise ValueError("a quote is not closed")
+            if column < width:
+                row[names[column]] = PyUnicode_DecodeUTF8(text, size, "replace")
+            row_size, column = row_size + size, column + 1
+            if at == end or at[0] != mark:
+                break
+            at += 1
+        if at < end:
+            at += 2 if at[0] == c"\r" and end - at > 1 else 1
+        if row_size:
+            rows.append(row)
+    return rows
+
+
+def arrow_strings(offsets, bint wide, data, Py_ssize_t offset, Py_ssize_t length):
+    """Return a slice of an Arrow string array without nulls as a list."""
+    cdef _Input starts = _Input(offsets), values = _Input(b"" if data is None else data)
+    cdef size_t start, end, slot
+    cdef Py_ssize_t row
+    cdef list texts = [], recent = [""] * RECENT_TEXTS  # keys repeat, and a known str costs less
+    cdef str text
+    cdef const char *known
+    cdef Py_ssize_t size
+    if offset < 0 or length < 0 or <size_t>(offset + length + 1) * (8 if wide else 4) > starts.size:
+        raise ValueError(f"{length} rows from row {offset} lie outside the buffers of the array")
+    for row in range(offset, offset + length):
+        if wide:
+            start, end = (<const uint64_t *>starts.at)[row], (<const uint64_t *>starts.at)[row + 1]
+        else:
+            start, end = (<const uint32_t *>starts.at)[row], (<const uint32_t *>starts.at)[row + 1]
+        if not start <= end <= values.size:
+            raise ValueError("the offsets of the array do not ascend")
+        slot = fnv_continue(FNV_BASIS, values.at + start, min(end - start, <size_t>32))
+        text = recent[slot % RECENT_TEXTS]
+        known = PyUnicode_AsUTF8AndSize(text, &size)
+        if <size_t>size != end - start or memcmp(known, values.at + start, size):
+            text = PyUnicode_DecodeUTF8(<const char *>values.at + start, end - start, NULL)
+            recent[slot % RECENT_TEXTS] = text
+        texts.append(text)
+    return texts
 
 
 def arrow_field(offsets, bint wide, data, validity, Py_ssize_t offset, Py_ssize_t length,

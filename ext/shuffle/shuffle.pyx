@@ -15,6 +15,7 @@ object here points back at one that points to it, since workers run without a ga
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.float cimport PyFloat_AS_DOUBLE
 from cpython.list cimport PyList_GET_SIZE, PyList_New, PyList_SET_ITEM
 from cpython.long cimport PyLong_FromDouble
 from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc
@@ -23,7 +24,7 @@ from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE
 from libc.errno cimport ENOMEM
-from libc.math cimport INFINITY, NAN, floor, isinf, isnan
+from libc.math cimport INFINITY, NAN, fabs, floor, isinf, isnan
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcpy, memset, strerror
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
@@ -41,11 +42,13 @@ cdef extern from "Python.h":
     PyObject **PySequence_Fast_ITEMS(object)
     int PyList_Append(object, object) except -1
     bint PyUnicode_CheckExact(object)
+    bint PyUnicode_IS_ASCII(object)
     bint PyTuple_CheckExact(object)
     int Py_EnterRecursiveCall(const char *) except *
     void Py_LeaveRecursiveCall()
     Py_ssize_t Py_REFCNT(PyObject *)
     long long PyLong_AsLongLongAndOverflow(object, int *) except? -1
+    long long long_or_overflow "PyLong_AsLongLongAndOverflow"(object, int *) noexcept  # of an int
     Py_ssize_t PY_SSIZE_T_MAX
 
 cdef extern from "shuffle_blocks.h" nogil:
@@ -82,6 +85,7 @@ cdef extern from "shuffle_blocks.h" nogil:
         size_t used
     ctypedef struct groups_cache:
         pass
+    bint groups_get_integer(const uint8_t *, size_t, int64_t *)
     int groups_append(groups_bytes *, const void *, size_t)
     uint8_t *groups_room(groups_bytes *, size_t)
     void groups_free(groups_bytes *)
@@ -146,12 +150,41 @@ cdef extern from "shuffle_index.h" nogil:
         size_t count, used
     void index_free(key_index *)
     const uint8_t *index_key(const key_index *, size_t, size_t *)
+    uint64_t index_hash(const uint8_t *, size_t)
+    uint64_t index_prefetch(const key_index *, const uint8_t *, size_t)
+    int64_t index_find(key_index *, const uint8_t *, size_t, uint64_t)
     int64_t index_number(key_index *, const uint8_t *, size_t)
     ctypedef struct index_item:
         uint64_t prefix
         const uint8_t *key
         uint32_t size, partition, first, count
     void index_sort(index_item *, size_t, size_t)
+
+cdef extern from "shuffle_folds.h" nogil:
+    const double FOLD_FLOAT_MAX
+    const int64_t FOLD_RANKED_MAX
+    ctypedef struct fold_item:
+        double number
+        int is_float
+    ctypedef struct fold:
+        fold_item *items
+        uint64_t count
+        uint8_t has_float, is_logged
+    ctypedef struct fold_array:
+        fold *folds
+        size_t count
+    fold *fold_of(fold_array *, size_t)
+    bint fold_add_integer(fold *, int64_t)
+    void fold_reset(fold *, bint)
+    void fold_free(fold_array *, bint)
+    bint fold_add_float(fold *, double)
+    double fold_take_float(fold *)
+    bint fold_is_zero(const fold *)
+    bint fold_is_small(const fold *)
+    int64_t fold_high(const fold *)
+    uint64_t fold_low(const fold *)
+    int64_t fold_rank(fold *, fold_item, size_t)
+    bint __builtin_add_overflow(int64_t, long long, int64_t *)
 
 
 cdef int failed(blocks_failure *failure) except -1:
@@ -178,5 +211,8 @@ cdef runs_header described(job, task, attempt, partition):
 include "shuffle_keys.pxi"
 include "shuffle_pairs.pxi"
 include "shuffle_table.pxi"
+include "shuffle_folds.pxi"
 include "shuffle_reader.pxi"
 include "shuffle_reduce.pxi"
+include "shuffle_rows.pxi"
+include "shuffle_json.pxi"

@@ -6,9 +6,21 @@
  */
 #ifndef ENGINE_SHUFFLE_INDEX_H
 #define ENGINE_SHUFFLE_INDEX_H
+#include <unistd.h>
+#include "memory.h"
 #include "shuffle_blocks.h"
 
 /* --- arrays that grow --------------------------------------------------------------------------- */
+
+/* Ask for large pages for a large allocation, which the allocator has mapped by itself. */
+static inline void index_advise(void *items, size_t bytes) {
+#ifdef MADV_HUGEPAGE
+    if (bytes >= MEMORY_HUGE_BYTES) {
+        size_t before = (uintptr_t)items % (size_t)sysconf(_SC_PAGESIZE);
+        madvise((char *)items - before, before + bytes, MADV_HUGEPAGE);
+    }
+#endif
+}
 
 /* Make room for `needed` items; returns -1 without memory. Grows by a quarter, since the unused
  * part counts against the memory limit. */
@@ -19,6 +31,7 @@ static inline int index_reserve(void **items, size_t *capacity, size_t needed, s
     void *moved = PyMem_RawRealloc(*items, larger * item_bytes);
     if (!moved)
         return -1;
+    index_advise(moved, larger * item_bytes);
     *items = moved;
     *capacity = larger;
     return 0;
@@ -107,14 +120,27 @@ static inline uint64_t index_mix(uint64_t hash) {
     return hash ^ hash >> 32;
 }
 
-/* Return the slot that has a key, or else the free one for it; `entry` gets its head and tag. */
-static inline index_slot *index_probe(const key_index *index, const uint8_t *key, size_t size,
-                                      index_slot *entry) {
-    uint64_t head = index_head(key, size), hash = index_mix(head + size), word;
+static inline uint64_t index_hash(const uint8_t *key, size_t size) {
+    uint64_t hash = index_mix(index_head(key, size) + size), word;
     for (size_t at = 8; at < size; at += 8) {
         memcpy(&word, key + (at + 8 <= size ? at : size - 8), 8);
         hash = index_mix(hash ^ word);
     }
+    return hash;
+}
+
+/* Begin to load the slot of a key that will be looked up soon; returns its hash. */
+static inline uint64_t index_prefetch(const key_index *index, const uint8_t *key, size_t size) {
+    uint64_t hash = index_hash(key, size);
+    if (index->slot_count)
+        __builtin_prefetch(index->slots + (hash & (index->slot_count - 1)));
+    return hash;
+}
+
+/* Return the slot that has a key, or else the free one for it; `entry` gets its head and tag. */
+static inline index_slot *index_probe(const key_index *index, const uint8_t *key, size_t size,
+                                      uint64_t hash, index_slot *entry) {
+    uint64_t head = index_head(key, size);
     uint32_t tag = size <= 8 ? (uint32_t)size : (uint32_t)(hash >> 32) | 16;
     *entry = (index_slot){head, tag, 0};
     for (size_t at = hash;; at++) {
@@ -132,17 +158,24 @@ static inline index_slot *index_probe(const key_index *index, const uint8_t *key
     }
 }
 
+enum { INDEX_PREFETCHED = 16 };
+
 static int index_grow(key_index *index) {
     size_t slot_count = index->slot_count ? 2 * index->slot_count : 16, size;
     index_slot *slots = PyMem_RawCalloc(slot_count, sizeof *slots), entry;
     if (!slots)
         return -1;
     PyMem_RawFree(index->slots); /* before the new pages are touched */
+    index_advise(slots, slot_count * sizeof *slots);
     index->slots = slots;
     index->slot_count = slot_count;
     for (size_t number = 0; number < index->count; number++) {
+        if (number + INDEX_PREFETCHED < index->count) {
+            const uint8_t *later = index_key(index, number + INDEX_PREFETCHED, &size);
+            index_prefetch(index, later, size);
+        }
         const uint8_t *key = index_key(index, number, &size);
-        index_slot *slot = index_probe(index, key, size, &entry);
+        index_slot *slot = index_probe(index, key, size, index_hash(key, size), &entry);
         entry.number = (uint32_t)number + 1;
         *slot = entry;
     }
@@ -150,10 +183,10 @@ static int index_grow(key_index *index) {
 }
 
 /* Return the number of a key, which is added if it is new; -1 without memory. */
-static inline int64_t index_number(key_index *index, const uint8_t *key, size_t size) {
+static inline int64_t index_find(key_index *index, const uint8_t *key, size_t size, uint64_t hash) {
     if (8 * index->count >= 5 * index->slot_count && index_grow(index) < 0)
         return -1;
-    index_slot entry, *slot = index_probe(index, key, size, &entry);
+    index_slot entry, *slot = index_probe(index, key, size, hash, &entry);
     if (slot->number)
         return slot->number - 1;
     size_t count = index->count + 1, used = index->used + size;
@@ -165,6 +198,10 @@ static inline int64_t index_number(key_index *index, const uint8_t *key, size_t 
     entry.number = (uint32_t)(index->count = count);
     *slot = entry;
     return entry.number - 1;
+}
+
+static inline int64_t index_number(key_index *index, const uint8_t *key, size_t size) {
+    return index_find(index, key, size, index_hash(key, size));
 }
 
 /* --- sorting ------------------------------------------------------------------------------------ */

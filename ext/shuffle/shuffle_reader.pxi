@@ -49,6 +49,7 @@ cdef class GroupReader:
     cdef size_t group_bytes    # a group with more is a LargeGroup
     cdef readonly uint64_t _group  # number of the group returned last
     cdef uint64_t taken        # records that passes over a LargeGroup have read from this merge
+    cdef uint64_t added        # records that `add_integers` has read
     cdef bint begun, broken, closed
     cdef Page page
 
@@ -96,21 +97,46 @@ cdef class GroupReader:
         return self.advance()
 
     def __next__(self):
+        if not self.begin_group():
+            raise StopIteration
+        return self.read_group([])
+
+    cdef bint begin_group(self) except -1:
+        """Go to the next key; False if there is none."""
         cdef groups_cursor *first
-        cdef list values = []
-        cdef size_t size = 0
         self.verify()
         while self.begun and self.in_group():  # skip the unread rest of a large group
             self.advance()
         first = groups_first(&self.merge)
         if first == NULL:
             self.begun = False
-            raise StopIteration
+            return False
         self.begun = True
         self._group += 1
         self.key.used = 0
         append(&self.key, first.key, first.key_size)
-        key = decoded(self.codec, first.key, first.key_size)
+        return True
+
+    cdef bint add_integers(self, int64_t *total) except -1:
+        """Add up the records of the group while each is one int; return whether that was all."""
+        cdef groups_cursor *first
+        cdef int64_t number
+        while True:
+            first = groups_first(&self.merge)
+            if not groups_get_integer(first.value, first.value_size, &number):
+                return False
+            if __builtin_add_overflow(total[0], number, &number):
+                return False
+            total[0] = number
+            self.added += 1
+            self.advance()
+            if not self.in_group():
+                return True
+
+    cdef tuple read_group(self, list values):
+        """Return the key, and `values` with the rest of the group."""
+        cdef size_t size = 0
+        key = decoded(self.codec, self.key.bytes, self.key.used)
         self.page.begin_key(self._group, self.codec, self.key.bytes, self.key.used)
         while True:
             size += groups_first(&self.merge).value_size

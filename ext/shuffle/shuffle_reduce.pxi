@@ -14,14 +14,21 @@ cdef class ReduceLoop:
     cdef object reduce, row, row_type, flush, prepare, check
     cdef list rows
     cdef Py_ssize_t characters
+    cdef bint is_sum
+    cdef groups_bytes line
     cdef readonly object key, method, pair, result
 
     def __cinit__(
-        self, GroupReader reader, reduce, row, row_type, list rows, flush, prepare, check
+        self, GroupReader reader, reduce, row, row_type, list rows, flush, prepare, check,
+        bint is_sum=False,
     ):
+        self.is_sum = is_sum and prepare is None
         self.reader, self.reduce, self.row, self.row_type = reader, reduce, row, row_type
         self.rows, self.flush, self.prepare, self.check = rows, flush, prepare, check
         self.method = ""
+
+    def __dealloc__(self):
+        groups_free(&self.line)
 
     @property
     def groups(self):
@@ -30,8 +37,14 @@ cdef class ReduceLoop:
 
     def run(self):
         """Reduce the groups that are left."""
+        cdef int64_t total
         self.method = ""
-        for key, values in self.reader:
+        while self.reader.begin_group():
+            total = self.reader.added = 0
+            if self.is_sum and self.reader.add_integers(&total):
+                self.write_sum(total)
+                continue
+            key, values = self.reader.read_group([total] if self.reader.added else [])
             self.key = key
             if self.prepare is not None:
                 values = self.prepare(self.reader._group - 1, key, values)
@@ -40,6 +53,25 @@ cdef class ReduceLoop:
             self.reduce_group(key, values)
             if type(values) is LargeGroup:
                 self.check()  # the job's code may have caught the exception of a damaged run
+
+    cdef int write_sum(self, int64_t total) except -1:
+        """Add the row of the reader's key; that of a text needs no other object."""
+        cdef GroupReader reader = self.reader
+        cdef groups_bytes *key = &reader.key
+        cdef bint is_text = reader.codec == TEXT or (
+            reader.codec == ANY and (not key.used or key.bytes[0] != MARK_ANY))
+        if self.row is None and is_text:
+            self.line.used = 0
+            append(&self.line, key.bytes, key.used)
+            append_byte(&self.line, c" ")
+            append_decimal(&self.line, total)
+            return self.add(groups_text(self.line.bytes, self.line.used))
+        self.key = decoded(reader.codec, key.bytes, key.used)
+        reader.page.begin_key(reader._group, reader.codec, key.bytes, key.used)
+        self.method, self.result, self.pair = "line", None, (self.key, total)
+        self.add(self.row_of(self.pair))
+        self.method = ""
+        return 0
 
     cdef int reduce_group(self, key, values) except -1:
         self.method, self.result = "reduce", None
@@ -74,3 +106,16 @@ cdef class ReduceLoop:
             self.method, self.characters = "", 0
             self.flush()
         return 0
+
+
+cdef int append_decimal(groups_bytes *out, int64_t number) except -1:
+    cdef uint64_t rest = -<uint64_t>number if number < 0 else <uint64_t>number
+    cdef uint8_t digits[20]
+    cdef size_t start = sizeof(digits)
+    while rest or start == sizeof(digits):
+        start -= 1
+        digits[start] = <uint8_t>(c"0" + rest % 10)
+        rest //= 10
+    if number < 0:
+        append_byte(out, c"-")
+    return append(out, digits + start, sizeof(digits) - start)

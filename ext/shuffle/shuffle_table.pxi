@@ -59,8 +59,13 @@ cdef class Pairs:
 
     cdef uint32_t number(self, const uint8_t *key, size_t size) except? 0xffffffff:
         """Return the number of a key, which is added if it is new."""
+        return self.find(key, size, index_hash(key, size))
+
+    cdef inline uint32_t find(
+        self, const uint8_t *key, size_t size, uint64_t key_hash
+    ) except? 0xffffffff:
         cdef size_t before = self.index.count
-        cdef int64_t number = index_number(&self.index, key, size)
+        cdef int64_t number = index_find(&self.index, key, size, key_hash)
         if number < 0:
             raise MemoryError("no memory for a key")
         if self.index.count != before:
@@ -145,6 +150,7 @@ cdef class GroupTable:
     """Map from key to list of values in insertion order, bounded by an estimate of its memory."""
 
     cdef Pairs held
+    cdef Folds folds          # None without an aggregation
     cdef int codec
     cdef uint32_t partitions
     cdef int64_t memory_max
@@ -157,7 +163,7 @@ cdef class GroupTable:
     cdef Py_ssize_t suspended_at
     cdef readonly object failed_line, failed_key
 
-    def __cinit__(self, partitions, memory, codec="text"):
+    def __cinit__(self, partitions, memory, codec="text", aggregation=None):
         if not 0 < partitions < 1 << 31:
             raise ValueError(f"{partitions} partitions: there must be at least one")
         self.partitions = partitions
@@ -165,6 +171,7 @@ cdef class GroupTable:
         self.limit = self.memory_max
         self.codec = codec_number(codec)
         self.held = Pairs()
+        self.folds = None if aggregation is None else Folds(aggregation)
         self.failed_line = 0
 
     def __dealloc__(self):
@@ -190,6 +197,11 @@ cdef class GroupTable:
     def full(self):
         """Return whether the estimate exceeds the limit."""
         return self.held.used > self.limit
+
+    @property
+    def can_combine(self):
+        """Return whether `combine` may have something to do."""
+        return self.folds is None or self.folds.has_partials
 
     def reserve(self, int64_t size):
         """Leave this many bytes of the limit to the caller, but at most half of it."""
@@ -237,20 +249,51 @@ cdef class GroupTable:
         cost[0] = size
         return value
 
-    cdef const uint8_t *checked_key(self, key, size_t *size) except NULL:
+    cdef inline const uint8_t *checked_key(self, key, size_t *size) except NULL:
         """Return the encoding of a key, valid until the next call. Raises KeyTypeError."""
-        cdef const uint8_t *data = key_bytes(self.codec, key, &self.key_scratch, size)
+        cdef const uint8_t *data
+        if PyUnicode_CheckExact(key) and PyUnicode_IS_ASCII(key) and self.codec in (TEXT, ANY):
+            data = groups_utf8(key, size)
+        else:
+            data = key_bytes(self.codec, key, &self.key_scratch, size)
         if size[0] > KEY_BYTES_MAX:
             start = key[:20] if isinstance(key, (str, bytes)) else (<char *>data)[:20]
             raise wrong_key(start, f"it has {size[0]} bytes, and 64 MiB is the most")
         return data
 
-    cdef int put(self, key, value) except -1:
+    cdef inline int put(self, key, value) except -1:
         cdef int64_t cost
         cdef size_t size
         cdef const uint8_t *data = self.checked_key(key, &size)
-        value = self.kept(key, value, &cost)
-        return self.held.append(self.held.number(data, size), value, cost)
+        cdef Number number
+        if self.folds is None:
+            value = self.kept(key, value, &cost)
+            return self.held.append(self.held.number(data, size), value, cost)
+        if data != self.key_scratch.bytes and self.folds.takes(value, &number):
+            return self.folds.enqueue(self.held, key, data, size, &number)
+        value = self.admitted(key, value, &cost)
+        return self.store(PyBytes_FromStringAndSize(<const char *>data, size), value, cost)
+
+    cdef inline object admitted(self, key, value, int64_t *cost):
+        """Return a value of map in the form for `store`, and its estimated size."""
+        cdef Number number
+        if self.folds is not None and self.folds.takes(value, &number):
+            cost[0] = 0
+            return value
+        return self.kept(key, value if self.folds is None else self.folds.partial(value), cost)
+
+    cdef int store(self, bytes encoded, value, int64_t cost) except -1:
+        cdef const uint8_t *key = <const uint8_t *>PyBytes_AS_STRING(encoded)
+        cdef size_t size = PyBytes_GET_SIZE(encoded)
+        cdef Number number
+        if self.folds is None:
+            return self.held.append(self.held.number(key, size), value, cost)
+        if self.folds.takes(value, &number):
+            return self.folds.enqueue(self.held, encoded, key, size, &number)
+        return self.folds.log(self.held, self.held.number(key, size), value, cost)
+
+    cdef int flush(self) except -1:
+        return 0 if self.folds is None else self.folds.flush(self.held)
 
     cdef int put_whole(self, iterator) except -1:
         """Add the pairs of a record once all of them are there and can be added."""
@@ -262,15 +305,16 @@ cdef class GroupTable:
             check_pair(item)
             data = self.checked_key(item[0], &size)
             key = PyBytes_FromStringAndSize(<const char *>data, size)
-            value = self.kept(item[0], item[1], &cost)
+            value = self.admitted(item[0], item[1], &cost)
             ready.append((key, value, cost))
         for key, value, cost in ready:
-            self.held.append(self.held.number(<const uint8_t *><char *>key, len(key)), value, cost)
+            self.store(key, value, cost)
         return 0
 
     def add(self, key, value):
         """Add one pair."""
         self.put(key, value)
+        self.flush()
 
     # --- feeding ---
 
@@ -312,6 +356,8 @@ cdef class GroupTable:
         except BaseException:
             self.failed_line = line_of(iterator)
             raise
+        finally:
+            self.flush()
         words.end(self.held.index.count)
         return index
 
@@ -364,6 +410,9 @@ cdef class GroupTable:
         cdef list values = []
         cdef bint emptied = False
         self.failed_key = None
+        if self.folds is not None:
+            self.folds.settle(held)
+            self.folds.has_partials = False
         held.take_out()
         try:
             while number < held.index.count:
@@ -384,6 +433,8 @@ cdef class GroupTable:
                 self.held = held.without_empty_keys()
             held = self.held
             held.estimate()
+            if self.folds is not None:
+                held.used += self.folds.cost()
 
     # --- writing ---
 
@@ -486,6 +537,8 @@ cdef class GroupTable:
                 raise MemoryError("no memory to sort a table")
             if ranges is not None and len(ranges) >= self.partitions:
                 raise ValueError(f"{len(ranges)} ranges for {self.partitions} partitions")
+            if self.folds is not None:
+                self.folds.settle(self.held)
             self.held.group()
             self.fill(items, partition, ranges)
             with nogil:
@@ -499,4 +552,6 @@ cdef class GroupTable:
             PyMem_Free(items)
             self.held.ungroup()
         self.held, self.last = Pairs(), None
+        if self.folds is not None:
+            self.folds.clear()
         return segments

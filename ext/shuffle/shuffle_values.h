@@ -368,6 +368,20 @@ static PyObject *groups_get(groups_reading *from, int depth) {
     return NULL;
 }
 
+/* Return whether a record has one value, an int of 64 bits with sign, and set `number` to it. */
+static inline int groups_get_integer(const uint8_t *record, size_t size, int64_t *number) {
+    if (size < 2 || record[0] != 0x91)
+        return 0;
+    int code = record[1], bytes = 1 << (code & 3), unused = 64 - 8 * bytes;
+    if (size == 2 && (code <= 0x7f || code >= 0xe0))
+        *number = (int8_t)code;
+    else if (code >= 0xd0 && code <= 0xd3 && size == 2 + (size_t)bytes)
+        *number = (int64_t)(groups_load(record + 2, bytes) << unused) >> unused;
+    else
+        return 0;
+    return 1;
+}
+
 /* Append the values of a record, which is one msgpack array, to a list. GROUPS_OTHER leaves the list
  * as it was. */
 static inline int groups_get_record(const uint8_t *record, size_t size, groups_cache *cache,
