@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test test-all docs lint newest lowest compat bench figures soak fuzz lab kernels clean help
+.PHONY: wordcount test test-all wheel docs lint newest lowest compat bench figures soak fuzz lab kernels clean help
 
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 18
@@ -35,6 +35,12 @@ $(VENV)/.tools $(VENV)/.extras: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
 	$(PY) $(PIP_INSTALL) --no-compile --requirement $@.txt
 	@touch $@
 TOOLS := $(VENV)/.ready $(VENV)/.tools
+
+# The oldest Spark that jobs run on, in a folder that its tests put first in PYTHONPATH.
+OLD_SPARK := $(VENV)/spark-3.5
+$(OLD_SPARK): | $(VENV)/.ready
+	$(PY) -m pip install --quiet --no-compile --upgrade --target $@.new pyspark==3.5.10
+	mv $@.new $@
 
 kernels: $(VENV)/.ready  ## rebuild the compiled loops after editing ext/
 
@@ -60,7 +66,7 @@ test-instruments: $(VENV)/.extras  ## benchmarks, fault injection, simulations a
 test-extras: $(VENV)/.extras  ## Parquet, URLs, S3, pages in a browser, other processors
 test-packaging:  ## the sdist and the wheel, and the commands of the README and of the manual
 test-releases:  ## the API of the earlier releases, and upgrades from them; needs the history
-test-spark: $(VENV)/.extras  ## jobs on a Spark cluster; needs Java
+test-spark: $(VENV)/.extras $(OLD_SPARK)  ## jobs on a Spark cluster; needs Java
 test-redis:  ## Redis clients and libraries, beside a real Redis; needs Node.js
 $(SUITES): test-%: $(TOOLS)
 	$(PYTEST) --suite $* $(PYTEST_ARGS)
@@ -70,6 +76,15 @@ test-all: test $(SUITES)  ## all suites
 docs: $(TOOLS)  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
 	$(PY) $(PIP_INSTALL) --no-compile 'mkdocs>=1.6,<2'
 	$(PY) -m mkdocs build --strict
+
+# In an environment of its own, since PYTHON chooses the version that the wheel is for.
+WHEEL := build/wheel-$(notdir $(PYTHON))
+DIST ?= dist
+wheel:  ## build a manylinux wheel in dist/, whose kernels load on glibc 2.28
+	@$(PYTHON) .ci/prerequisites.py
+	@test -x $(WHEEL)/bin/python || $(PYTHON) -m venv $(WHEEL)
+	$(WHEEL)/bin/python $(PIP_INSTALL) --no-compile auditwheel build cython patchelf setuptools ziglang
+	$(WHEEL)/bin/python .ci/wheel.py $(DIST)
 
 lint: $(TOOLS)  ## style, types, kernels
 	$(VENV)/bin/ruff check .
@@ -136,7 +151,7 @@ bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture
 figures: $(VENV)/.ready  ## draw the picture again from the saved results of `make bench`
 	$(PY) benchmarks/figures.py
 
-soak: $(TOOLS) $(VENV)/.extras  ## all cases, and ENGINE_SOAK_FACTOR (9) times the seeds and repetitions
+soak: $(TOOLS) $(VENV)/.extras $(OLD_SPARK)  ## all cases, and ENGINE_SOAK_FACTOR (9) times the seeds and repetitions
 	ENGINE_DOSE=full $(PYTEST) --timeout 7200 $(PYTEST_ARGS)
 
 # atheris has wheels for few platforms, so only this target installs it.

@@ -19,6 +19,8 @@ nav:
   - Jobs:
       - jobs/counting.md
       - jobs/writing.md
+      - jobs/batches.md
+      - jobs/pipelines.md
       - jobs/inputs.md
       - jobs/csv.md
       - jobs/parquet.md

@@ -19,7 +19,7 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).resolve().parents[1]
 FILE = ROOT / "constraints.txt"
 HEADER = "# Exact versions of the tools, written by .ci/constraints.py. CONTRIBUTING.md says how.\n"
-EXTRAS = ("test", "test-extras", "lint", "build", "docs")
+EXTRAS = ("test", "test-extras", "lint", "build", "wheel", "docs")
 PYTHONS = ("3.11.0", "3.12.0", "3.13.0")
 
 

@@ -9,7 +9,7 @@ PACKAGES = {
     "lua": ("lupa>=2.4",),
     "parquet": ("pyarrow>=15",),
     "remote": ("fsspec[http]>=2025.10", "s3fs>=2025.10"),
-    "spark": ("pyspark>=4.1,<5", "pyarrow>=15", "pandas>=2.2,<3"),
+    "spark": ("pyspark>=3.5,<5", "pyarrow>=15", "pandas>=2.2,<3"),
 }
 """Requirements of the extras of pyproject.toml that users need. Advice names them and not the
 extra, since an index of packages may have another project with the name engine."""

@@ -49,8 +49,11 @@ CSV_FLAGS = {
 def run_arguments(parser: Declarations, *, app: bool = True) -> None:
     """Add the flags of `run`."""
     job_arguments(parser, app=app)
-    help_text = "inline (one process), local (worker processes) or spark://HOST:PORT"
-    places = _Places(("inline", "local", "spark://HOST:PORT"))
+    help_text = (
+        "inline (one process), local (worker processes), spark (the cluster of spark-submit), "
+        "spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark Connect)"
+    )
+    places = _Places(("inline", "local", "spark", "spark://HOST:PORT", "sc://HOST:PORT"))
     parser.option("--on", "WHERE", help_text, choices=places, default="")
     help_text = "setting of the Spark session"
     parser.repeatable("--conf", "NAME=VALUE", help_text, type=_name_and_value)
@@ -149,10 +152,10 @@ def _watch_arguments(parser: Declarations) -> None:
 
 
 class _Places(tuple[str, ...]):
-    """Choices of `--on`, to which the address of any Spark master belongs."""
+    """Choices of `--on`, to which the address of any Spark cluster belongs."""
 
     def __contains__(self, place: object) -> bool:
-        return super().__contains__(place) or str(place).startswith("spark://")
+        return super().__contains__(place) or str(place).startswith(("spark://", "sc://"))
 
 
 def _invalid(message: str) -> Exception:

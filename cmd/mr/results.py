@@ -122,9 +122,10 @@ def _summary_line(request: Request, summary: Summary) -> str:
     unit = "words" if summary.notes.get("kernel") == "words" else "records"
     if unit == "words" and dict(request.options).get("ngram", "1") != "1":
         unit = "n-grams"
+    what = "written" if summary.notes.get("map_only") else "distinct"
     parts = [
         f"{app}: {format_bytes(summary.bytes)}, {summary.words:,} {unit}, "
-        f"{summary.distinct:,} distinct in {summary.seconds:.2f} s "
+        f"{summary.distinct:,} {what} in {summary.seconds:.2f} s "
         f"({format_bytes(_megabytes_per_second(summary) * 1e6)}/s, "
         f"{plural(summary.workers, 'worker')})"
     ]

@@ -30,7 +30,7 @@ def run_watched(request: Request, port: int | None, report: str | None) -> Summa
             monitor.listener = server.publish
             stack.callback(lambda: server.publish(monitor.status()))
             _note(f"status page at {server.address}")
-        if request.on.startswith("spark://"):
+        if request.is_on_spark:
             _note("on Spark, the status has the summary, counters and errors, but no tasks.")
         try:
             summary = client.run(request._replace(monitor=monitor))

@@ -27,26 +27,41 @@ from __future__ import annotations
 
 import sys
 
-from engine.mapreduce.job import Job, Pipeline
+from engine.mapreduce.job import Job, Loop, Pipeline
 from engine.static_typing import TYPE_CHECKING, Any, Sequence
 
 if TYPE_CHECKING:
+    from engine.mapreduce.aggregations import (
+        Count,
+        CountDistinct,
+        Distinct,
+        Max,
+        Mean,
+        Min,
+        Sum,
+        Top,
+    )
     from engine.mapreduce.apps.stream import Stream
     from engine.mapreduce.join import JoinJob
     from engine.mapreduce.library import Result, run
 
-__all__ = ["Job", "JoinJob", "Pipeline", "Result", "Stream", "main", "run"]
+__all__ = [
+    "Count", "CountDistinct", "Distinct", "Job", "JoinJob", "Loop", "Max", "Mean", "Min",
+    "Pipeline", "Result", "Stream", "Sum", "Top", "main", "run",
+]  # fmt: skip
 
 _MODULES = {"JoinJob": "join", "Result": "library", "run": "library", "Stream": "apps.stream"}
 
 
 def __getattr__(name: str) -> Any:
     """Import a name when it is first used, since most processes need only `Job`."""
-    if name not in _MODULES:
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib
 
-    return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+    return getattr(
+        importlib.import_module(f"{__name__}.{_MODULES.get(name, 'aggregations')}"), name
+    )
 
 
 def main(job: type[Job], argv: Sequence[object] | None = None) -> int:

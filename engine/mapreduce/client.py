@@ -7,7 +7,8 @@ Where a job runs (`engine.mapreduce.runners`):
   than counting 16 MB (`small_word_count`); Python jobs in one supervised child process.
 * else in worker processes on this computer, one per core.
 
-An output for a store or a URL is written to a local directory first (`sinks.staging`).
+An output for a store or a URL is written to a local directory first (`sinks.staging`), except
+that Spark's executors write to object storage themselves (`spark.object_storage`).
 """
 
 from __future__ import annotations
@@ -26,6 +27,10 @@ from engine.mapreduce.loading.job_loader import find_job_class
 from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
 from engine.mapreduce.request import MEMORY_BYTES_MIN, Request, Summary
 from engine.runtime.termination import Terminated, Termination
+from engine.static_typing import TYPE_CHECKING, Callable
+
+if TYPE_CHECKING:
+    from engine.mapreduce.step_folder import StepFolder
 
 __all__ = ["Request", "Summary", "Terminated", "run"]
 
@@ -49,6 +54,8 @@ def run(request: Request) -> Summary:
         request = apply_output_flags(request)
     try:
         with Termination():
+            if request.is_on_spark:
+                return _run_on_spark(request)
             if not is_url(request.out):
                 return _run_steps(request)
             from engine.mapreduce.sinks.staging import run_staged
@@ -60,21 +67,47 @@ def run(request: Request) -> Summary:
         raise JobFailed(f"{where}: {error.strerror or error}.") from error
 
 
-def _run_steps(request: Request) -> Summary:
-    """Run a job, or each step of a pipeline."""
+def _run_on_spark(request: Request) -> Summary:
+    """Run all steps in one session. Without a shared folder, they work in object storage."""
+    from engine.mapreduce.spark.session import shared_session
+    from engine.mapreduce.store_url import is_store_url
+
+    with shared_session():
+        if not is_url(request.out):
+            return _run_steps(request)
+        if request.scratch is not None or is_store_url(request.out):
+            from engine.mapreduce.sinks.staging import run_staged
+            from engine.mapreduce.spark.status import notice
+
+            notice(f"the output for {public_name(request.out)} passes through this computer.")
+            return run_staged(request, _run_steps)
+        from engine.mapreduce.spark import object_storage
+
+        request = object_storage.prepare(request)
+        return _run_steps(request, object_storage.run_job, object_storage.RemoteStepFolder)
+
+
+def _run_steps(
+    request: Request,
+    run_job: Callable[[Request], Summary] | None = None,
+    step_folder: Callable[[str], StepFolder] | None = None,
+) -> Summary:
+    """Run a job, or each step of a pipeline; by default into a local directory."""
+    run_job = run_job or _run_job
     if request.app in BUILT_IN:
-        return _run_job(request)
+        return run_job(request)
     cls = request.job or find_job_class(request.app)
     request = request._replace(loaded=cls)
     if not issubclass(cls, Pipeline):
-        return _run_job(request)
+        return run_job(request)
     from engine.mapreduce.finished_output import last_step
     from engine.mapreduce.pipeline import run_pipeline
     from engine.mapreduce.planner import output_format_of
+    from engine.mapreduce.step_folder import LocalStepFolder
 
     last = last_step(request)
     output_format_of(request, last).check(last)  # before the earlier steps run
-    return run_pipeline(request, cls, _run_job)
+    return run_pipeline(request, cls, (step_folder or LocalStepFolder)(request.out), run_job)
 
 
 def _run_job(request: Request) -> Summary:
@@ -139,8 +172,11 @@ def _validate(request: Request) -> None:
         raise UsageError(f"--skip-bad {request.skip_bad}: give a number below 2^64.")
     if request.record_timeout is not None and not request.record_timeout <= 1e9:
         raise UsageError(f"--record-timeout {request.record_timeout:g}: give at most 1e9 seconds.")
-    if request.on not in ("", "inline", "local") and not request.on.startswith("spark://"):
-        raise UsageError(f"--on {request.on}: runs on inline, local or spark://HOST:PORT.")
+    if request.on not in ("", "inline", "local") and not request.is_on_spark:
+        raise UsageError(
+            f"--on {request.on}: runs on inline, local, spark://HOST:PORT or sc://HOST:PORT; for "
+            "any other cluster, start the job's file with spark-submit and --on spark."
+        )
     if request.on == "inline" and request.listen is not None:
         raise UsageError("--on inline runs in one process, which workers cannot join.")
     if request.scratch is not None and not os.path.isdir(request.scratch):

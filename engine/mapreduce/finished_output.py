@@ -7,7 +7,8 @@ from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import find_inputs, is_excluded
 from engine.mapreduce.inputs.remote.url_names import released_path
 from engine.mapreduce.job import Job, Pipeline
-from engine.mapreduce.loading.job_loader import absolute_job_name, find_job_class, step_classes
+from engine.mapreduce.loading.job_loader import absolute_job_name, find_job_class
+from engine.mapreduce.loading.step_classes import step_classes
 from engine.mapreduce.manifest import input_entries, inputs_digest
 from engine.mapreduce.outputs.output_formats import format_of_manifest
 from engine.mapreduce.planner import output_format_of

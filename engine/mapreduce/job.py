@@ -85,9 +85,17 @@ class Job:
     """Names of the columns of CSV, JSON lines and Parquet outputs, optionally with their types."""
     parquet_structs: ClassVar[bool] = False
     """True: a Parquet output has dicts and dataclasses as structs and maps, not as JSON."""
+    batch_columns: ClassVar[Mapping[str, Any]] = {}  # noqa: RUF012
+    """Columns that `map_batch` gets, with their types; empty: all, and those of CSV as text."""
+    side_result: ClassVar[bool] = False
+    """In a pipeline: later steps read this step's small result with `result_of`, and the next one
+    gets the input that this one had."""
     native: ClassVar[str] = ""
     """Name of the kernel that replaces `map` and `reduce`, or "". If a subclass has methods of its
     own, these are used."""
+
+    _engine_earlier: ClassVar[Any] = None
+    """For a step of a pipeline: its `engine.mapreduce.earlier_steps.EarlierSteps`."""
 
     input_path = _InputAttribute("Absolute path of the input that `map` is reading.")
     input_name = _InputAttribute(
@@ -114,8 +122,13 @@ class Job:
         the name of its member of an archive."""
         raise NotImplementedError  # pragma: no cover
 
+    def map_batch(self, document: str, batch: Any) -> Iterator[Pair]:
+        """In place of `map`: yield columns of keys and values for a `pyarrow.RecordBatch`."""
+        raise NotImplementedError  # pragma: no cover
+
     def reduce(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
-        """Yield the output pairs of one key.
+        """Yield the output pairs of one key. It can also be an aggregation: `reduce = Sum()`.
+        Without it, the pairs of `map` are the output, in the order of the input.
 
         `values` has the values in the order of the input. It has a length and can be iterated any
         number of times. It is a list, or an object that reads the values again from disk if they
@@ -138,6 +151,16 @@ class Job:
             raise OverflowError(f"counter {counter!r} is beyond 64 bits; add smaller amounts")
         counters[counter] = total
 
+    def counters_of(self, step: type[Job]) -> dict[str, int]:
+        """In a pipeline: return the counters of the last run of an earlier step."""
+        counters: dict[str, int] = _earlier_steps(self).counters(step)
+        return counters
+
+    def result_of(self, step: type[Job]) -> dict[Any, Any]:
+        """In a pipeline: return the pairs of the last run of a step that has `side_result`."""
+        result: dict[Any, Any] = _earlier_steps(self).result(step)
+        return result
+
     @classmethod
     def shipped_path(cls, name: str) -> str:
         """Return the path of one of `shipped_files`, or of a file below one, in this process."""
@@ -154,7 +177,8 @@ class Job:
 
 class Pipeline(Job):
     """Several jobs in a row. Each step but the first gets the pairs of the one before, with
-    `map(self, key, value)`; a step without `map` groups them as they are."""
+    `map(self, key, value)`; a step without `map` groups them as they are. A `Loop` among
+    the steps repeats its own."""
 
     steps: ClassVar[Sequence[type[Job]]] = ()
     own_options: ClassVar[dict[str, Any]] = {}  # noqa: RUF012
@@ -169,6 +193,26 @@ class Pipeline(Job):
         cls.options |= cls.own_options
 
 
+class Loop(Pipeline):
+    """Steps of a pipeline that are repeated: `rounds` times, or `until` a condition holds."""
+
+    rounds: int = 100
+
+    def until(self) -> bool:
+        """Return whether the round that has just ended was the last. See `counters_of`."""
+        return False
+
+
+class Aggregation:
+    """Base class of what can stand for `combine` and `reduce`: `engine.mapreduce.aggregations`."""
+
+
+def _earlier_steps(job: Job) -> Any:
+    if job._engine_earlier is None:
+        raise ValueError("counters_of and result_of need a Pipeline with this job as a step")
+    return job._engine_earlier
+
+
 def _check_counter(counters: dict[str, int], name: Any, amount: Any) -> None:
     if not isinstance(name, str) or not hasattr(amount, "__index__"):
         raise TypeError(f"increment takes a str and an int, not {name!r:.80} and {amount!r:.80}")
@@ -177,6 +221,28 @@ def _check_counter(counters: dict[str, int], name: Any, amount: Any) -> None:
 
 
 # --- interface for the engine --------------------------------------------------------------------
+
+
+def has_method(job: Job | type[Job], name: str) -> bool:
+    """Return whether a job has replaced a method of `Job`."""
+    found = getattr(job, name)
+    return found is not None and getattr(found, "__func__", found) is not getattr(Job, name)
+
+
+def is_join(cls: type[Job]) -> bool:
+    """Return whether a class is a `JoinJob`, without importing that."""
+    module = sys.modules.get("engine.mapreduce.join")
+    return module is not None and issubclass(cls, module.JoinJob)
+
+
+def is_map_only(job: Job) -> bool:
+    """Return whether a job has no `reduce`."""
+    return not job.native and not has_method(job, "reduce")
+
+
+def takes_batches(job: Job) -> bool:
+    """Return whether a job reads Arrow batches. One with `map` may use that name for a helper."""
+    return has_method(job, "map_batch") and not has_method(job, "map")
 
 
 def job_counters(job: Job) -> dict[str, int]:
@@ -212,9 +278,13 @@ def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFu
     document = path_to_text(name)
     vars(job)["_engine_input_path"] = path_to_text(path)
     vars(job)["_engine_input_name"] = path_to_text(display_name) or document
+    if takes_batches(job):
+        from engine.mapreduce.columns import pairs_of_columns
+
+        return lambda name, batch: pairs_of_columns(job.map_batch(name, batch)), document
     if job.records != "pairs":
         return job.map, document
-    if getattr(job.map, "__func__", None) is Job.map:
+    if not has_method(job, "map"):
         return lambda _, pair: [pair], document
     function = job.map
     return lambda _, pair: function(*pair), document

@@ -25,9 +25,10 @@ _DETAILS = {
 class JoinJob(Job):
     """Base class of joins. The left values of one key are in memory; the right ones need not be."""
 
-    left_input: ClassVar[str | int] = ""
+    left_input: ClassVar[str | int | type[Job]] = ""
     """Name, path or pattern of the left files, or of a folder or archive above them; or the number
-    of the left INPUT, from 1. All others are right ones."""
+    of the left INPUT, from 1. All others are right ones. In a later step of a pipeline, the
+    pairs of the step before are the right side, and this can also be an earlier step."""
     how: ClassVar[str] = "inner"
     """"inner", or "left", "right" or "outer" to keep the values of that side that have no match."""
     match_none: ClassVar[bool | None] = None

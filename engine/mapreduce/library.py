@@ -9,20 +9,22 @@ import os
 import sys
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import islice
 from types import ModuleType
 from typing import Any
 
 from engine.closeable import Closeable
-from engine.errors import UsageError
+from engine.errors import EngineError, UsageError
 from engine.kernels.shuffle_values import forget_dataclasses
 from engine.mapreduce import client
+from engine.mapreduce.inputs.input_files import is_url
 from engine.mapreduce.job import Job
 from engine.mapreduce.loading.job_loader import end_import_of, job_name_of
-from engine.mapreduce.outputs.output_committer import make_temporary_output
-from engine.mapreduce.outputs.output_reader import read_output
+from engine.mapreduce.outputs.output_committer import RESULT_PREFIX, make_temporary_output
 from engine.mapreduce.request import Request, Summary
+from engine.mapreduce.sinks.reading import read_anywhere
+from engine.mapreduce.store_url import is_store_url
 from engine.storage.files import remove_tree
 
 Path = str | os.PathLike[str]
@@ -48,14 +50,14 @@ class Result(Closeable):
     def __iter__(self) -> Iterator[Any]:
         if self._temporary and not self._remove.alive:
             raise UsageError("This result is closed; read it before its `with` block ends.")
-        if "://" in self.summary.output:
+        if is_store_url(self.summary.output):
             raise UsageError(f"The output is in {self.summary.output}; read it from there.")
-        yield from read_output(self.summary.output)
+        yield from read_anywhere(self.summary.output)
 
     def __repr__(self) -> str:
         try:
             first = [f"{record!r:.80}" for record in islice(self, PREVIEW_RECORDS + 1)]
-        except (UsageError, OSError):
+        except (EngineError, OSError):
             return f"<Result in {self.summary.output}, counters={self.counters}>"
         first[PREVIEW_RECORDS:] = ["…"] * (len(first) > PREVIEW_RECORDS)
         return f"<Result [{', '.join(first)}], counters={self.counters}>"
@@ -66,7 +68,13 @@ class Result(Closeable):
 
 
 def _remove_folder(folder: str | None, owner: int) -> None:
-    if folder is not None and os.getpid() == owner:  # a forked process has a copy of the result
+    if folder is None or os.getpid() != owner:  # a forked process has a copy of the result
+        return
+    if is_url(folder):
+        from engine.mapreduce.sinks.remote_sink import RemoteSink
+
+        RemoteSink(folder).remove("")
+    else:
         remove_tree(folder)
 
 
@@ -77,7 +85,7 @@ def run(
     options: Mapping[str, object] | None = None,
     reducers: int = 10,
     workers: int | None = None,
-    on: str = "",
+    on: Any = "",
     memory: int | None = None,
     scratch: Path | None = None,
     skip_bad: int = 0,
@@ -94,8 +102,9 @@ def run(
     """Run a job on every core and return its result.
 
     `job` is a class, or a name as for `engine mr run`, whose flags the other arguments are;
-    `memory` is in bytes. Without `out`, the pairs are kept in a temporary folder, below `scratch`
-    if that is given. Raises an `engine.errors.EngineError`; warnings go to stderr.
+    `memory` is in bytes, and `on` can also be a `SparkSession`. Without `out`, the pairs are kept
+    in a temporary folder, below `scratch` if that is given, which on Spark can be a URL. Raises
+    an `engine.errors.EngineError`; warnings go to stderr.
     """
     if not isinstance(job, str) and not (isinstance(job, type) and issubclass(job, Job)):
         raise UsageError(f"run takes a subclass of Job or the name of a job, not {job!r:.80}.")
@@ -104,6 +113,8 @@ def run(
             "output_format, compress, spreadsheet, manifest and resume are about files; "
             "give `out` too."
         )
+    if not isinstance(on, str) and not hasattr(on, "createDataFrame"):
+        raise UsageError(f"on is a SparkSession, or a text as for --on, not {on!r:.80}.")
     end_import_of(job)
     forget_dataclasses()
     lists = tuple(_input_names([one]) for one in inputs)
@@ -115,7 +126,8 @@ def run(
         options=_as_text(options),
         reducers=reducers,
         workers=workers,
-        on=on,
+        on=on if isinstance(on, str) else "spark",
+        spark_session=None if isinstance(on, str) else on,
         fork=True,
         memory=memory,
         scratch=None if scratch is None else os.fspath(scratch),
@@ -155,11 +167,16 @@ def _registered_module(job: type[Job] | str) -> Iterator[None]:
 
 
 def _run_to_temporary_folder(request: Request) -> Result:
-    folder = make_temporary_output(request.scratch)
+    if request.is_on_spark and request.scratch and is_url(request.scratch):
+        folder = f"{request.scratch.rstrip('/')}/{RESULT_PREFIX}{os.urandom(8).hex()}"
+        request = request._replace(scratch=None)
+    else:
+        folder = make_temporary_output(request.scratch)
     try:
         return Result(client.run(request._replace(out=folder, output_format="pairs")), folder)
     except BaseException:
-        remove_tree(folder)
+        with suppress(EngineError):
+            _remove_folder(folder, os.getpid())
         raise
 
 

@@ -35,11 +35,11 @@ def describe_output(
         **({"sorted": True} if job.total_order is True else {}),
         **({"output": form._asdict()} if form != OutputFormat() else {}),
         **({"manifest": request.manifest} if request.manifest else {}),
-        "inputs": _inputs_text(inputs),
+        "inputs": inputs_text(inputs),
     }
 
 
-def _inputs_text(inputs: InputList) -> str | list[dict[str, Any]]:
+def inputs_text(inputs: InputList) -> str | list[dict[str, Any]]:
     """Return the digest of the inputs, or the JSON of their entries without building these."""
     if len(inputs) > LISTED_INPUTS_MAX:
         return inputs_digest(input_entries(inputs))

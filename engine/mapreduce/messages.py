@@ -166,7 +166,8 @@ class JobConfig(Record):
     state_path: str = ""
     """Path of the values that the job's program has set (`loading.program_state`), or ""."""
     ranges: tuple[bytes, ...] = ()
-    """With `Job.total_order`: the first encoded key of each partition but the first."""
+    """With `Job.total_order`: the first encoded key of each partition but the first. For a job
+    without `reduce`, these keys are numbers of splits."""
     output_format: tuple[str, str] = ("text", "")
     """Fields of an `engine.mapreduce.outputs.output_formats.OutputFormat`."""
     timed: bool = False
@@ -177,6 +178,8 @@ class JobConfig(Record):
     """Stop words of the word count, separated by spaces."""
     join_sides: str = ""
     """The `engine.mapreduce.inputs.join_sides.Sides` of a join as JSON; "" for other jobs."""
+    earlier: str = ""
+    """The steps before this one in a pipeline; see `engine.mapreduce.earlier_steps`."""
 
 
 TaskFile = tuple[str, tuple[int, int, int], str, str]

@@ -1,37 +1,44 @@
 """Runs the steps of a `Pipeline` one after another, each as a job of its own.
 
-Step N writes its pairs to `OUT/.steps/N`, and the last step writes to `OUT`. Each has its own
-journal and manifest, so `--resume` skips finished steps and resumes the one that was killed.
+The Nth job writes its pairs to `OUT/.steps/N`, and the last one writes to `OUT`. Each has its own
+journal and manifest, so `--resume` skips finished steps and resumes the one that was killed. The
+conditions of loops get the same counters and results again, and so come to the same decisions.
+Pairs that no later step needs are deleted, but their manifests stay.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
+from typing import Any
 
 from engine.errors import JobFailed, RefusedError, UsageError
+from engine.mapreduce.earlier_steps import EarlierSteps, StepRun, earlier_text
+from engine.mapreduce.finished_output import finished_summary
 from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import find_inputs
-from engine.mapreduce.job import Job, Pipeline, shipped_paths
-from engine.mapreduce.loading.job_loader import STEP_MARK, absolute_job_name, step_classes
+from engine.mapreduce.inputs.remote.url_names import is_http
+from engine.mapreduce.job import Job, Loop, Pipeline, has_method, shipped_paths
+from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS, explain_error, user_traceback
+from engine.mapreduce.loading.job_loader import absolute_job_name, create_job
 from engine.mapreduce.loading.job_sources import shipped_checksum, source_checksums
-from engine.mapreduce.outputs.output_committer import (
-    STEPS,
-    OutputDirectory,
-    read_manifest,
-    write_manifest,
-)
-from engine.mapreduce.planner import is_join
+from engine.mapreduce.loading.step_classes import STEP_MARK, Place, place_of, step_classes
+from engine.mapreduce.manifest import inputs_text
 from engine.mapreduce.request import Request, Summary
-from engine.storage.files import DirectoryLock, remove_tree, write_atomically
+from engine.mapreduce.step_folder import StepFolder
+from engine.mapreduce.step_inputs import divide_inputs
 
 RunJob = Callable[[Request], Summary]
 
+SIDE_RESULT_BYTES_MAX = 64 << 20
+"""Size of the pairs of a `side_result`, which every worker may hold in its memory."""
 
-def run_pipeline(request: Request, pipeline: type[Pipeline], run_job: RunJob) -> Summary:
+
+def run_pipeline(
+    request: Request, pipeline: type[Pipeline], folder: StepFolder, run_job: RunJob
+) -> Summary:
     """Run all steps with `run_job`, and return the summary of the whole pipeline."""
     steps = step_classes(pipeline, request.app)
     if request.listen is not None:
@@ -39,67 +46,33 @@ def run_pipeline(request: Request, pipeline: type[Pipeline], run_job: RunJob) ->
             f"{pipeline.__name__} has several steps, and workers that join work for one job; "
             "run it with `engine mr run`."
         )
-    if late := next(filter(is_join, steps[1:]), None):
-        raise UsageError(
-            f"{pipeline.__name__}: {late.__name__} is a join, but a later step has only one input; "
-            "make it the first step, or run it as a job of its own on the outputs of two jobs."
-        )
-    output = OutputDirectory(request.out)
-    folder = os.path.join(output.path, STEPS)
-    begun = os.path.isdir(folder)
-    if begun:
-        DirectoryLock(folder).close()  # RefusedError if the pipeline still runs
-        if not request.resume and not request.force:
-            raise RefusedError(
-                f"{output.path} holds a job that was killed: finish it with --resume, "
-                "or start over with --force."
-            )
-    state = output.acquire(force=request.force, resume=request.resume)
-    if state == "complete" and not begun:
+    if not folder.open(force=request.force, resume=request.resume):
         return run_job(request)  # compares the manifest, and runs nothing
-    if state == "resume" and not begun:
-        output.release(keep=True)
-        raise RefusedError(f"{output.path} holds another killed job; start over with --force.")
-    if not request.resume:
-        remove_tree(folder)
-    os.makedirs(folder, mode=0o700, exist_ok=True)
-    lock = DirectoryLock(folder)
-    output.release(keep=state == "resume")
-    keep = begun and request.resume
     try:
-        _check_definition(request, folder, pipeline, steps)
-        summaries = _run_steps(request, steps, folder, run_job)
-        summary = _combine_summaries(summaries)
-        _complete_manifest(request, folder, summary, len(steps))
-        keep = False
-        return summary
-    except (JobFailed, KeyboardInterrupt):
-        keep = os.path.exists(output.journal_path)  # the last step can still be resumed
+        inputs = find_inputs(request.inputs)
+        _check_definition(folder, pipeline, steps, inputs)
+        summary = _PipelineRun(request, steps, inputs, folder, run_job).run()
+    except BaseException as error:
+        folder.close(error)
         raise
-    finally:
-        if not keep:
-            _remove_steps(output, folder)
-        lock.close()
+    folder.close(None)
+    return summary
 
 
 def _check_definition(
-    request: Request, folder: str, pipeline: type[Pipeline], steps: list[type[Job]]
+    folder: StepFolder, pipeline: type[Pipeline], steps: list[type[Job]], inputs: InputList
 ) -> None:
     """Record the pipeline's code and input files; refuse a resume if they have changed.
 
     The manifest of a finished step has less: the sizes of its inputs, and nothing of its code.
     """
     shipped = [path for step in steps for path in shipped_paths(step).values()]
-    sources = source_checksums(sys.modules[pipeline.__module__])
-    path = os.path.join(folder, "definition")
-    now = _definition(ascii((sources, shipped_checksum(shipped))), find_inputs(request.inputs))
-    try:
-        with open(path, "rb") as file:
-            is_same = all(file.read(len(part)) == part for part in now) and not file.read(1)
-    except FileNotFoundError:
-        write_atomically(path, now)
-        return
-    if not is_same:
+    code = ascii((source_checksums(sys.modules[pipeline.__module__]), shipped_checksum(shipped)))
+    # The versions that HTTP servers report differ for equal contents.
+    stored = (one for one in inputs if not is_local(one.path) and not is_http(one.path))
+    objects = (ascii(entry[:2]).encode() for entry in stored if not entry.is_stream)
+    is_same = folder.keep("definition", _definition(code, inputs))
+    if not is_same or not folder.keep("objects", objects):
         raise RefusedError(
             f"{pipeline.__name__} or one of its inputs has changed since the job began; "
             "start over with --force."
@@ -117,34 +90,155 @@ def _definition(code: str, inputs: InputList) -> Iterator[bytes]:
     yield b"])"
 
 
-def _run_steps(
-    request: Request, steps: list[type[Job]], folder: str, run_job: RunJob
-) -> list[Summary]:
-    summaries: list[Summary] = []
-    for number, cls in enumerate(steps, 1):
-        step = request._replace(
-            app=f"{request.app}{STEP_MARK}{number}",
+class _PipelineRun:
+    """One start of a pipeline. The *flow* is the output whose pairs the next step reads."""
+
+    def __init__(
+        self,
+        request: Request,
+        steps: list[type[Job]],
+        inputs: InputList,
+        folder: StepFolder,
+        run_job: RunJob,
+    ) -> None:
+        self._steps, self._inputs, self._folder, self._run_job = steps, inputs, folder, run_job
+        self._places: list[Place] = [place for step in steps if (place := place_of(step))]
+        self._request, self._further = divide_inputs(request, inputs, steps)
+        self._runs: list[StepRun] = []
+        self._summaries: list[Summary] = []
+        self._files: dict[str, list[str]] = {}
+        """Files of the outputs that are not deleted yet."""
+        self._flow: StepRun | None = None
+        self._warnings: list[str] = []
+
+    def run(self) -> Summary:
+        """Run the steps that are not finished, and write the manifest."""
+        index = 0
+        while index < len(self._steps):
+            place = self._places[index]
+            if place.loop is None:
+                self._run_step(index)
+            else:
+                self._run_loop(place.loop, place.loop_steps)
+            index += len(place.loop_steps) or 1
+        summary = _combine_summaries(self._summaries)
+        self._complete_manifest(summary)
+        return summary._replace(warnings=(*dict.fromkeys(summary.warnings), *self._warnings))
+
+    # --- loops ---
+
+    def _run_loop(self, cls: type[Loop], steps: range) -> None:
+        rounds = self._make_loop(cls).rounds
+        if type(rounds) is not int or rounds < 1:
+            raise UsageError(f"{cls.__name__}: rounds is a whole number above 0, not {rounds!r}.")
+        for number in range(1, rounds + 1):
+            for index in steps:
+                self._run_step(index)
+            if _has_ended(self._make_loop(cls), number):
+                return
+        if cls.until is not Loop.until:
+            self._warnings.append(
+                f"the condition of {cls.__name__} did not hold after its last round, number "
+                f"{rounds}; raise `rounds` in that class if it needs more."
+            )
+
+    def _make_loop(self, cls: type[Loop]) -> Loop:
+        cls._engine_earlier = EarlierSteps(cls, earlier_text(self._runs))
+        loop = create_job(cls, self._request.app, self._request.options)
+        assert isinstance(loop, Loop)
+        return loop
+
+    # --- steps ---
+
+    def _run_step(self, index: int) -> None:
+        step, cls = self._step_request(index), self._steps[index]
+        if index + 1 == len(self._steps):
+            if step.resume and not self._folder.has_begun(absolute_job_name(step.app)):
+                step = step._replace(resume=False, force=True)  # an older output may be there
+            self._summaries.append(self._run_job(step))
+            return
+        out = f"{self._folder.path}/{len(self._runs) + 1}"
+        step = step._replace(out=out, output_format="pairs", compress="", manifest="")
+        # The first job compares the request with its manifest. The inputs of others may be deleted.
+        manifest = self._folder.finished(out) if self._runs and step.resume else None
+        summary = self._run_job(step) if manifest is None else finished_summary(out, manifest)
+        manifest = manifest or self._folder.finished(out)
+        assert manifest is not None
+        self._summaries.append(summary)
+        self._runs.append(StepRun(index, dict(summary.counters), out))
+        if cls.side_result is True:
+            _check_size(cls, sum(file["bytes"] for file in manifest["files"]))
+        else:
+            self._flow = self._runs[-1]
+        self._files[out] = [f"{out}/{file['name']}" for file in manifest["files"]]
+        self._delete_unused()
+
+    def _step_request(self, index: int) -> Request:
+        request, cls, place = self._request, self._steps[index], self._places[index]
+        cls._engine_earlier = EarlierSteps(cls, earlier_text(self._runs))
+        number = len(self._runs) + 1
+        request = request._replace(
+            app=f"{request.app}{STEP_MARK}{index + 1}",
             job=cls if request.job else None,
             loaded=cls,
-            step=(number, len(steps)),
-            skip_bad=max(0, request.skip_bad - sum(done.skipped for done in summaries)),
+            step=(number, number + len(self._steps) - index - 1),
+            skip_bad=max(0, request.skip_bad - sum(done.skipped for done in self._summaries)),
         )
-        if summaries:
-            step = step._replace(inputs=(summaries[-1].output,), encoding="")
-        if number < len(steps):
-            out = os.path.join(folder, str(number))
-            step = step._replace(out=out, output_format="pairs", compress="")
-        elif request.resume and not _has_begun(step):
-            step = step._replace(resume=False, force=True)  # an older output may be there
-        summaries.append(run_job(step))
-    return summaries
+        if flow := self._runs[-1] if index == len(place.written) else self._flow:
+            keeps_order = not all(map(_has_reduce, (cls, self._steps[flow.step])))
+            # In a folder, mr-out-10 comes before mr-out-2.
+            names = tuple(self._files[flow.output]) if keeps_order else (flow.output,)
+            request = request._replace(inputs=names, input_lists=())
+            request = request if index in self._further else request._replace(encoding="")
+        if place.further is None:
+            return request
+        left = self._further.get(index) or (self._last_output(place.further),)
+        return request._replace(inputs=left + request.inputs, input_lists=(left, request.inputs))
+
+    def _last_output(self, step: Any) -> str:
+        written = self._places[0].written
+        return next((run.output for run in reversed(self._runs) if written[run.step] is step), "")
+
+    def _delete_unused(self) -> None:
+        needed = {self._last_output(place.further) for place in self._places}
+        needed |= {run.output for run in self._runs if self._steps[run.step].side_result is True}
+        for out in self._files.keys() - needed - {self._flow and self._flow.output}:
+            self._folder.delete(self._files.pop(out))
+
+    def _complete_manifest(self, summary: Summary) -> None:
+        """Replace the manifest of the last step by that of the whole pipeline."""
+        manifest = self._folder.finished(summary.output)
+        assert manifest is not None
+        first = (self._runs and self._folder.finished(self._runs[0].output)) or manifest
+        manifest |= {name: first[name] for name in ("inputs", "bytes", "records")}
+        manifest |= {"app": absolute_job_name(self._request.app), "skipped": summary.skipped}
+        manifest["steps"] = len(self._summaries)
+        if self._further:
+            manifest["inputs"] = inputs_text(self._inputs)
+        if summary.counters:
+            manifest["counters"] = summary.counters
+        self._folder.write_manifest(manifest)
 
 
-def _has_begun(last: Request) -> bool:
-    """Return whether the output directory has the journal or the manifest of the last step."""
-    manifest = read_manifest(last.out) or {}
-    journal = OutputDirectory(last.out).journal_path
-    return os.path.exists(journal) or manifest.get("app") == absolute_job_name(last.app)
+def _has_reduce(cls: type[Job]) -> bool:
+    return bool(cls.native) or has_method(cls, "reduce")
+
+
+def _has_ended(loop: Loop, number: int) -> bool:
+    try:
+        return bool(loop.until())
+    except JOB_EXCEPTIONS as error:
+        failure = JobFailed(explain_error(loop, "until", f"round {number}", error))
+        failure.add_note(user_traceback(error))
+        raise failure from error
+
+
+def _check_size(cls: type[Job], size: int) -> None:
+    if size > SIDE_RESULT_BYTES_MAX:
+        raise JobFailed(
+            f"The result of {cls.__name__} has {size:,} bytes, and a side_result at most "
+            f"{SIDE_RESULT_BYTES_MAX >> 20} MiB; make it smaller, or read it with a JoinJob."
+        )
 
 
 def _combine_summaries(steps: list[Summary]) -> Summary:
@@ -171,22 +265,3 @@ def _combine_summaries(steps: list[Summary]) -> Summary:
         warnings=tuple(warning for step in steps for warning in step.warnings),
         counters=dict(sorted(counters.items())),
     )
-
-
-def _complete_manifest(request: Request, folder: str, summary: Summary, steps: int) -> None:
-    """Replace the manifest of the last step by that of the whole pipeline."""
-    manifest = read_manifest(summary.output)
-    assert manifest is not None
-    first = read_manifest(os.path.join(folder, "1")) or manifest
-    manifest |= {name: first[name] for name in ("inputs", "bytes", "records")}
-    manifest |= {"app": absolute_job_name(request.app), "skipped": summary.skipped, "steps": steps}
-    if summary.counters:
-        manifest["counters"] = summary.counters
-    write_manifest(summary.output, manifest)
-
-
-def _remove_steps(output: OutputDirectory, folder: str) -> None:
-    """Delete the outputs of the steps. They are renamed first, so that a crash leaves none half."""
-    remove_tree(output.job_path)
-    os.rename(folder, output.job_path)
-    output.release()

@@ -25,8 +25,8 @@ from engine.mapreduce.inputs.blocks import reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_list import DisplayNames, InputList
 from engine.mapreduce.inputs.listing import check_outside_output, find_inputs
-from engine.mapreduce.inputs.splits import Splits
-from engine.mapreduce.job import shipped_paths, split_bytes_of
+from engine.mapreduce.inputs.splits import Cutter, Splits
+from engine.mapreduce.job import is_join, is_map_only, shipped_paths, split_bytes_of, takes_batches
 from engine.mapreduce.loading.job_loader import (
     JOB_PREFIX,
     absolute_job_name,
@@ -51,6 +51,8 @@ HASH_SEED = 0
 """PYTHONHASHSEED of all workers that run Python jobs, so that `hash` gives the same results."""
 HASH_UNUSED = "unused"
 """Replaces the seed in the journal if the job does not call `hash`."""
+FIXED_WORKERS = 16
+"""Workers for which splits are cut if they must not depend on the real ones."""
 
 
 class Plan(Record):
@@ -80,8 +82,18 @@ class Plan(Record):
         return self.splits.streams if isinstance(self.splits, Splits) else ()
 
     @property
+    def first_tasks(self) -> list[int]:
+        """For a job without `reduce`: return the first split of each output file but the first."""
+        splits = self.splits
+        return splits.first_tasks(self.planned.partitions) if isinstance(splits, Splits) else []
+
+    @property
     def ranges(self) -> tuple[bytes, ...]:
-        """Return the sampled ranges of a job with `total_order`; see `JobConfig.ranges`."""
+        """Return the sampled ranges of keys, or those of splits; see `JobConfig.ranges`."""
+        if is_map_only(self.job):
+            from engine.kernels.shuffle import encode_key
+
+            return tuple(encode_key("integer", task) for task in self.first_tasks)
         text = dict(self.planned.extra).get("ranges", "")
         return tuple(bytes.fromhex(key) for key in text.split(",")[1:])
 
@@ -117,7 +129,28 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         several_inputs=len(plan.inputs) > 1,
         stop_words=_stop_words_text(plan.job),
         join_sides=dict(planned.extra).get("sides", ""),
+        earlier=getattr(plan.job._engine_earlier, "text", ""),
     )
+
+
+class PlanReader:
+    """Reads what a plan needs from the inputs. `draft` is the plan without splits and ranges."""
+
+    def before_spooling(self, inputs: InputList) -> None:
+        """Raise an EngineError if the inputs that are streams must not be saved here."""
+
+    def cutter(self, draft: Plan, documents: DocumentReader) -> Cutter:
+        """Return the function that cuts large files."""
+        return documents.cut
+
+    def sample_ranges(
+        self, draft: Plan, documents: DocumentReader, places: Any
+    ) -> tuple[bytes, ...]:
+        """Return the ranges of a job with `total_order` for the result of `choose_places`."""
+        from engine.mapreduce.execution.total_order import sample_ranges
+
+        request = draft.request
+        return sample_ranges(draft.job, documents, places, request.reducers, request.record_timeout)
 
 
 def make_plan(
@@ -129,13 +162,14 @@ def make_plan(
     seeded: bool = False,
     state: ProgramState | None = None,
     kept: tuple[tuple[str, str], ...] = (),
+    reader: PlanReader | None = None,
 ) -> Plan:
     """Load the job, record its inputs and cut the splits; compare all that with the journal.
 
     `seeded`: the job runs in processes whose hash seed is `HASH_SEED`. `kept`: entries of the
     journal of a job that starts over, on which its output depends.
     """
-    app = absolute_job_name(request.app)
+    app, reader = absolute_job_name(request.app), reader or PlanReader()
     inputs = find_inputs(request.inputs)
     check_outside_output(inputs, output.path)
     records = output.read_journal() if resume else ()
@@ -150,6 +184,9 @@ def make_plan(
             if cls.options.get("words") == "marks":
                 options = (("words", "letters"), *options)  # the only rule at that time
     job = _create_checked_job(cls, app, options, request)
+    planned_workers = workers
+    if is_map_only(job) or takes_batches(job):  # the output depends on their splits
+        planned_workers = max(FIXED_WORKERS, request.reducers)
     extra = dict(_job_fingerprint(job, request, seeded, state))
     extra["queries"] = _checksum(ascii(inputs.queries).encode())
     if records:
@@ -159,17 +196,23 @@ def make_plan(
     if inputs.has_streams:
         from engine.mapreduce.inputs.spooling import spool_streams
 
+        reader.before_spooling(inputs)
         folder = os.path.join(output.job_path, "inputs")
         inputs = spool_streams(inputs, job, folder, planned=bool(records), resume=request.resume)
     documents = DocumentReader(reading_of(job, extra["encoding"]), len(inputs) > 1)
-    extra |= {"inputs": _inputs_checksum(inputs), "workers": journaled.get("workers", str(workers))}
-    if documents.reading.parquet_columns or documents.reading.partition_columns:
+    extra["inputs"] = _inputs_checksum(inputs)
+    extra["workers"] = journaled.get("workers", str(planned_workers))
+    reading = documents.reading
+    if (reading.parquet_columns or reading.partition_columns) and not reading.batches:
         from engine.mapreduce.inputs.records.named_columns import check_named_columns
 
         check_named_columns(type(job).__name__, inputs, documents)
     if is_join(type(job)):
         extra["sides"] = _plan_sides(job, request, inputs, documents)
     names = _display_names(job, inputs, journaled or dict(kept), bool(records or kept))
+    memory = request.memory or default_memory(workers)
+    planned = JobPlanned(0, app, request.options, request.reducers, "", (), tuple(extra.items()))
+    draft = Plan(request, job, inputs, planned, RecoveredJob(()), memory, state, (), options)
     splits: Sequence[tuple[Any, ...]] | None
     if is_released:
         is_same = released_journals.has_same_inputs(records[0], inputs, documents)
@@ -178,31 +221,33 @@ def make_plan(
     else:
         if records:
             _check_same_job(request, records[0], journaled["inputs"] == extra["inputs"])
-        planned_workers = int(extra["workers"])
-        cut = Splits(inputs, split_bytes_of(job), planned_workers, documents.cut, names.name_of)
+        cutter = reader.cutter(draft, documents)
+        cut = Splits(inputs, split_bytes_of(job), int(extra["workers"]), cutter, names.name_of)
         extra["splits"] = _checksum(cut.shape().encode())
         splits = cut if journaled.get("splits", extra["splits"]) == extra["splits"] else None
     if splits is None or (records and _must_start_over(job, journaled, extra)):
         output.reset_job()
         kept = tuple(item for item in journaled.items() if item[0] in _KEPT and splits is None)
         request = request._replace(job=cls)
-        return make_plan(request, output, False, workers, seeded=seeded, state=state, kept=kept)
+        return make_plan(
+            request, output, False, workers, seeded=seeded, state=state, kept=kept, reader=reader
+        )
     if records:
         planned = records[0]
     else:
         extra |= {"given": json_text(names.roots())} if names.repeated else {}
         extra |= dict(kept)
         if job.total_order is True and "ranges" not in extra:
-            from engine.mapreduce.execution.total_order import sample_ranges
+            from engine.mapreduce.execution.total_order import choose_places
 
-            ranges = sample_ranges(job, inputs, documents, names.name_of, request)
+            places = list(choose_places(job, inputs, names.name_of)) if request.reducers > 1 else []
+            ranges = reader.sample_ranges(draft, documents, places) if places else ()
             extra["ranges"] = "".join(f",{key.hex()}" for key in ranges)
         number = int.from_bytes(os.urandom(8), "little")
-        scratch, entries = _scratch_path(request, output, number), tuple(extra.items())
-        planned = JobPlanned(number, app, request.options, request.reducers, scratch, (), entries)
+        scratch = _scratch_path(request, output, number)
+        planned = planned._replace(job=number, scratch=scratch, extra=tuple(extra.items()))
     recovered = RecoveredJob(records[1:], resumed=bool(records))
-    memory = request.memory or default_memory(workers)
-    return Plan(request, job, inputs, planned, recovered, memory, state, splits, options)
+    return draft._replace(planned=planned, recovered=recovered, splits=splits)
 
 
 def _create_checked_job(
@@ -228,12 +273,6 @@ def _display_names(job: Job, inputs: InputList, extra: dict[str, str], began: bo
 
         return DisplayNames(inputs, json.loads(extra["given"]))
     return DisplayNames(() if began or job.native else inputs, inputs.roots)
-
-
-def is_join(cls: type[Job]) -> bool:
-    """Return whether a class is a `JoinJob`, without importing that."""
-    module = sys.modules.get("engine.mapreduce.join")
-    return module is not None and issubclass(cls, module.JoinJob)
 
 
 def _plan_sides(job: Any, request: Request, inputs: InputList, documents: DocumentReader) -> str:

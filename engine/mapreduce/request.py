@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from engine.errors import JobFailed
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any, Mapping
 
@@ -19,6 +20,10 @@ WARNINGS_MAX = 10
 """Maximum number of warnings of one kind; further ones are only counted."""
 
 
+class ClusterFailed(JobFailed):
+    """Spark has failed, and not the job. A pipeline keeps its finished steps for `--resume`."""
+
+
 class Request(Record):
     """A job to run. Sizes are in bytes, times in seconds."""
 
@@ -30,7 +35,8 @@ class Request(Record):
     workers: int | None = None
     reducers: int = 10
     on: str = ""
-    """"inline", "local", a Spark master, or "" to choose by the size of the inputs."""
+    """"inline", "local", "spark", the address of a Spark cluster, or "" to choose by the size of
+    the inputs."""
     scratch: str | None = None
     memory: int | None = None
     record_timeout: float | None = None
@@ -70,6 +76,13 @@ class Request(Record):
     """Place of the manifest: "hidden", "beside", or "" for its default name in the output."""
     input_lists: tuple[tuple[str, ...], ...] = ()
     """`inputs` by the arguments of `run`, if that has got several; a join counts these."""
+    spark_session: Any = None
+    """The caller's own session, if `on` is "spark"."""
+
+    @property
+    def is_on_spark(self) -> bool:
+        """Return whether the job runs on Spark."""
+        return self.on == "spark" or self.on.startswith(("spark://", "sc://"))
 
 
 class Summary(Record):

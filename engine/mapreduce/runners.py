@@ -12,10 +12,11 @@ from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.input_warnings import input_warnings
+from engine.mapreduce.job import has_method, is_join, is_map_only
 from engine.mapreduce.loading.job_loader import JOB_PREFIX, find_job_class, is_native
 from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.outputs.output_committer import OutputDirectory
-from engine.mapreduce.planner import HASH_SEED, Plan, is_join, make_job_config, make_plan
+from engine.mapreduce.planner import HASH_SEED, Plan, make_job_config, make_plan
 from engine.mapreduce.request import ATTEMPT_OUTCOMES, MEMORY_BYTES, Request, Summary
 from engine.runtime.limits import own_peak_memory, usable_cores
 from engine.sansio import SECOND
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from engine.mapreduce.job import Job
     from engine.mapreduce.loading.program_state import ProgramState
     from engine.mapreduce.scheduling.scheduler import JobResult
+    from engine.mapreduce.spark.cluster_job import Destination
     from engine.wire.listener import Listener
 
 Runner = Callable[[Request, OutputDirectory, bool, float], Summary]
@@ -40,6 +42,10 @@ NO_LEASE = 1 << 62
 SPARK_PLANNED_WORKERS = 64
 """Workers for which the splits of a job on Spark are cut, while its session is still starting. The
 splits are then grouped into tasks for the cores that the cluster really has."""
+_POLARS_NOTICE = (
+    "the job runs on one core, since Polars has been used here and would hang in forked workers; "
+    "save the job in a .py file to use all cores."
+)
 
 
 # --- the job's class -----------------------------------------------------------------------------
@@ -58,12 +64,12 @@ def import_obstacle(cls: type[Job]) -> str:
     return ""
 
 
-def _capture_state(request: Request) -> ProgramState | None:
+def _capture_state(request: Request, *, has_source: bool = False) -> ProgramState | None:
     """Return the state that workers need to use a program's class as the program does."""
     cls = request.job
     if cls is None or request.app in BUILT_IN:
         return None
-    if reason := import_obstacle(cls):
+    if not has_source and (reason := import_obstacle(cls)):
         raise UsageError(f"Workers import the job again, but {reason}, or run it with --on inline.")
     from engine.mapreduce.loading.program_state import (
         ProgramState,
@@ -84,7 +90,7 @@ def choose_runner(request: Request, *, small: bool) -> tuple[Runner, Request]:
 
     `small`: the request does not say where the job runs, and its inputs are small.
     """
-    if request.on.startswith("spark://"):
+    if request.is_on_spark:
         return run_spark, request
     if request.spark_settings:
         raise UsageError("--conf configures a Spark session; add --on spark://HOST:PORT.")
@@ -93,6 +99,11 @@ def choose_runner(request: Request, *, small: bool) -> tuple[Runner, Request]:
     if request.fork and request.on in ("", "local"):
         from engine.runtime.interpreter import has_pidfd
 
+        if request.job and has_method(request.job, "map_batch") and _polars_has_threads():
+            if not import_obstacle(request.job):
+                return run_local, request
+            print(f"engine: {_POLARS_NOTICE}", file=sys.stderr, flush=True)
+            return run_inline, request
         return (run_forked if sys.platform == "linux" and has_pidfd() else run_inline), request
     if not small:
         return run_local, request
@@ -107,6 +118,20 @@ def choose_runner(request: Request, *, small: bool) -> tuple[Runner, Request]:
     if import_obstacle(cls):
         return run_inline, request
     return run_local, request._replace(workers=1)
+
+
+def _polars_has_threads() -> bool:
+    """Return whether Polars has started its pool, for which a forked process would wait forever."""
+    if "polars" not in sys.modules:
+        return False
+    from contextlib import suppress
+    from glob import glob
+
+    for path in glob("/proc/self/task/*/comm"):
+        with suppress(OSError), open(path) as file:
+            if file.read().removeprefix("polars-").strip().isdigit():
+                return True
+    return False
 
 
 # --- runners -------------------------------------------------------------------------------------
@@ -192,23 +217,39 @@ def run_local(request: Request, output: OutputDirectory, resume: bool, start: fl
     return _summary(environment, result, start, workers)
 
 
-def run_spark(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run the job on the executors of a Spark cluster; see `engine.mapreduce.spark.cluster_job`."""
+def run_spark(
+    request: Request,
+    output: OutputDirectory,
+    resume: bool,
+    start: float,
+    destination: Destination | None = None,
+) -> Summary:
+    """Run the job on the executors of a Spark cluster; see `engine.mapreduce.spark.cluster_job`.
+
+    With a `destination`, the output directory only serves the planner.
+    """
+    from engine.mapreduce.loading.definitions import standalone_source
+    from engine.mapreduce.loading.job_sources import uses_hash
     from engine.mapreduce.loading.program_state import encode_state
     from engine.mapreduce.spark.archive import JobArchive
-    from engine.mapreduce.spark.cluster_job import SparkJob
+    from engine.mapreduce.spark.cluster_job import SparkJob, in_shared_folder
     from engine.mapreduce.spark.session import open_session
 
     if request.listen is not None:
         raise UsageError("On Spark the executors are the workers, so others cannot join.")
-    state = _capture_state(request)
     cls = request.job or request.loaded or find_job_class(request.app)
+    source = standalone_source(cls) if request.job else ""
+    state = _capture_state(request, has_source=bool(source))
     # The default of a local job depends on the memory of this computer.
     request = request._replace(loaded=cls, memory=request.memory or MEMORY_BYTES)
-    archive = JobArchive(cls, b"" if state is None else encode_state(state))
+    archive = JobArchive(cls, b"" if state is None else encode_state(state), source)
     with open_session(request) as session:
-        job = SparkJob(session, request, output, archive.write(session.folder))
-        plan = make_plan(request, output, resume, SPARK_PLANNED_WORKERS, seeded=True, state=state)
+        destination = destination or in_shared_folder(output)
+        job = SparkJob(session, request, output, archive.write(session.folder), destination)
+        is_own = request.app not in BUILT_IN
+        job.calls_hash = is_own and ("hash(" in source or uses_hash(sys.modules[cls.__module__]))
+        workers = SPARK_PLANNED_WORKERS
+        plan = make_plan(request, output, resume, workers, seeded=True, state=state, reader=job)
         with _open_journal(plan, output):
             result = job.run(plan)
     _raise_if_failed(result)
@@ -335,6 +376,7 @@ def _summary_of(
             "runs": counters["runs"],
             "splits": counters["tasks"],
             "memory_bytes": plan.memory,
+            **({"map_only": True} if is_map_only(plan.job) else {}),
         },
         warnings + result.warnings,
         job_counters,

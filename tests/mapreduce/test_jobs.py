@@ -155,7 +155,7 @@ def test_keywords(folder: Path, flags: Flags) -> None:
     for name, text in texts().items():
         (folder / name).write_text(text)
     out = folder.parent / "keywords"
-    command = [sys.executable, JOBS / "keywords.py", folder, "--out", out, "--set", "texts=3"]
+    command = [sys.executable, JOBS / "keywords.py", folder, "--out", out]
     ran = run([*map(str, command), *flags])
     assert (ran.code, ran.err) == (0, "")
     wanted = []

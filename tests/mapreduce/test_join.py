@@ -16,7 +16,7 @@ from mapreduce.web_servers import Answer, scripted_server
 from support import import_or_skip
 
 from engine.errors import UsageError
-from engine.mapreduce import Job, JoinJob, Pipeline, client, run
+from engine.mapreduce import Job, JoinJob, client, run
 
 
 @pytest.fixture(autouse=True)
@@ -199,11 +199,6 @@ def test_resumed_workers_know_the_sides():
     leave_killed_job(request._replace(on="inline"))
     client.run(request._replace(resume=True))
     assert "".join(path.read_text() for path in Path("out").glob("mr-*")) == f"k {(*inputs,)}\n"
-
-
-def test_join_as_a_later_step_is_refused():
-    with pytest.raises(UsageError, match="Pairs is a join, but a later step has only one input"):
-        run(variant(Pipeline, steps=[Count, Pairs]), write(["a"]))
 
 
 # --- keys ----------------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from itertools import product
 import psutil
 import pytest
 from harness import APPS, programs, until, write_books
+from mapreduce import orders
 from support import ci_or_full, engine, import_or_skip, is_running, status_after
 
 from engine.mapreduce.outputs.output_committer import OutputDirectory
@@ -127,6 +128,17 @@ def test_harmless_caches_sets_and_clocks_are_no_finding(texts):
 )
 def test_jobs_of_each_kind_pass(texts, arguments):
     check_passed(chaos(*arguments, "--seed", 3, plant=FEWER_RUNS + FORKED_WORKERS))
+
+
+@pytest.mark.parametrize(
+    "name", ["Large", "Means", "BatchTotals", *ci_or_full([], ["Totals", "Largest", "Report"])]
+)
+def test_aggregations_batches_and_jobs_without_reduce_pass(texts, name):
+    import_or_skip("pyarrow", "parquet")
+    orders.write_orders(texts.parent)
+    inputs = ["orders.csv", "cities.csv"] if name == "Report" else ["orders.csv"]
+    plant = FEWER_RUNS + FORKED_WORKERS
+    check_passed(chaos(f"{orders.JOBS}:{name}", *inputs, "--seed", 3, plant=plant))
 
 
 def test_compressed_input_of_many_splits_passes(texts):

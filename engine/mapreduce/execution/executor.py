@@ -88,9 +88,9 @@ class Executor:
         self._attempts: list[int] = []
         reading = reading_of(job, config.encoding)._replace(scratch=config.scratch, beat=self._beat)
         reading = reading._replace(note=lambda note: self._report.note(note))
-        self._documents = DocumentReader(reading, config.several_inputs)
-        self._input = TaskInput(self._documents, config.parts_path)
-        self._report = InputReport(self._documents, config.skip_bad)
+        self.documents = DocumentReader(reading, config.several_inputs)
+        self._input = TaskInput(self.documents, config.parts_path)
+        self._report = InputReport(self.documents, config.skip_bad)
         self._block_bytes = BLOCK_BYTES
         self._bytes = self._input_bytes = self._records = 0
         self._keys_written = 0
@@ -146,7 +146,7 @@ class Executor:
 
     def _note_json_lines(self, path: str, head: bytes) -> None:
         """Add a note if a document that begins with `head` is read as text by mistake."""
-        if not self._documents.reading.field and looks_like_json_lines(head):
+        if not self.documents.reading.field and looks_like_json_lines(head):
             self._report.note(InputNote(JSON_LINES, path, 1))
 
     def should_commit(self) -> bool:
@@ -190,7 +190,7 @@ class Executor:
     def _reset(self) -> None:
         self._writer = None
         self._attempts = []
-        self._report = InputReport(self._documents, self.config.skip_bad)
+        self._report = InputReport(self.documents, self.config.skip_bad)
         self._job_counters.clear()
         self._bytes = self._input_bytes = self._records = 0
         self._keys_written = self._uncommitted_ns = 0

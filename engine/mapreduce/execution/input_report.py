@@ -70,6 +70,14 @@ class InputReport:
         shown = f"{f'line {line}: ' if line else ''}{_record_text(record)}"
         return f"the record at {reader.place(block, position)} of {block.document.path} ({shown})"
 
+    def describe_rows(self, block: Block, first: int, last: int) -> str:
+        """Return the places of the records from `first` to `last`, and their document."""
+        reader, places = self._documents.reader(block.document.format), []
+        for position in (reader.position(block, first), reader.position(block, last)):
+            line = reader.line(block, position)
+            places.append(f"line {line}" if line else reader.place(block, position))
+        return f"the batch from {places[0]} to {places[1]} of {block.document.path}"
+
     def advice(self, block: Block, record: Any, error: BaseException) -> str:
         """Return "; " and a likely cause in the input if `map` has failed for a record, or ""."""
         from engine.mapreduce.execution.record_advice import record_advice

@@ -43,7 +43,7 @@ class NativeExecutor(Executor):
 
     def _new_table(self) -> WordTable | NgramTable:
         config, settings = self.config, self.job.settings
-        size, _, per_line = self._documents.reading.ngram
+        size, _, per_line = self.documents.reading.ngram
         rules = {"rule": settings.get("words", "marks"), "isa": config.isa}
         rules["fold_case"] = settings.get("fold_case") == "yes"
         if size == 1:
@@ -64,7 +64,7 @@ class NativeExecutor(Executor):
 
     def _read_range(self, task: Map) -> bool:
         table, path = self._table, task.location or task.path
-        if not isinstance(table, WordTable) or self._documents.reading.field:
+        if not isinstance(table, WordTable) or self.documents.reading.field:
             return False
         position, is_malformed = task.start, False
         try:
@@ -87,8 +87,8 @@ class NativeExecutor(Executor):
 
     def _text_of(self, block: Block) -> bytes:
         """Return the text of a block, or of its field."""
-        if self._documents.reading.field:
-            reader = self._documents.reader(block.document.format)
+        if self.documents.reading.field:
+            reader = self.documents.reader(block.document.format)
             return field_text(self.job, reader, block, self._report, b"\n\n")[0]
         if not block.offset:
             self._note_json_lines(block.document.path, block.data)

@@ -9,7 +9,7 @@ from engine.kernels.shuffle import GroupReader, ReduceLoop
 from engine.mapreduce.execution.executor import AttemptFailed, MergedPart
 from engine.mapreduce.execution.row_writer import RowWriter
 from engine.mapreduce.execution.secondary_sort import ValueSorter
-from engine.mapreduce.job import Job, job_counters, restore_counters
+from engine.mapreduce.job import Aggregation, Job, job_counters, restore_counters
 from engine.mapreduce.loading.job_errors import (
     JOB_EXCEPTIONS,
     MethodFailed,
@@ -43,15 +43,17 @@ class PartitionReducer:
 
             load_layout(self._job, self._parts_path)
         row = form.row_function(self._job)
+        aggregation: Any = isinstance(self._job.reduce, Aggregation) and self._job.reduce
         loop = ReduceLoop(
             self._reader,
-            self._job.reduce,
+            (aggregation or self._job).reduce,
             None if getattr(row, "__func__", None) is Job.line else row,
             form.row_type,
             writer.rows,
             writer.flush,
             self._prepare if self._skip or self._skip_bad or self._job.secondary_sort else None,
             self._check_files,
+            aggregation and aggregation.kernel in ("sum", "count"),
         )
         try:
             while failed := _run_until_failure(loop, form.name == "text"):

@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from engine.kernels.lines import is_utf8
-from engine.kernels.shuffle import GroupReader, GroupTable, merge_to_section
+from engine.kernels.shuffle import GroupReader, GroupTable, MapLoop, merge_to_section
 from engine.mapreduce import progress
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, MergedPart, Segments
 from engine.mapreduce.execution.field_text import field_values
@@ -15,7 +15,15 @@ from engine.mapreduce.execution.input_report import SAMPLES_MAX
 from engine.mapreduce.execution.partition_reducer import PartitionReducer
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.records.record_formats import FORMATS, TEXT
-from engine.mapreduce.job import Job, MapFunction, Pair, bind_input, job_counters, restore_counters
+from engine.mapreduce.job import (
+    Aggregation,
+    Job,
+    MapFunction,
+    Pair,
+    bind_input,
+    job_counters,
+    restore_counters,
+)
 from engine.mapreduce.loading.job_errors import (
     JOB_EXCEPTIONS,
     check_job,
@@ -29,6 +37,8 @@ from engine.storage.sorted_runs import GROUPS, RunWriter, SegmentRange
 
 OBJECT_BYTES = 64
 """Memory of a short str and its place in a list, without its text."""
+DICT_BLOCK_BYTES = 64 << 10
+"""Size of the blocks of tables, whose records take ten times as much and should fit the cache."""
 
 
 class PythonExecutor(Executor):
@@ -44,13 +54,19 @@ class PythonExecutor(Executor):
         self._skipped_keys: list[str] = []
         self._saved_counters: dict[str, int] = {}
         self._ranges = config.ranges if job.total_order is True else None
-        self._block_bytes = self._documents.reading.split_bytes
+        reading = self.documents.reading
+        has_dicts = reading.records in ("csv", "jsonl") and not reading.batches
+        self._block_bytes = DICT_BLOCK_BYTES if has_dicts else reading.split_bytes
         self._first_record = self._next_record = 0
         """Numbers in their split of the first record of this block, and of the next one."""
+        self._aggregation: Any = job.reduce if isinstance(job.reduce, Aggregation) else None
         self._clear_table()
 
     def _clear_table(self) -> None:
-        self._table = GroupTable(self.config.partitions, self.config.memory, self.job.keys)
+        config = self.config
+        self._table = GroupTable(config.partitions, config.memory, self.job.keys, self._aggregation)
+        self._loop: GroupTable | MapLoop = self._table
+        """Calls `map`, and takes its pairs."""
 
     @property
     def keys(self) -> int:
@@ -70,7 +86,7 @@ class PythonExecutor(Executor):
         return super()._read_split(task)
 
     def _read_block(self, task: Map, block: Block) -> None:
-        reader = self._documents.reader(block.document.format)
+        reader = self.documents.reader(block.document.format)
         unreadable: dict[int, str] = {}
         self._check_utf8(block)
         if reader.reading.field:
@@ -84,18 +100,23 @@ class PythonExecutor(Executor):
         if FORMATS[block.document.format].content == TEXT and not is_utf8(block.data):
             self._report.note_malformed(block)
 
+    def _begin_block(self, task: Map, block: Block, records: int, memory: int) -> None:
+        """Number the records of a block, leave memory to them, and show their document."""
+        self._first_record = max(self._next_record, self._input.file_number * RECORDS_PER_FILE)
+        self._next_record = self._first_record + records
+        self._table.reserve(memory)
+        path = task.files[self._input.file_number][0] if task.files else task.path
+        progress.show_member(self.page, block.document.path[len(path) + 1 :])
+        self.page[progress.PHASE] = progress.MAPPING
+
     def _map_block(
         self, task: Map, block: Block, records: list[Any], unreadable: dict[int, str]
     ) -> None:
         """Map the records of a block, except for those to skip and those without the field."""
-        first = max(self._next_record, self._input.file_number * RECORDS_PER_FILE)
-        self._first_record, self._next_record = first, first + len(records)
-        self._table.reserve(_estimate_memory(records, len(block.data)))
-        path = task.files[self._input.file_number][0] if task.files else task.path
-        progress.show_member(self.page, block.document.path[len(path) + 1 :])
-        self.page[progress.PHASE] = progress.MAPPING
+        self._begin_block(task, block, len(records), _estimate_memory(records, len(block.data)))
+        first = self._first_record
         left_out = {*unreadable, *(n - first for n in task.skip if first <= n < self._next_record)}
-        if self._documents.reading.field:
+        if self.documents.reading.field:
             left_out.update(index for index, record in enumerate(records) if record is None)
         done = 0
         for bad in sorted(left_out):
@@ -117,15 +138,15 @@ class PythonExecutor(Executor):
         some, first, done = records[start:end], self._first_record + start, 0
         while done < len(some):
             try:
-                done = self._table.feed(function, document, some, done, self.page, atomic, first)
+                done = self._loop.feed(function, document, some, done, self.page, atomic, first)
             except JOB_EXCEPTIONS as error:
                 bad = self.page[progress.RECORD] - 1 - first
                 self._on_bad_record(block, start + bad, some[bad], error)
                 self.page[progress.RECORD] = 0
                 restore_counters(self.job, self._saved_counters)
                 done = bad + 1
-            if self._table.full:
-                self._combine_or_spill()
+            if self._loop.full:
+                self._make_room()
 
     def _feed(self, function: MapFunction, document: str, records: list[Any]) -> None:
         """Add the pairs of a function that cannot fail."""
@@ -133,7 +154,7 @@ class PythonExecutor(Executor):
         while done < len(records):
             done = self._table.feed(function, document, records, done)
             if self._table.full:
-                self._combine_or_spill()
+                self._make_room()
 
     def _saving_counters(self, function: MapFunction) -> MapFunction:
         """Return a map function that saves the counters first, so that a skipped record adds
@@ -146,12 +167,17 @@ class PythonExecutor(Executor):
 
         return save_and_map
 
-    def _combine_or_spill(self) -> None:
-        if self.job.combine is not None:
-            self._combine(self.job.combine)
-            if self._table.memory * 2 < self._table.limit:
-                return
-        self._spill()
+    def _make_room(self) -> None:
+        """Combine the table, and spill it unless that has freed enough memory."""
+        if not self._combine_if_possible() or self._table.memory * 2 >= self._table.limit:
+            self._spill()
+
+    def _combine_if_possible(self) -> bool:
+        combine = (self._aggregation or self.job).combine
+        if combine is None or not self._table.can_combine:
+            return False
+        self._combine(combine)
+        return True
         self._first_task = self.page[progress.TASK]
 
     def _combine(self, function: Callable[[Any, list[Any]], Iterable[Any]]) -> None:
@@ -174,13 +200,12 @@ class PythonExecutor(Executor):
             self._report.skip(block, bad, record, f"map: {describe_cause('map', error)}")
             return
         subject = self._report.describe(block, bad, record)
-        text = explain_error(self.job, "map", subject, error, self._table.failed_line)
+        text = explain_error(self.job, "map", subject, error, self._loop.failed_line)
         text += self._report.advice(block, record, error)
         raise AttemptFailed("user", text, bad, user_traceback(error)) from error
 
     def _write_section(self, writer: RunWriter, task: int, attempt: int) -> Segments:
-        if self.job.combine is not None:
-            self._combine(self.job.combine)
+        self._combine_if_possible()
         place = (writer.fd, writer.position, self.config.job, task, attempt)
         try:
             return self._table.write_section(*place, self.job.partition, self._ranges)

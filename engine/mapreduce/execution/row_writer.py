@@ -49,19 +49,25 @@ class RowWriter:
         self._write(buffered[mark_length:] if mark_length else buffered)
 
     def _write(self, lines: list[Any]) -> None:
-        if not lines:
-            return
-        try:
-            if isinstance(lines[0], bytes):
-                data = b"\n".join(lines) + b"\n"
-            else:
-                data = ("\n".join(lines) + "\n").encode("utf-8", "surrogateescape")
-        except UnicodeEncodeError as error:
-            near = error.object[max(0, error.start - 40) : error.start + 40]
-            text = f"a line of the output holds a lone surrogate, which has no UTF-8: {near!r}"
-            advice = 'decode text with errors="replace"'
-            raise AttemptFailed("user", f"{text}; {advice}") from error
+        if lines:
+            self.write(join_rows(lines), len(lines))
+
+    def write(self, data: bytes, rows: int) -> None:
+        """Write rows that are joined already. Raises OSError."""
         write_all(self._fd, data)
-        self.lines += len(lines)
+        self.lines += rows
         self.size += len(data)
         self.digest = crc32c(data, self.digest)
+
+
+def join_rows(rows: list[Any]) -> bytes:
+    """Return rows, all str or all bytes, with their line ends. Raises AttemptFailed."""
+    if isinstance(rows[0], bytes):
+        return b"\n".join(rows) + b"\n"
+    try:
+        return ("\n".join(rows) + "\n").encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError as error:
+        near = error.object[max(0, error.start - 40) : error.start + 40]
+        text = f"a line of the output holds a lone surrogate, which has no UTF-8: {near!r}"
+        advice = 'decode text with errors="replace"'
+        raise AttemptFailed("user", f"{text}; {advice}") from error

@@ -12,7 +12,7 @@ from engine.errors import ConnectionFailed, EngineError
 from engine.mapreduce import messages, progress
 from engine.mapreduce.apps.text_job import TextJob
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
-from engine.mapreduce.job import Job
+from engine.mapreduce.job import Job, is_map_only, takes_batches
 
 HEARTBEAT_MS = 200
 HEARTBEAT_PHASES = sum(
@@ -99,7 +99,7 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
     if job is None:
         from engine.mapreduce.loading.job_loader import load_job
 
-        job = load_job(config.app, config.options, config.state_path)
+        job = load_job(config.app, config.options, config.state_path, config.earlier)
     if config.stop_words:
         from engine.mapreduce.apps.wordcount import set_stop_words
 
@@ -123,6 +123,14 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
         from engine.mapreduce.execution.stream_executor import StreamExecutor
 
         return StreamExecutor(config, job, page)
+    if takes_batches(job):
+        from engine.mapreduce.execution.batch_executor import BatchExecutor, OrderedBatchExecutor
+
+        return (OrderedBatchExecutor if is_map_only(job) else BatchExecutor)(config, job, page)
+    if is_map_only(job):
+        from engine.mapreduce.execution.ordered_executor import OrderedExecutor
+
+        return OrderedExecutor(config, job, page)
     if isinstance(job, TextJob):
         from engine.mapreduce.execution.text_executors import make_text_executor
 

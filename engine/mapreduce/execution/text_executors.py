@@ -35,7 +35,7 @@ class _TextExecutor(PythonExecutor):
     def _text_of(self, block: Block) -> bytes:
         """Return the lines of a block or of its field, and count its records."""
         self._check_utf8(block)
-        reader = self._documents.reader(block.document.format)
+        reader = self.documents.reader(block.document.format)
         if reader.reading.field:
             text, records = field_text(self.job, reader, block, self._report, b"\n")
         else:
@@ -57,7 +57,7 @@ class GrepExecutor(_TextExecutor):
         if candidates := self._filter.select(self._text_of(block)):
             text = candidates.decode("utf-8", "replace")
             # For a field, `map` itself removes the carriage return at the end of a line.
-            lines = text.split("\n")[:-1] if self._documents.reading.field else split_lines(text)
+            lines = text.split("\n")[:-1] if self.documents.reading.field else split_lines(text)
             as_lines = block._replace(
                 document=block.document._replace(format=LINES), data=candidates
             )

@@ -25,7 +25,6 @@ from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.splits import SPLITS_PER_WORKER, split_size
 from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.job import Job, bind_input, split_bytes_of
-from engine.mapreduce.request import Request
 from engine.record import Record
 from engine.storage.files import write_all
 
@@ -51,10 +50,11 @@ _Sampling = Callable[[Callable[[], None]], Iterator[Sample]]
 """(function that shows progress) -> sample of each place"""
 
 
-class _Places(Record):
+class Places(Record):
     """Places in one file."""
 
     entry: InputFile
+    display_name: str
     numbers: list[int]
     """Their positions among the `ranges` of `step` bytes that the file would have."""
     ranges: int
@@ -63,22 +63,18 @@ class _Places(Record):
 
 def sample_ranges(
     job: Job,
-    inputs: InputList,
     documents: DocumentReader,
-    name_of: Callable[[str], str],
-    request: Request,
+    places: list[Places],
+    partitions: int,
+    timeout: float | None,
 ) -> tuple[bytes, ...]:
     """Return the first encoded key of each partition but the first; fewer if the sample is empty.
 
-    `name_of` returns the display name of an input. The record timeout is the limit for one place.
+    The record `timeout` is the limit for one place.
     """
-    partitions, timeout = request.reducers, request.record_timeout
-    if partitions == 1:
-        return ()
-    places = list(_choose_places(job, inputs))
     total = sum(len(some.numbers) for some in places)
     limit = -(-RECORDS_PER_PARTITION * partitions // max(total, 1))
-    sampler = _Sampler(job, documents, name_of, limit)
+    sampler = _Sampler(job, documents, limit)
     sample: Sample = []
     kills = done = 0
     while done < total:
@@ -91,7 +87,7 @@ def sample_ranges(
     return _quantiles(sorted(sample), partitions)
 
 
-def _choose_places(job: Job, inputs: InputList) -> Iterator[_Places]:
+def choose_places(job: Job, inputs: InputList, name_of: Callable[[str], str]) -> Iterator[Places]:
     """Yield at most `PLACES` places that are spread evenly over the ranges of all files."""
     step = split_size(inputs.bytes, split_bytes_of(job), PLACES // SPLITS_PER_WORKER)
 
@@ -106,7 +102,7 @@ def _choose_places(job: Job, inputs: InputList) -> Iterator[_Places]:
         while chosen and chosen[0] < first + count:
             numbers.append(chosen.popleft() - first)
         if numbers:
-            yield _Places(entry, numbers, count, step)
+            yield Places(entry, name_of(entry.path), numbers, count, step)
         first += count
 
 
@@ -124,14 +120,10 @@ def _quantiles(sample: Sample, partitions: int) -> tuple[bytes, ...]:
 class _Sampler:
     """Maps the first `limit` records at each place."""
 
-    def __init__(
-        self, job: Job, documents: DocumentReader, name_of: Callable[[str], str], limit: int
-    ) -> None:
-        self._job, self._documents, self._name_of, self._limit = job, documents, name_of, limit
+    def __init__(self, job: Job, documents: DocumentReader, limit: int) -> None:
+        self._job, self._documents, self._limit = job, documents, limit
 
-    def sample(
-        self, places: list[_Places], done: int, beat: Callable[[], None]
-    ) -> Iterator[Sample]:
+    def sample(self, places: list[Places], done: int, beat: Callable[[], None]) -> Iterator[Sample]:
         """Yield the sample of each place after the first `done`. `beat` is called while reading."""
         reading = self._documents.reading._replace(beat=beat)
         self._documents = DocumentReader(reading, self._documents.several)
@@ -140,10 +132,9 @@ class _Sampler:
             if skipped < len(some.numbers):
                 yield from map(self._sample_blocks, self._read_places(some)[skipped:])
 
-    def _read_places(self, places: _Places) -> list[Iterable[Block]]:
+    def _read_places(self, places: Places) -> list[Iterable[Block]]:
         """Return the blocks of each place; none where its task will report an error."""
-        entry, numbers, count, step = places
-        name = self._name_of(entry.path)
+        entry, name, numbers, count, step = places
         try:
             if (ends := self._documents.cut(entry, step) if entry.size else [0]) is None:
                 blocks = _spread(
@@ -176,6 +167,12 @@ class _Sampler:
 
     def _records(self, block: Block) -> Iterator[tuple[Block, Any]]:
         reader = self._documents.reader(block.document.format)
+        if reader.reading.batches:
+            from engine.mapreduce.inputs.records.arrow_batches import BatchReader
+
+            batches = BatchReader(type(self._job).__name__, self._job.batch_columns)
+            batch, _ = batches.read(reader, block, lambda index, reason: None)
+            return iter([(block, batch[: self._limit])] if batch else [])
         read = reader.field_values if reader.reading.field else reader.records
         return ((block, record) for record in read(block, lambda index, reason: None))
 

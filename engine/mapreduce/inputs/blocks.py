@@ -28,6 +28,7 @@ from engine.mapreduce.job import (
     input_setting,
     is_own_attribute,
     split_bytes_of,
+    takes_batches,
 )
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any, BinaryIO
@@ -63,6 +64,10 @@ class Reading(Record):
     """Size of a task in a large job."""
     parquet_columns: Sequence[str] = ()
     partition_columns: bool = False
+    batches: bool = False
+    """Each block becomes a batch of `map_batch`, so none may depend on earlier tasks."""
+    has_step_files: bool = False
+    """Besides its own records, the job reads the pairs of an earlier step."""
     own_attributes: tuple[str, ...] = ()
     """Settings that do not apply, because the job uses their names itself."""
     scratch: str | None = None
@@ -86,9 +91,12 @@ def reading_of(job: Job, encoding: str) -> Reading:
     settings = (job.record_bytes, vars(job).get("_engine_csv"), encoding, field, strips, ngram)
     split_bytes = max(SPLIT_BYTES_MIN, split_bytes_of(job))
     columns = (input_setting(job, "parquet_columns"), input_setting(job, "partition_columns"))
+    if batches := takes_batches(job):
+        columns = (tuple(job.batch_columns) or columns[0], columns[1])
     has_tables = records == AUTO or FORMATS[records].has_fields
     own = tuple(name for name in TABLE_SETTINGS if has_tables and is_own_attribute(job, name))
-    return Reading(records, *settings, split_bytes, *columns, own)
+    joins_step = getattr(getattr(job, "_engine_place", None), "further", None) is not None
+    return Reading(records, *settings, split_bytes, *columns, batches, joins_step, own)
 
 
 class Document(Record):

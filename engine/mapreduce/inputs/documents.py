@@ -61,6 +61,8 @@ class DocumentReader:
 
     def format_of(self, name: str, head: bytes) -> str:
         """Return the format of a document with this name, whose text begins with `head`."""
+        if self.reading.has_step_files and name.endswith(".pairs"):
+            return "pairs"
         if self.reading.records != AUTO:
             return self.reading.records
         found = format_by_name(name)

@@ -147,6 +147,18 @@ class Splits(Sequence[tuple[Any, ...]]):
         start = group.ends[number - 1] if number else 0
         return path, start, group.ends[number], identity, source, name_of(path), (), 0
 
+    def first_tasks(self, parts: int) -> list[int]:
+        """Return the first split of each part but the first, for parts of about equal sizes.
+
+        A stream is not divided, since its size is not known. Parts at the end may be missing.
+        """
+        total, before, firsts = sum(group.size for group in self._groups) + 1, 0, list[int]()
+        for group, first in zip(self._groups, self._starts, strict=False):
+            for task, start in enumerate([0, *(group.ends or ())[:-1]], first):
+                firsts += [task] * ((before + start) * parts // total - len(firsts))
+            before += group.size
+        return firsts
+
     def shape(self) -> str:
         """Return a text that is equal if the splits of the same files are."""
         groups = [(group.files, group.ends and list(group.ends)) for group in self._groups]

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import UsageError
 from engine.kernels.shuffle import CODECS
-from engine.mapreduce.job import Job
+from engine.mapreduce.job import Aggregation, Job, has_method, is_map_only, takes_batches
 from engine.mapreduce.loading.job_sources import APPS_FOLDER, ENGINE_FOLDER, is_user_file
 
 if TYPE_CHECKING:  # its import takes too long for small jobs
@@ -21,6 +22,7 @@ if TYPE_CHECKING:  # its import takes too long for small jobs
 
 METHOD_SIGNATURES = {
     "map": "def map(self, document, record)",
+    "map_batch": "def map_batch(self, document, batch)",
     "combine": "def combine(self, key, values)",
     "partition": "def partition(self, key, partitions)",
     "reduce": "def reduce(self, key, values)",
@@ -43,17 +45,19 @@ class MethodFailed(Exception):
 def check_job(job: Job) -> None:
     """Raise `UsageError` if a job that is not native lacks a method or has an invalid attribute."""
     where = f"{_relative_path(_job_file(job))}, class {type(job).__name__}"
-    for method in ("reduce",) if job.records == "pairs" else ("map", "reduce"):
-        if getattr(getattr(job, method), "__func__", None) is getattr(Job, method):
-            advice = f"write `{METHOD_SIGNATURES[method]}`, which yields (key, value) pairs"
-            raise UsageError(f"{where}: it has no {method}; {advice}.")
+    if takes_batches(job):
+        _check_batches(job, where)
+    elif job.records != "pairs" and not has_method(job, "map"):
+        advice = f"write `{METHOD_SIGNATURES['map']}`, which yields (key, value) pairs"
+        raise UsageError(f"{where}: it has no map; {advice}.")
+    _check_reduce(job, where)
     if job.keys not in CODECS:
         known = ", ".join(f'"{name}"' for name in CODECS)
         raise UsageError(f"{where}: keys must be one of {known}, not {job.keys!r}.")
     for method, signature in METHOD_SIGNATURES.items():
         found = getattr(job, method)
         is_flag = method == "secondary_sort" and isinstance(found, bool)
-        if found is not None and not callable(found) and not is_flag:
+        if found is not None and not callable(found) and not is_flag and method != "map_batch":
             wanted = f"{method} must be a method, `{signature}`"
             raise UsageError(f"{where}: {wanted}, not {found!r:.80}.")
     if job.total_order is True and job.partition is not None:
@@ -62,13 +66,46 @@ def check_job(job: Job) -> None:
         raise UsageError(f"{where}: split_bytes must be a number, not {job.split_bytes!r:.80}.")
 
 
+def _check_batches(job: Job, where: str) -> None:
+    from importlib.util import find_spec
+
+    if find_spec("pyarrow") is None:
+        from engine.extras import install_advice
+
+        raise UsageError(f"{where}: map_batch needs pyarrow; {install_advice('parquet')}")
+    if not isinstance(job.batch_columns, Mapping):
+        example = '{"city": str, "amount": float}'
+        raise UsageError(f"{where}: batch_columns must have names and types, such as {example}.")
+
+
+def _check_reduce(job: Job, where: str) -> None:
+    """Refuse what has no effect without a method `reduce`, and a name that may stand for one."""
+    reduce: Any = job.reduce
+    if isinstance(reduce, type) and issubclass(reduce, Aggregation):
+        raise UsageError(f"{where}: write `reduce = {reduce.__name__}()`, with parentheses.")
+    unused = ["combine", "secondary_sort"] if isinstance(reduce, Aggregation) else []
+    if is_map_only(job):
+        unused = ["combine", "secondary_sort", "partition", "total_order"]
+    if name := next((name for name in unused if getattr(job, name)), ""):
+        advice = f"write `{METHOD_SIGNATURES['reduce']}`, or set {name} = {getattr(Job, name)}"
+        raise UsageError(f"{where}: it has {name}, but no method reduce; {advice}.")
+    if is_map_only(job) and reduce is not None:
+        from difflib import get_close_matches
+
+        names = {name.lower(): name for name in dir(job) if name != "reduce" and name[0] != "_"}
+        names = {low: name for low, name in names.items() if not hasattr(Job, name)}
+        for name in get_close_matches("reduce", names, 1, 0.8):
+            advice = "rename it, or set reduce = None for a job without one"
+            raise UsageError(f"{where}: it has no reduce, but {names[name]}; {advice}.")
+
+
 def explain_error(job: Job, method: str, subject: str, error: BaseException, line: int = 0) -> str:
     """Return one sentence with file, line, method, the record or key, and the cause.
 
     `line` is used if the error has no frame of the job; 0 stands for the method's first line.
     """
     path, number = _error_location(job, method, error, line)
-    where = f"{_relative_path(path)}, line {number}, in {method}, for {subject}"
+    where = f"{_relative_path(path)}{f', line {number}' * bool(number)}, in {method}, for {subject}"
     return f"{where}: {describe_cause(method, error)}"
 
 

@@ -13,7 +13,13 @@ from _thread import get_ident
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
 from engine.mapreduce.apps.text_job import TextJob, text_option
-from engine.mapreduce.job import TABLE_SETTINGS, Job, Pipeline
+from engine.mapreduce.job import Job, Loop, Pipeline
+from engine.mapreduce.loading.step_classes import (
+    INPUT_ATTRIBUTES,
+    STEP_MARK,
+    place_of,
+    step_classes,
+)
 from engine.static_typing import TYPE_CHECKING, Any, Callable, Mapping
 
 if TYPE_CHECKING:
@@ -21,34 +27,36 @@ if TYPE_CHECKING:
 
 JOB_PREFIX = "engine_job_"
 """Prefix of the module name under which a job file is imported."""
-STEP_MARK = "#"
-"""Separates the name of a pipeline from the number of one of its steps."""
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
-_INPUT_ATTRIBUTES = ("records", "record_bytes", "csv_delimiter", *TABLE_SETTINGS)
-"""Attributes of a pipeline that its first step inherits."""
-_OUTPUT_ATTRIBUTES = ("output_format", "output_columns", "parquet_structs", "total_order")
-"""Attributes of a pipeline that its last step inherits."""
-_CSV_OPTIONS = {name.replace("_", "-") for name in _INPUT_ATTRIBUTES if name.startswith("csv_")}
+_CSV_OPTIONS = {name.replace("_", "-") for name in INPUT_ATTRIBUTES if name.startswith("csv_")}
 """Options that any job takes in place of these attributes, as the flags of the same names do."""
 
 _importing: list[tuple[int, str]] = []
 """Thread and name of each module that is being imported to find a job in it."""
 
 
-def load_job(app: str, options: tuple[tuple[str, str], ...] = (), state_path: str = "") -> Job:
+def load_job(
+    app: str, options: tuple[tuple[str, str], ...] = (), state_path: str = "", earlier: str = ""
+) -> Job:
     """Return the job named `app` with these options.
 
-    `state_path` is the path of the values that its program has set, or "". Raises NotFoundError,
-    UsageError or, if importing the job's module fails, JobFailed.
+    `state_path` is the path of the values that its program has set, or "". `earlier` has the steps
+    before it in a pipeline. Raises NotFoundError, UsageError or, if importing the job's module
+    fails, JobFailed.
     """
     if not state_path:
-        return create_job(find_job_class(app), app, options)
-    from engine.mapreduce.loading.program_state import read_state
+        cls = find_job_class(app)
+    else:
+        from engine.mapreduce.loading.program_state import read_state
 
-    program = read_state(state_path)
-    cls = _import_named(program.module, app) if program.module else find_job_class(app)
-    program.apply(sys.modules[cls.__module__])
+        program = read_state(state_path)
+        cls = _import_named(program.module, app) if program.module else find_job_class(app)
+        program.apply(sys.modules[cls.__module__])
+    if earlier:
+        from engine.mapreduce.earlier_steps import EarlierSteps
+
+        cls._engine_earlier = EarlierSteps(cls, earlier)
     return create_job(cls, app, options)
 
 
@@ -82,18 +90,20 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
         check_record_type(job, app)
     if job.native and not is_native(cls):
         vars(job)["native"] = ""
-    if _split_step(cls.__qualname__)[1] <= 1:  # later steps of a pipeline read pairs
-        _bind_csv_settings(job, flags, app)
+    if (place := place_of(cls)) is None or place.reads_input or place.further is not None:
+        # In a pipeline, the flags may be meant for another step.
+        others = [step.records for step in place.written] if place else []
+        _bind_csv_settings(job, flags, app, may_be_unused="csv" in others or "auto" in others)
     return job
 
 
-def _bind_csv_settings(job: Job, flags: dict[str, str], app: str) -> None:
+def _bind_csv_settings(job: Job, flags: dict[str, str], app: str, *, may_be_unused: bool) -> None:
     """Check the settings of a job that may read CSV, and keep them for `reading_of`."""
     if job.records in ("csv", "auto") or (job.records == "lines" and text_option(job, "field")):
         from engine.mapreduce.inputs.records.csv_settings import csv_settings
 
         vars(job)["_engine_csv"] = csv_settings(job, flags, app)
-    elif flags:
+    elif flags and not may_be_unused:
         has_field = isinstance(job, TextJob) and job.records == "lines"
         advice = "name a column with --field" if has_field else 'set records = "csv" in the job'
         raise UsageError(
@@ -147,7 +157,8 @@ def is_native(cls: type[Job]) -> bool:
     for base in cls.__mro__:
         if "native" in vars(base):
             break
-        if any(callable(value) for name, value in vars(base).items() if name != "__init__"):
+        own = vars(base)
+        if "reduce" in own or any(callable(own[name]) for name in own.keys() - {"__init__"}):
             return False
     return bool(cls.native)
 
@@ -185,38 +196,6 @@ def find_job_class(app: str) -> type[Job]:
             f"No job is called {app!r}: give a built-in ({known}), module:Class, or a .py file."
         )
     return _import_named(app.partition(":")[0], app)
-
-
-def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
-    """Return a subclass of each step of a pipeline, with its records and options as a step."""
-    assert issubclass(pipeline, Pipeline), pipeline
-    steps = pipeline.steps if isinstance(pipeline.steps, list | tuple) else ()
-    valid = [s for s in steps if isinstance(s, type) and issubclass(s, Job)]
-    if not steps or len(valid) < len(steps) or any(issubclass(s, Pipeline) for s in valid):
-        raise UsageError(
-            f"{app}: steps must be a list of Job classes, such as [First, Second], "
-            f"not {pipeline.steps!r:.80}."
-        )
-    found = []
-    for number, step in enumerate(steps, 1):
-        attributes: dict[str, Any] = {
-            "__module__": pipeline.__module__,
-            "__qualname__": f"{pipeline.__qualname__}{STEP_MARK}{number}",
-            "options": {**pipeline.options, **step.options, **pipeline.own_options},
-        }
-        if number > 1:
-            attributes |= {"records": "pairs", "native": ""}
-        else:
-            attributes |= _declared(pipeline, _INPUT_ATTRIBUTES)
-        if number == len(steps):
-            attributes |= _declared(pipeline, _OUTPUT_ATTRIBUTES)
-        found.append(type(step.__name__, (step,), attributes))
-    return found
-
-
-def _declared(cls: type[Job], names: tuple[str, ...]) -> dict[str, Any]:
-    """Return those of these attributes that differ from the defaults of `Job`."""
-    return {name: getattr(cls, name) for name in names if getattr(cls, name) != getattr(Job, name)}
 
 
 def _split_step(app: str) -> tuple[str, int]:
@@ -364,7 +343,8 @@ def _select_job_class(module: ModuleType, name: str, app: str) -> type[Job]:
         return found
     classes = dict.fromkeys(value for value in vars(module).values() if isinstance(value, type))
     jobs = [c for c in classes if issubclass(c, Job) and c.__module__ == module.__name__]
-    jobs = [job for job in jobs if issubclass(job, Pipeline)] or jobs
+    pipelines: list[type[Job]] = [job for job in jobs if issubclass(job, Pipeline)]
+    jobs = [job for job in pipelines if not issubclass(job, Loop)] or pipelines or jobs
     if len(jobs) != 1:
         names = ", ".join(job.__name__ for job in jobs) or "none"
         raise UsageError(f"{app} must hold one Job, or name it as FILE.py:Class; found: {names}.")

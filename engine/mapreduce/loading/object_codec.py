@@ -73,8 +73,9 @@ _TUPLE = _EXTENSIONS[_Tag.TUPLE]
 
 
 def is_user_module(module: str | None) -> bool:
-    """Return whether a module with this name is imported and is the user's own."""
-    return is_user_file(getattr(sys.modules.get(module or ""), "__file__", None))
+    """Return whether a module with this name is imported and is the user's own, or a notebook."""
+    file = getattr(sys.modules.get(module or ""), "__file__", None)
+    return is_user_file(file) or (module == "__main__" and not file)
 
 
 def find_by_name(module: str, path: str) -> Any:

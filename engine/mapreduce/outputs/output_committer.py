@@ -48,8 +48,9 @@ HIDDEN, BESIDE = "hidden", "beside"
 """Values of `--manifest`."""
 OUTPUT_PREFIX = "mr-out-"
 FORMAT = "engine.mapreduce/1"
-SCRATCH_PREFIX = ".engine-mr-"
-"""Begins with a dot, so that no job reads the directory as a part of its input."""
+SCRATCH_PREFIX, RESULT_PREFIX = ".engine-mr-", ".engine-result-"
+"""These begin with a dot, so that no job reads the directory as a part of its input."""
+JOB = ".job"
 STEPS = ".steps"
 """Directory with the outputs of the earlier steps of a pipeline, until the last one is complete."""
 MANIFEST_BYTES_MAX = 1 << 30
@@ -73,7 +74,7 @@ class OutputDirectory:
 
     def __init__(self, path: str) -> None:
         self.path = os.path.abspath(path)
-        self.job_path = os.path.join(self.path, ".job")
+        self.job_path = os.path.join(self.path, JOB)
         self.journal_path = os.path.join(self.job_path, "journal")
         self.parts_path = os.path.join(self.job_path, "parts")
         self.pages_path = os.path.join(self.job_path, "pages")
@@ -120,7 +121,7 @@ class OutputDirectory:
         journal = os.path.exists(self.journal_path)
         if not manifest and not journal:
             names = os.listdir(self.path) if os.path.isdir(self.path) else []
-            if set(names) - {".job", STEPS}:  # else no job has written its journal here
+            if set(names) - {JOB, STEPS}:  # else no job has written its journal here
                 raise RefusedError(
                     f"{self.path} is not empty and is not the output of a job, so it is not "
                     "changed; name another --out."
@@ -292,10 +293,9 @@ class OutputDirectory:
             return tuple(p.partition for p, path in zip(parts, paths, strict=True) if not path)
         crash_point("publish verified")
         parts = _align(form, parts, paths, only_filled="manifest" in manifest)
-        files = [_manifest_entry(part, form) for part in parts]
         next_manifest = os.path.join(self.parts_path, MANIFEST)
         with open(next_manifest, "wb") as new:
-            new.write(_manifest_bytes({"format": FORMAT, **manifest, "files": files}))
+            new.write(manifest_bytes(with_files(manifest, parts)))
         unplaced = [part.path for part in parts if os.path.exists(part.path)]
         sync_together([*unplaced, next_manifest, *self._directories()])
         names = {_output_name(part, form) for part in parts}
@@ -384,7 +384,7 @@ def make_temporary_output(scratch: str | None) -> str:
     from tempfile import mkdtemp
 
     parent = scratch if scratch and os.path.isdir(scratch) else None
-    return mkdtemp(prefix=".engine-result-", dir=parent)  # hidden, so that it is never an input
+    return mkdtemp(prefix=RESULT_PREFIX, dir=parent)
 
 
 def _make_directory(path: str) -> None:
@@ -418,17 +418,27 @@ def _align(
     `only_filled` leaves out the files from which other programs would infer wrong types.
     """
     ordered = sorted(zip(accepted, paths, strict=True))
-    if only_filled:
-        ordered = [one for one in ordered if not form.is_surplus(one[1])] or ordered[:1]
-    parts = [part for part, _ in ordered]
-    copies = [f"{part.path}.aligned" for part in parts]
-    for index in form.align([path for _, path in ordered], copies):
-        size, digest = measure_file(copies[index])
-        parts[index] = parts[index]._replace(path=copies[index], size=size, digest=digest)
+    if not form.has_layout:
+        return [part for part, _ in ordered]
+    layouts = [form.read_layout(path) for _, path in ordered]
+    columns, parts = form.common_columns(layouts, lambda index: ordered[index][1]), []
+    for index in form.without_surplus(layouts) if only_filled else range(len(ordered)):
+        part, path = ordered[index]
+        if not layouts[index].fits(columns):
+            form.rewrite(path, copy := f"{part.path}.aligned", columns)
+            size, digest = measure_file(copy)
+            part = part._replace(path=copy, size=size, digest=digest)
+        parts.append(part)
     return parts
 
 
 # --- manifests -----------------------------------------------------------------------------------
+
+
+def with_files(manifest: dict[str, Any], parts: list[Part]) -> dict[str, Any]:
+    """Return the whole manifest of these parts."""
+    form = format_of_manifest(manifest)
+    return {"format": FORMAT, **manifest, "files": [_manifest_entry(part, form) for part in parts]}
 
 
 def _manifest_entry(part: Part, form: OutputFormat) -> dict[str, Any]:
@@ -472,10 +482,10 @@ def listed_outputs(manifest: dict[str, Any] | None) -> set[str]:
 
 def write_manifest(out: str, manifest: dict[str, Any]) -> None:
     """Write or replace the manifest of an output directory, durably."""
-    write_atomically(manifest_path(out, manifest), _manifest_bytes(manifest))
+    write_atomically(manifest_path(out, manifest), manifest_bytes(manifest))
 
 
-def _manifest_bytes(manifest: dict[str, Any]) -> bytes:
+def manifest_bytes(manifest: dict[str, Any]) -> bytes:
     return (json_text(manifest, indent=1) + "\n").encode()
 
 

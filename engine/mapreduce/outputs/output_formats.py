@@ -3,7 +3,7 @@
 A reduce task writes one row per pair into a plain file, each followed by a newline, so that the
 rows of a skipped key can be removed again. `convert` then turns that file into its final format.
 The columns of CSV and Parquet may depend on the data, so the committer finally gives all files of a
-job the same ones (`align`).
+job the same ones (`common_columns`).
 """
 
 from __future__ import annotations
@@ -42,6 +42,24 @@ XZ_PRESET = 3
 _CHUNK_BYTES = 1 << 20
 
 RowFunction = Callable[[Any, Any], str | bytes]
+
+
+class TableLayout(Record):
+    """What the alignment of a job's files needs to know about one of them."""
+
+    columns: tuple[Any, ...]
+    has_rows: bool
+    is_final: bool = True
+    """False if it must be rewritten even if it keeps its columns."""
+
+    def fits(self, columns: tuple[Any, ...]) -> bool:
+        """Return whether the file can be published as it is."""
+        return self.is_final and self.columns == columns
+
+
+def columns_agree(layouts: Sequence[TableLayout]) -> bool:
+    """Return whether all files with rows have the same columns."""
+    return len({one.columns for one in layouts if one.has_rows}) <= 1
 
 
 class OutputFormat(Record):
@@ -123,40 +141,51 @@ class OutputFormat(Record):
                     stream.write(chunk)
         return measure_file(path) if needs_rows or is_table or self.compression else None
 
-    def align(self, paths: Sequence[str], copies: Sequence[str]) -> list[int]:
-        """Give the final files of a job the same columns, so that they can be read as one table.
+    @property
+    def has_layout(self) -> bool:
+        """Return whether the files of a job may have to be aligned, or left out."""
+        return self.name in (*_TABLES, "jsonl")
 
-        A file that has to change is written to its path in `copies`. Returns the indexes of these.
-        """
+    def read_layout(self, path: str) -> TableLayout:
+        """Return the layout of a result of `convert`, if the format `has_layout`."""
         if self.name == "parquet":
-            return list(self.table().align(paths, copies, self.compression))
-        if self.name not in _TABLES or len(paths) < 2:
-            return []
-        module, layouts = self.table(), []
-        for path in paths:
-            with open(path, "rb") as file, self.stream(file, "rb") as source:
-                layouts.append(module.read_layout(source))
-        filled = [columns for columns, has_rows in layouts if has_rows]
-        common = module.merge_columns(filled or [layouts[0][0]])
-        changed = [index for index, (columns, _) in enumerate(layouts) if columns != common]
-        for index in changed:
-            with (
-                open(paths[index], "rb") as old,
-                self.stream(old, "rb") as source,
-                open(copies[index], "wb") as new,
-                self.stream(new, "wb") as target,
-            ):
-                module.copy_table(source, target, common)
-        return changed
-
-    def is_surplus(self, path: str) -> bool:
-        """Return whether a file is CSV or JSON lines without rows, which misleads other readers."""
-        if self.name not in ("csv", SPREADSHEET, "jsonl"):
-            return False
+            return TableLayout(*self.table().read_layout(path))
         with open(path, "rb") as file, self.stream(file, "rb") as source:
-            return not (
-                source.read(1) if self.name == "jsonl" else self.table().read_layout(source)[1]
-            )
+            if self.name == "jsonl":
+                return TableLayout((), bool(source.read(1)))
+            return TableLayout(*self.table().read_layout(source))
+
+    def without_surplus(self, layouts: Sequence[TableLayout]) -> list[int]:
+        """Return the indexes without CSV and JSON lines that lack rows, which mislead readers."""
+        kept = [at for at, one in enumerate(layouts) if one.has_rows or self.name == "parquet"]
+        return kept or [0]
+
+    def common_columns(
+        self, layouts: Sequence[TableLayout], fetch: Callable[[int], str]
+    ) -> tuple[Any, ...]:
+        """Return the columns with which the files of a job can be read as one table.
+
+        `fetch` returns the path of a file by its index; it is not called if `columns_agree`.
+        """
+        if columns_agree(layouts):
+            return next((one for one in layouts if one.has_rows), layouts[0]).columns
+        filled = {at: one.columns for at, one in enumerate(layouts) if one.has_rows}
+        if self.name == "parquet":
+            return tuple(self.table().common_columns(filled, fetch))
+        return tuple(self.table().merge_columns(filled.values()))
+
+    def rewrite(self, path: str, copy: str, columns: tuple[Any, ...]) -> None:
+        """Write the final form of a file with these columns to `copy`."""
+        if self.name == "parquet":
+            self.table().rewrite(path, copy, columns, self.compression)
+            return
+        with (
+            open(path, "rb") as old,
+            self.stream(old, "rb") as source,
+            open(copy, "wb") as new,
+            self.stream(new, "wb") as target,
+        ):
+            self.table().copy_table(source, target, columns)
 
     def stream(self, file: BinaryIO, mode: str) -> AbstractContextManager[BinaryIO]:
         """Return a stream that compresses into an open file ("wb") or decompresses it ("rb").

@@ -34,8 +34,10 @@ WHOLE_WITH_FIELD = f"{NOTE_PREFIX}whole with the field "
 # For a warning:
 FORMULA = f"{NOTE_PREFIX}formula "
 """A CSV cell looks like a formula. The name of its column follows."""
+TIME_COLUMN = f"{NOTE_PREFIX}time "
+"""A column of Parquet has got the type `time`. Its name follows."""
 
-_SHOWN_FILE = "layout"
+LAYOUT_FILE = "layout"
 _SHOWN = "_engine_layout"
 
 
@@ -58,7 +60,7 @@ def key_width_max(notes: Collection[str]) -> int | None:
 def load_layout(job: Job, parts_path: str) -> None:
     """Give a job what the rows of an earlier round of reduce tasks have shown, if there was one."""
     try:
-        with open(os.path.join(parts_path, _SHOWN_FILE)) as file:
+        with open(os.path.join(parts_path, LAYOUT_FILE)) as file:
             vars(job)[_SHOWN] = file.read().split("\n")
     except FileNotFoundError:
         vars(job).pop(_SHOWN, None)
@@ -75,7 +77,7 @@ def revise_layout(notes: Collection[str], parts_path: str) -> bool:
     if not is_wrong and not (KEYED in notes and KEYLESS in notes):
         return False
     shown = [KEYED] * (KEYED in notes) + [f"{NAMED}{width}"] * (width is not None)
-    write_atomically(os.path.join(parts_path, _SHOWN_FILE), "\n".join(shown).encode())
+    write_atomically(os.path.join(parts_path, LAYOUT_FILE), "\n".join(shown).encode())
     return True
 
 
@@ -91,6 +93,11 @@ def output_warnings(notes: Collection[str]) -> Iterator[str]:
         yield (
             f"the column {names[0]!r:.80} of the CSV output has text that a spreadsheet would take "
             "for a formula; to open the files in one, write them with --spreadsheet."
+        )
+    if name := min(_details(notes, TIME_COLUMN), default=""):
+        yield (
+            f"the column {name!r:.80} has times of day, a type that Spark refuses by default; "
+            "declare it in output_columns as str for Spark, or as time to keep it."
         )
 
 

@@ -15,6 +15,7 @@ from math import isfinite
 from typing import Any, get_origin
 
 from engine.errors import JobFailed, UsageError
+from engine.kernels.shuffle import plain_json
 from engine.kernels.shuffle_values import ParquetMap, dataclass_layout, is_instance, is_numpy_scalar
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs import output_notes as notes
@@ -227,11 +228,20 @@ def read_batches(path: str) -> Iterator[list[Row]]:
 def json_row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
     """Return the function that makes the line of a pair in JSON lines."""
     build_row = row_builder(job)
-    return lambda key, value: json_bytes(build_row(key, value))
+    if job.output_columns:
+        return lambda key, value: json_bytes(build_row(key, value))
+
+    def encode_row(key: Any, value: Any) -> bytes:
+        is_row = key is None and type(value) is dict
+        return (is_row and plain_json(value)) or json_bytes(build_row(key, value))
+
+    return encode_row
 
 
 def json_bytes(value: Any) -> bytes:
     """Return a value as JSON in UTF-8."""
+    if (data := plain_json(value)) is not None:
+        return data
     plain = to_json(value)
     try:
         return _encode_json(plain).encode()

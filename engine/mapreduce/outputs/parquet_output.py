@@ -2,7 +2,7 @@
 
 A file has the narrowest columns for its own rows, and another file may need wider ones. Widening
 twice would depend on the partitions: 6 would become 6.0 and then "6.0". So a file whose cells
-cannot be read back as they were keeps its plain rows, until `align` has chosen the columns::
+cannot be read back as they were keeps its plain rows, until the columns are chosen::
 
     the Parquet file | the plain rows | size of the Parquet file (8 bytes) | "ROWS"
 
@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from shutil import copyfileobj
 from struct import Struct
 from typing import Any, BinaryIO
 
 from engine.mapreduce.job import Job
+from engine.mapreduce.outputs.output_notes import TIME_COLUMN, notes_of
 from engine.mapreduce.outputs.output_rows import (
     BATCH_BYTES,
     DEFAULT_COLUMNS,
@@ -34,6 +35,7 @@ from engine.mapreduce.outputs.parquet_types import (
     FIXED_KINDS,
     Kind,
     Misfit,
+    Nested,
     Profile,
     arrow_type,
     converter,
@@ -79,7 +81,7 @@ def row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
 
 
 def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None:
-    """Write the rows of a plain file as Parquet, and append them if `align` may need them."""
+    """Write the rows of a plain file as Parquet, and append them if `rewrite` may need them."""
     declared = declared_kinds(job)
     profiles = defaultdict(Profile, {name: Profile() for name in declared_columns(job)})
     for name, kind in declared.items():
@@ -89,7 +91,10 @@ def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None
         check_column_count(len(names.keys() | profiles.keys()))
         for name in names:
             profiles[name].add([row.get(name) for row in batch])
-    _write(read_batches(path), target, _columns_of(profiles), compression)
+    _write(read_batches(path), target, columns := _columns_of(profiles), compression)
+    for name, kind in columns:
+        if kind == "time" and name not in declared:
+            notes_of(job)[TIME_COLUMN + name] = 1
     open_ended = (one for name, one in profiles.items() if name not in declared)
     if not all(one.is_reversible() or one.kind() == "str" for one in open_ended):
         size = target.tell()
@@ -98,24 +103,28 @@ def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None
         target.write(_TRAILER.pack(size, _ROWS_MARK))
 
 
-def align(paths: Sequence[str], copies: Sequence[str], compression: str) -> list[int]:
-    """Give the files of a job the same columns, and remove their plain rows.
+def read_layout(path: str) -> tuple[Columns, bool, bool]:
+    """Return the columns of a file, whether it has rows, and whether it lacks plain ones."""
+    file = _File(path)
+    return *file.layout(), not file.rows_bytes
 
-    A file that has to change is written to its path in `copies`. Returns the indexes of these.
-    """
-    files, changed = list(map(_File, paths)), []
-    layouts = [file.layout() for file in files] if len(files) > 1 else [((), False)]
-    filled = {file: one for file, (one, has_rows) in zip(files, layouts, strict=True) if has_rows}
-    common = _common_columns(filled) if filled else layouts[0][0]
-    for index, (file, (columns, _)) in enumerate(zip(files, layouts, strict=True)):
-        if columns != common or file.rows_bytes:
-            changed.append(index)
-            with open(copies[index], "wb") as target:
-                if columns == common:
-                    file.copy_table(target)
-                else:
-                    _write(file.batches(), target, common, compression)
-    return changed
+
+def rewrite(path: str, copy: str, columns: Columns, compression: str) -> None:
+    """Write a file with these columns, and without its plain rows."""
+    file, columns = _File(path), _restored(columns)
+    with open(copy, "wb") as target:
+        if file.layout()[0] == columns:
+            file.copy_table(target)
+        else:
+            _write(file.batches(), target, columns, compression)
+
+
+def _restored(columns: Columns) -> Columns:
+    """Return columns whose nested kinds may have arrived in a message, as plain tuples."""
+    return tuple(
+        (name, kind if isinstance(kind, str) else Nested(kind[0], _restored(kind[1])))
+        for name, kind in columns
+    )
 
 
 def read_rows(source: BinaryIO) -> Iterator[Row]:
@@ -166,19 +175,19 @@ class _File:
                 target.write(data)
 
 
-def _common_columns(layouts: dict[_File, Columns]) -> Columns:
+def common_columns(layouts: dict[int, Columns], fetch: Callable[[int], str]) -> Columns:
     """Return the columns that one file with the rows of all would have. Raises JobFailed."""
     profiles: dict[str, Profile] = defaultdict(Profile)
     kinds: dict[str, set[Kind]] = defaultdict(set)
     for columns in layouts.values():
-        for name, kind in columns:
+        for name, kind in _restored(columns):
             profiles[name].add_kind(kind)
             kinds[name].add(kind)
         check_column_count(len(kinds))
     # Kinds alone do not show whether a double holds the integers of another file.
     mixed = [name for name, some in kinds.items() if len(some - {"null"}) > 1 and "str" not in some]
-    for file in layouts if mixed else ():
-        for batch in file.batches(mixed):
+    for index in layouts if mixed else ():
+        for batch in _File(fetch(index)).batches(mixed):
             for name in mixed:
                 profiles[name].add([row.get(name) for row in batch])
     return _columns_of(profiles)

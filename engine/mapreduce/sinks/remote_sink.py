@@ -7,10 +7,9 @@ later job knows which files it may delete.
 
 from __future__ import annotations
 
-import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -21,10 +20,12 @@ from engine.mapreduce.inputs.remote.remote_requests import is_s3, open_system, s
 from engine.mapreduce.inputs.remote.url_names import canonical_url
 from engine.mapreduce.outputs.output_committer import (
     BESIDE,
+    JOB,
     MANIFESTS,
+    STEPS,
     listed_outputs,
+    manifest_bytes,
     manifest_name,
-    manifest_path,
     parse_manifest,
     path_beside,
 )
@@ -42,6 +43,8 @@ class RemoteSink:
         self.name = self.identity = public_name(url).rstrip("/")
         self._names: set[str] = set()
         """Entries of the folder at the last `inspect`."""
+        self.work_folders: set[str] = set()
+        """Those of a job on Spark among them, which are not in `_names`."""
         self._manifests: dict[str, dict[str, Any]] = {}
         """Manifests among them by name, and the one `BESIDE` the folder."""
         with self._explain_errors():
@@ -81,7 +84,8 @@ class RemoteSink:
     def inspect(self) -> SinkState:
         """Return the state. Raises RefusedError for a folder with files of another origin only."""
         with self._explain_errors():
-            self._names, self._manifests = self._list(), {}
+            names, self._manifests = self._list(), {}
+            self.work_folders, self._names = names & {JOB, STEPS}, names - {JOB, STEPS}
             for name in (UPLOADING, *MANIFESTS):
                 if name in self._names:
                     self._read_manifest(name)
@@ -121,23 +125,51 @@ class RemoteSink:
 
     def load(self, folder: str, manifest: dict[str, Any]) -> None:
         """Replace the files of the earlier job, if any, by those in `folder`."""
+        paths = {name: os.path.join(folder, name) for name in listed_outputs(manifest)}
+        self._replace_files(paths, manifest, self._system.put_file)
+
+    def adopt(self, urls: dict[str, str], manifest: dict[str, Any]) -> None:
+        """Like `load`, for files that are on the server already, by their new names."""
+        # S3 has no rename, and its server makes the copy.
+        self._replace_files(
+            urls, manifest, self._system.cp_file if is_s3(self._url) else self._system.mv
+        )
+
+    def _replace_files(
+        self, sources: dict[str, str], manifest: dict[str, Any], place: Callable[[str, str], object]
+    ) -> None:
         system, new = self._system, listed_outputs(manifest)
         old: set[str] = set()
         for found in self._manifests.values():
             old |= listed_outputs(found) | listed_outputs({"files": found.get("replaces", ())})
         stale = sorted((old & self._names) - new)
         announcement = manifest | {"replaces": [{"name": name} for name in stale]}
+        self.make_folder("")
         with self._explain_errors():
-            if not is_s3(self._url):  # there it would create a bucket
-                system.makedirs(self._folder, exist_ok=True)
-            system.pipe_file(self._path(UPLOADING), json.dumps(announcement).encode())
+            system.pipe_file(self._path(UPLOADING), manifest_bytes(announcement))
             for name in [*(self._manifests.keys() - {UPLOADING}), *stale]:
                 system.rm_file(self._path(name))
             for name in sorted(new):
-                system.put_file(os.path.join(folder, name), self._path(name))
-            name = BESIDE if manifest.get("manifest") == BESIDE else manifest_name(manifest)
-            system.put_file(manifest_path(folder, manifest), self._path(name))
+                place(sources[name], self._path(name))
+            self.write_manifest(manifest)
             system.rm_file(self._path(UPLOADING))
+
+    def write_manifest(self, manifest: dict[str, Any]) -> None:
+        """Write or replace the manifest."""
+        name = BESIDE if manifest.get("manifest") == BESIDE else manifest_name(manifest)
+        with self._explain_errors():
+            self._system.pipe_file(self._path(name), manifest_bytes(manifest))
+
+    def make_folder(self, name: str) -> None:
+        """Create a folder in this one, or this one for "", where the server needs that."""
+        with self._explain_errors():
+            if not is_s3(self._url):  # there it would create a bucket
+                self._system.makedirs(self._path(name).rstrip("/"), exist_ok=True)
+
+    def remove(self, name: str) -> None:
+        """Delete a file or a folder in this one, or all of it for "", if it exists."""
+        with self._explain_errors(), suppress(FileNotFoundError):
+            self._system.rm(self._path(name).rstrip("/"), recursive=True)
 
     def read_files(self) -> Iterator[tuple[str, Iterator[Any]]]:
         """Yield the URL of each file with its records."""

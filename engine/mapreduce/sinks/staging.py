@@ -28,7 +28,7 @@ from engine.mapreduce.sinks.sink import Sink
 from engine.mapreduce.store_url import is_store_url
 from engine.storage.files import DirectoryLock, remove_tree, unlink_if_exists, write_atomically
 
-_WAS_KILLED = "holds a job that was killed: finish it with --resume, or start over with --force."
+WAS_KILLED = "holds a job that was killed: finish it with --resume, or start over with --force."
 
 
 def open_sink(url: str) -> Sink:
@@ -51,9 +51,9 @@ def run_staged(request: Request, run_job: Callable[[Request], Summary]) -> Summa
         out, force_path = os.path.join(folder, "out"), os.path.join(folder, "force")
         has_begun = os.path.isdir(out)
         if has_begun and not request.force and not request.resume:
-            raise RefusedError(f"{sink.name} {_WAS_KILLED}")
+            raise RefusedError(f"{sink.name} {WAS_KILLED}")
         may_replace = request.force or (has_begun and os.path.exists(force_path))
-        if (finished := _check_sink(request, sink, may_replace)) is not None:
+        if (finished := check_sink(request, sink, may_replace)) is not None:
             _discard(out)
             return finished_summary(sink.name, finished)
         if request.force:
@@ -65,14 +65,14 @@ def run_staged(request: Request, run_job: Callable[[Request], Summary]) -> Summa
             summary = run_job(request._replace(out=out))
         except RefusedError as error:
             raise RefusedError(str(error).replace(out, sink.name)) from error
-        if _check_sink(request, sink, may_replace) is None:  # again, since the job took its time
+        if check_sink(request, sink, may_replace) is None:  # again, since the job took its time
             _load(sink, out)
         _discard(out)
     notes = {name: value for name, value in summary.notes.items() if name != "complete"}
     return summary._replace(seconds=monotonic() - started_at, output=sink.name, notes=notes)
 
 
-def _check_sink(request: Request, sink: Sink, may_replace: bool) -> dict[str, Any] | None:
+def check_sink(request: Request, sink: Sink, may_replace: bool) -> dict[str, Any] | None:
     """Refuse a sink that must not be written. Return its manifest if the job is finished there."""
     state = sink.inspect()
     if may_replace or not (state.manifest or state.has_data):
@@ -81,7 +81,7 @@ def _check_sink(request: Request, sink: Sink, may_replace: bool) -> dict[str, An
         check_same_job(request, sink.name, state.manifest)
         return state.manifest if state.complete else None
     if state.manifest is not None and not state.complete:
-        raise RefusedError(f"{sink.name} {_WAS_KILLED}")
+        raise RefusedError(f"{sink.name} {WAS_KILLED}")
     what = "the output of a job" if state.manifest else "data that is not the output of a job"
     raise RefusedError(f"{sink.name} holds {what}: name another --out, or replace it with --force.")
 

@@ -1,5 +1,6 @@
 """Running a job on a Spark cluster, with the same output as on one computer.
 
-The program (`cluster_job`, `session`) starts a `driver` process, which submits `tasks` to Spark's
-executors. They get the engine and the job from an `archive`.
+`cluster_job` divides a job into `tasks`, and a `submitter` runs these in a `session`: the caller's
+own, or that of a `driver` process. Executors get the engine and the job from an `archive` in the
+`shared_folder`, which is on a network file system or in `object_storage`.
 """

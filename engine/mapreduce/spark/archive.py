@@ -33,12 +33,13 @@ from engine.mapreduce.loading.job_sources import (
     shipped_checksum,
     user_modules,
 )
-from engine.mapreduce.spark.messages import pack, unpack
+from engine.mapreduce.spark.messages import ArchiveFile, pack, unpack
 
 if TYPE_CHECKING:
     from engine.mapreduce.messages import JobConfig
 
 _LIBRARIES = ("engine", "msgpack", "isal", "backports.zstd")
+NOTEBOOK = "__notebook__.py"
 _MODULE_SUFFIXES = (".py", ".so")
 
 
@@ -48,8 +49,10 @@ _MODULE_SUFFIXES = (".py", ".so")
 class JobArchive:
     """The contents of a job's archive. Raises UsageError or NotFoundError for shipped files."""
 
-    def __init__(self, cls: type[Job], state: bytes) -> None:
-        modules, roots = _job_modules(cls)
+    def __init__(self, cls: type[Job], state: bytes, source: str = "") -> None:
+        """`source` replaces the job's file, or stands for a notebook: see `loading.definitions`."""
+        own = os.path.abspath(getattr(sys.modules[cls.__module__], "__file__", None) or NOTEBOOK)
+        modules, roots = _job_modules(cls, own, source)
         self._files = {f"files{path}": path for path in (*modules, *_shipped_files(cls))}
         for name in _LIBRARIES:
             for folder in _locations(name)[:1]:
@@ -58,17 +61,25 @@ class JobArchive:
                     if not path.startswith(f"{ENGINE_FOLDER}testing{os.sep}"):
                         self._files[target + path.removeprefix(folder)] = path
         self._data = {"paths": pack((os.getcwd(), roots)), "state": state}
+        if source:
+            self._files.pop(f"files{own}", None)
+            self._data[f"files{own}"] = source.encode()
 
-    def write(self, folder: str) -> str:
-        """Write the archive into `folder` unless an equal one is there; return its path."""
-        digest = hashlib.blake2b(pack(self._data), digest_size=8)
+    def write(self, folder: str) -> ArchiveFile:
+        """Write the archive into `folder` unless an equal one is there."""
+        whole, library = hashlib.sha256(pack(self._data)), hashlib.sha256()
         for name, source in sorted(self._files.items()):
             status = os.stat(source)
-            digest.update(pack((name, status.st_size, status.st_ctime_ns)))
-        path = os.path.join(folder, f"job-{digest.hexdigest()}.tgz")
-        if os.path.exists(path):
-            return path
-        # Spark keeps the modes of files in a tar archive, but not of those in a zip archive.
+            for digest in (whole, library) if name.startswith("lib/") else (whole,):
+                digest.update(pack((name, status.st_size, status.st_ctime_ns)))
+        path = os.path.join(folder, f"job-{whole.hexdigest()[:16]}.tgz")
+        if not os.path.exists(path):
+            self._write_file(path)
+        with open(path, "rb") as file:
+            content = hashlib.file_digest(file, "sha256")
+        return ArchiveFile(path, content.hexdigest(), library.hexdigest())
+
+    def _write_file(self, path: str) -> None:
         with tarfile.open(f"{path}.new", "w:gz", compresslevel=1, dereference=True) as archive:
             for name, source in self._files.items():
                 archive.add(source, name, recursive=False)
@@ -77,7 +88,6 @@ class JobArchive:
                 member.size = len(data)
                 archive.addfile(member, io.BytesIO(data))
         os.rename(f"{path}.new", path)
-        return path
 
 
 def _shipped_files(cls: type[Job]) -> Iterator[str]:
@@ -95,7 +105,7 @@ def _shipped_files(cls: type[Job]) -> Iterator[str]:
             yield from (os.path.normpath(os.path.join(folder, one)) for one in folders + names)
 
 
-def _job_modules(cls: type[Job]) -> tuple[list[str], list[str]]:
+def _job_modules(cls: type[Job], own: str, source: str) -> tuple[list[str], list[str]]:
     """Return the files of the job's modules, and the folders from which they are imported.
 
     Imports inside functions count, although they have not run yet. Packages are shipped whole.
@@ -103,17 +113,17 @@ def _job_modules(cls: type[Job]) -> tuple[list[str], list[str]]:
     module = sys.modules[cls.__module__]
     if is_built_in(module):
         return [], []
-    own = os.path.abspath(module.__file__ or "")
     tops = {own: None}
-    if module.__spec__ is not None and module.__package__:
+    if getattr(module, "__spec__", None) is not None and module.__package__:
         tops = dict.fromkeys(_locations(module.__package__.partition(".")[0]))
     names = {name.partition(".")[0] for name in user_modules(module) if name != module.__name__}
+    names |= set(_imported_packages([source]))
     seen = {"__main__", "engine_cmd", "engine_datasets", *_LIBRARIES, *sys.stdlib_module_names}
     files: dict[str, None] = {}
     while True:
         new = [path for top in tops for path in _modules_below(top) if path not in files]
         files |= dict.fromkeys(new)
-        names = (names | set(_imported_packages(new))) - seen
+        names = (names | set(_imported_packages(map(_read_file, new)))) - seen
         if not names:
             return list(files), list(dict.fromkeys(map(os.path.dirname, tops)))
         seen |= names
@@ -140,12 +150,16 @@ def _modules_below(top: str) -> Iterator[str]:
         yield from (os.path.join(folder, name) for name in names if name.endswith(_MODULE_SUFFIXES))
 
 
-def _imported_packages(paths: Iterable[str]) -> Iterator[str]:
-    """Yield the top-level names of the absolute imports in source files."""
-    for path in paths:
+def _read_file(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read()
+
+
+def _imported_packages(sources: Iterable[str | bytes]) -> Iterator[str]:
+    """Yield the top-level names of the absolute imports in sources."""
+    for source in sources:
         try:
-            with open(path, "rb") as file:
-                tree = ast.parse(file.read())
+            tree = ast.parse(source)
         except (SyntaxError, ValueError):
             continue  # a compiled module, or one that the job cannot import anywhere
         for node in ast.walk(tree):
@@ -159,7 +173,7 @@ def _imported_packages(paths: Iterable[str]) -> Iterator[str]:
 
 
 class UnpackedArchive:
-    """An archive that Spark has unpacked into the folder `root` of an executor."""
+    """An archive that `bootstrap` has unpacked into the folder `root` of an executor."""
 
     def __init__(self, root: str) -> None:
         self._root = os.path.realpath(root)
@@ -172,7 +186,12 @@ class UnpackedArchive:
         os.makedirs(self._files + directory, exist_ok=True)
         os.chdir(self._files + directory)
         sys.path[1:1] = [self._files + root for root in roots]
-        app = self._files + config.app if os.path.isabs(config.app) else config.app
+        if ENGINE_FOLDER.startswith(os.path.dirname(self._root) + os.sep):  # and not installed
+            sys.path.insert(0, os.path.dirname(ENGINE_FOLDER.rstrip(os.sep)))  # for the decoders
+        app = config.app
+        if app.startswith("__main__:"):
+            app = os.path.join(directory, NOTEBOOK) + app.removeprefix("__main__")
+        app = self._files + app if os.path.isabs(app) else app
         state = os.path.join(self._root, "state") if config.state_path else ""
         return config._replace(app=app, state_path=state)
 

@@ -1,37 +1,48 @@
 """Runs a planned job on a Spark cluster, and publishes its output as a local coordinator does.
 
 Spark replaces the scheduler and the transport of the shuffle, and nothing else, so the output has
-the bytes of a local run. Its parts: `session` starts the `driver`, which runs `tasks` on the
-executors from the `archive`, each under a `supervisor`. This process only receives the
-reports of the tasks. The manual is `docs/jobs/spark.md`.
+the bytes of a local run. This process only receives the reports of the `tasks`, each of which
+runs under a `supervisor`. The manual is `docs/jobs/spark.md`.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate, count, groupby, pairwise
+from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import EngineError, JobFailed
+from engine.errors import EngineError, JobFailed, UsageError
 from engine.mapreduce import messages
 from engine.mapreduce.apps.text_job import text_option
-from engine.mapreduce.inputs.splits import REST, chunk_size
-from engine.mapreduce.job import split_bytes_of
-from engine.mapreduce.outputs.output_committer import OutputDirectory
-from engine.mapreduce.outputs.output_notes import revise_layout
-from engine.mapreduce.planner import Plan, build_manifest, make_job_config
+from engine.mapreduce.inputs.documents import DocumentReader
+from engine.mapreduce.inputs.input_files import InputFile, is_url
+from engine.mapreduce.inputs.input_list import InputList
+from engine.mapreduce.inputs.splits import REST, Cutter, chunk_size
+from engine.mapreduce.job import is_map_only, split_bytes_of
+from engine.mapreduce.outputs.output_committer import OutputDirectory, Part
+from engine.mapreduce.outputs.output_formats import TableLayout, columns_agree
+from engine.mapreduce.outputs.output_notes import LAYOUT_FILE, revise_layout
+from engine.mapreduce.planner import Plan, PlanReader, build_manifest, make_job_config
 from engine.mapreduce.request import Request
 from engine.mapreduce.scheduling.job_state import JobState
 from engine.mapreduce.scheduling.scheduler import SAMPLES_MAX
 from engine.mapreduce.scheduling.scheduler_types import JobResult
 from engine.mapreduce.spark.messages import (
+    ALIGN,
+    COLUMNS,
+    CUT,
     FAILED,
     MAP,
     PROBE,
     REDUCE,
+    SAMPLE,
     SHARED_STORAGE,
+    WRITE,
+    ArchiveFile,
     ClusterStatus,
     Failure,
     Submission,
@@ -40,7 +51,9 @@ from engine.mapreduce.spark.messages import (
     pack,
     unpack,
 )
-from engine.mapreduce.spark.status import StatusLine
+from engine.mapreduce.spark.shared_folder import SharedFolder
+from engine.mapreduce.spark.status import StatusLine, notice
+from engine.record import Record
 
 if TYPE_CHECKING:
     from engine.mapreduce.spark.session import Session
@@ -54,22 +67,84 @@ EXPANSION = 3
 _STARTED_OVER = "the unfinished job started over, since Spark keeps no map output of a killed job."
 
 
-class SparkJob:
-    """Runs a job or a step of a pipeline in a session; `archive` is the path of its archive."""
+class Destination(Record):
+    """Where the executors write, and how their files become the output."""
+
+    shared: SharedFolder
+    publish: Callable[[list[Part], dict[str, Any]], object]
+    """Gets the final parts, and the manifest without its list of files."""
+
+
+def in_shared_folder(output: OutputDirectory) -> Destination:
+    """Return the destination of a job whose executors reach its output directory."""
+
+    def publish(parts: list[Part], manifest: dict[str, Any]) -> None:
+        if lost := output.publish_parts(parts, manifest):
+            raise JobFailed(
+                f"Part {lost[0]} of the output is missing or damaged in {output.parts_path}; "
+                f"{SHARED_STORAGE}."
+            )
+
+    os.makedirs(output.parts_path, mode=0o700, exist_ok=True)
+    return Destination(SharedFolder(output.parts_path), publish)
+
+
+class SparkJob(PlanReader):
+    """Runs a job or a step of a pipeline in a session, and lets executors read for its planner."""
 
     def __init__(
-        self, session: Session, request: Request, output: OutputDirectory, archive: str
+        self,
+        session: Session,
+        request: Request,
+        output: OutputDirectory,
+        archive: ArchiveFile,
+        destination: Destination,
     ) -> None:
         self.peak_memory = 0
         """Largest resident memory of any task, in bytes."""
+        self.calls_hash = False
         self._session, self._request, self._output = session, request, output
-        self._archive = archive
+        self._archive, (self._shared, self._publish) = archive, destination
+        self._layout = b""
 
-    def _count_cores(self) -> int:
-        """Return the cores of the executors, after a first task has shown that they are usable."""
-        if not self._session.cores:
-            self._submit(PROBE, self._output.parts_path, [()])
-        return max(self._request.workers or 1, self._session.cores)
+    # --- planning ---
+
+    def before_spooling(self, inputs: InputList) -> None:
+        name = next(entry.path for entry in inputs if entry.is_stream)
+        if is_url(self._shared.path):
+            raise UsageError(
+                f"{name} cannot be read twice, so executors need a copy of it; put one into object "
+                "storage, or name a folder that all of them reach with --scratch."
+            )
+        notice(f"{name} cannot be read twice, so this computer saves all of it for the executors.")
+
+    def cutter(self, draft: Plan, documents: DocumentReader) -> Cutter:
+        """Return a cutter that leaves CSV to the executors, since all of it may have to be read."""
+        found: dict[str, Sequence[int]] = {}
+
+        def is_csv(entry: InputFile) -> bool:
+            if is_url(entry.source):
+                return False
+            with open(entry.source or entry.path, "rb") as file:
+                return documents.plain_format(entry, file) == "csv"
+
+        def cut(entry: InputFile, step: int) -> Sequence[int] | None:
+            if not is_csv(entry):
+                return documents.cut(entry, step)
+            if not found:
+                large = [one for one in draft.inputs if one.size > step and is_csv(one)]
+                ends = self._assist(CUT, draft, [(one, step) for one in large])
+                found.update(zip((one.path for one in large), ends, strict=True))
+            return found[entry.path]
+
+        return cut
+
+    def sample_ranges(
+        self, draft: Plan, documents: DocumentReader, places: Any
+    ) -> tuple[bytes, ...]:
+        return self._assist(SAMPLE, draft, [places])[0]
+
+    # --- running ---
 
     def run(self, plan: Plan) -> JobResult:
         """Run all tasks, and publish the output. Raises JobFailed."""
@@ -78,54 +153,97 @@ class SparkJob:
     def _run_round(self, plan: Plan, *, is_first: bool) -> JobResult:
         """Run the job, and once more if its rows disagree about the layout of the columns."""
         cores = self._count_cores()
-        tasks = group_splits(_map_messages(plan, cores), cores)
-        config = make_job_config(plan, self._output)
-        reports, status = self._submit(MAP, self._output.parts_path, tasks, config)
-        reports.sort(key=lambda report: (report.kind, report.number))
-        state, samples = _accept_reports(reports, tasks, config.partitions)
+        if is_map_only(plan.job):
+            kind, tasks = WRITE, _splits_of_files(plan)
+        else:
+            kind, tasks = MAP, group_splits(_map_messages(plan, cores), cores)
+        reports, status = self._submit(kind, tasks, plan)
+        state, samples = _accept_reports(reports, tasks, plan.planned.partitions)
         skipped, allowed = state.skipped_count, plan.request.skip_bad
         if skipped > allowed:
             text = f"{skipped} bad records, more than the {allowed} that --skip-bad allows"
             return JobResult(False, text, "\n".join(samples))
         notes = dict(state.totals()).get("notes", ())
         if is_first and revise_layout(notes, self._output.parts_path):
+            self._layout = Path(self._output.parts_path, LAYOUT_FILE).read_bytes()
             return self._run_round(plan, is_first=False)
-        self._publish(plan, state)
+        job_counters = state.job_counters()
+        totals = (*state.totals(), *([("counters", job_counters)] if job_counters else []))
+        parts = [Part(*one) for one in sorted(state.outputs.values())]
+        if plan.output_format.has_layout:
+            parts = self._align(plan, parts, [one.layout for one in reports if one.kind == REDUCE])
+        self._publish(parts, build_manifest(plan, messages.Publish((), totals)))
         self.peak_memory = max(report.peak_memory for report in reports)
+        committed = len(tasks) if kind == WRITE else len(reports)
         counters = (
             *state.totals(),
             ("runs", len(state.runs)),
             ("deaths", status.executors_lost + sum(report.deaths for report in reports)),
-            ("committed", len(reports)),
+            ("committed", committed),
             ("failed", status.attempts_failed),
-            ("lost", max(0, status.attempts_completed - len(reports))),
+            ("lost", max(0, status.attempts_completed - committed)),
             ("stale", 0),
         )
         warnings = (_STARTED_OVER,) if plan.recovered.resumed else ()
-        return JobResult(
-            True, "", "", counters, samples, state.job_counters(), warnings, state.notes()
-        )
+        return JobResult(True, "", "", counters, samples, job_counters, warnings, state.notes())
 
-    def _publish(self, plan: Plan, state: JobState) -> None:
-        counters = state.job_counters()
-        totals = (*state.totals(), *([("counters", counters)] if counters else []))
-        work = messages.Publish(tuple(sorted(state.outputs.values())), totals)
-        if lost := self._output.publish(work, build_manifest(plan, work), lambda _: None):
-            raise JobFailed(
-                f"Part {lost[0]} of the output is missing or damaged in {self._output.parts_path}; "
-                f"{SHARED_STORAGE}."
+    def _align(self, plan: Plan, parts: list[Part], fields: list[tuple[Any, ...]]) -> list[Part]:
+        """Return the parts to publish, with copies for those that lack the common columns."""
+        form, layouts = plan.output_format, [TableLayout(*one) for one in fields]
+        if columns_agree(layouts):
+            columns = form.common_columns(layouts, str)
+        else:
+            (columns,) = self._assist(COLUMNS, plan, [(layouts, [part.path for part in parts])])
+        kept = form.without_surplus(layouts) if plan.request.manifest else range(len(parts))
+        unfit = [index for index in kept if not layouts[index].fits(columns)]
+        copies = self._assist(ALIGN, plan, [(parts[index].path, columns) for index in unfit])
+        for index, (path, size, digest) in zip(unfit, copies, strict=True):
+            parts[index] = parts[index]._replace(path=path, size=size, digest=digest)
+        return [parts[index] for index in kept]
+
+    # --- submissions ---
+
+    def _count_cores(self) -> int:
+        """Return the cores of the executors, after a first task has shown that they are usable."""
+        session = self._session
+        if not session.cores:
+            reports, status = self._submit(PROBE, [()], None)
+            session.cores = status.cores or len(reports)
+            session.has_fixed_seed = all(report.fields[0] for report in reports)
+        if self.calls_hash and not session.has_fixed_seed:
+            raise UsageError(
+                "The job calls hash(), whose results differ between this session's executors; use "
+                "zlib.crc32, or start the cluster with spark.executorEnv.PYTHONHASHSEED=0."
             )
+        return max(self._request.workers or 1, session.cores)
+
+    def _assist(self, kind: str, plan: Plan, tasks: Sequence[Any]) -> list[tuple[Any, ...]]:
+        """Return the result of each task."""
+        self._count_cores()
+        return [report.fields for report in self._submit(kind, tasks, plan)[0]] if tasks else []
 
     def _submit(
-        self, kind: str, folder: str, tasks: Iterable[Any], config: messages.JobConfig | None = None
+        self, kind: str, tasks: Sequence[Any], plan: Plan | None
     ) -> tuple[list[TaskReport], ClusterStatus]:
-        """Run tasks that write into `folder`. Raises JobFailed with the first failure of one."""
-        request = self._request
-        failure_path = os.path.join(self._output.parts_path, f"failure-{os.urandom(8).hex()}")
-        settings = TaskSettings(folder, failure_path, config or (), request.record_timeout)
-        name, arguments = f"{os.path.basename(request.app)}: {kind}", tuple(map(pack, tasks))
-        submission = Submission(name, self._archive, kind, pack(settings), arguments)
-        submission = submission._replace(partitions=request.reducers)
+        """Return the sorted reports of tasks. Raises JobFailed with the first failure of one."""
+        request, shared = self._request, self._shared
+        archive = self._archive._replace(path=f"{shared.path}/archive-{self._archive.digest[:16]}")
+        if not shared.exists(archive.path):
+            shared.upload(self._archive.path, archive.path)
+        arguments = list(map(pack, tasks))
+        settings = TaskSettings(
+            shared.path,
+            shared.new_path("failure"),
+            shared.new_path("arguments"),
+            tuple(accumulate(map(len, arguments), initial=0)),
+            make_job_config(plan, self._output) if plan else (),
+            request.record_timeout,
+            hash_slots(request.reducers) if kind == MAP else (),
+            self._layout,
+        )
+        shared.write(settings.arguments_path, b"".join(arguments))
+        name = f"{os.path.basename(request.app)}: {kind}"
+        submission = Submission(name, archive, kind, pack(settings), len(tasks), request.reducers)
         line = StatusLine(kind, request, monotonic())
         try:
             reports, status = self._session.submit(
@@ -133,19 +251,36 @@ class SparkJob:
             )
         finally:
             line.erase()
-        _raise_recorded_failure(failure_path)
+        if shared.exists(settings.failure_path):
+            raise _job_failed(Failure(*unpack(shared.read(settings.failure_path))))
         for report in reports:
             if report.kind == FAILED:
                 raise _job_failed(Failure(*report.fields))
-        return reports, status
+        return sorted(reports, key=lambda report: (report.kind, report.number)), status
 
 
-def _raise_recorded_failure(path: str) -> None:
-    try:
-        with open(path, "rb") as file:
-            raise _job_failed(Failure(*unpack(file.read()))) from None
-    except FileNotFoundError:
-        return
+def hash_slots(partitions: int) -> tuple[int, ...]:
+    """Return for each partition a number that `repartition` sends to the task of that partition.
+
+    Spark's hash of an int is MurmurHash3 with the seed 42. With another hash, only the balance of
+    the tasks would suffer.
+    """
+
+    def mix(value: int, rotation: int, factor: int) -> int:
+        value &= 0xFFFFFFFF
+        return (value << rotation | value >> 32 - rotation) * factor & 0xFFFFFFFF
+
+    slots: dict[int, int] = {}
+    for slot in count():
+        value = (
+            mix(42 ^ mix(slot * 0xCC9E2D51, 15, 0x1B873593), 13, 5) + 0xE6546B64 & 0xFFFFFFFF ^ 4
+        )
+        for shift, factor in ((16, 0x85EBCA6B), (13, 0xC2B2AE35), (16, 1)):
+            value = (value ^ value >> shift) * factor & 0xFFFFFFFF
+        slots.setdefault((value - (value >> 31 << 32)) % partitions, slot)
+        if len(slots) == partitions:
+            break
+    return tuple(slots[partition] for partition in range(partitions))
 
 
 def _job_failed(failure: Failure) -> EngineError:
@@ -153,6 +288,18 @@ def _job_failed(failure: Failure) -> EngineError:
     if failure.detail:
         error.add_note(failure.detail)
     return error
+
+
+def _splits_of_files(plan: Plan) -> list[list[messages.Map]]:
+    """Return the splits of each output file of a job without `reduce`; a stream is one split."""
+    files: list[list[messages.Map]] = [[] for _ in range(plan.planned.partitions)]
+    task, stream_ends, first_tasks = 0, dict(plan.streams), plan.first_tasks
+    while task < len(plan.splits):
+        split = messages.Split(*plan.splits[task])
+        split = split._replace(end=REST) if split.chunk_bytes else split
+        files[bisect_right(first_tasks, task)].append(messages.Map.of(task + 1, task, split))
+        task = stream_ends.get(task, task + 1)
+    return files
 
 
 def _map_messages(plan: Plan, cores: int) -> list[messages.Map]:
@@ -204,6 +351,7 @@ def _accept_reports(
     """Return the state of the job with the files of all reports, and samples of skipped records."""
     state = JobState(sum(map(len, tasks)), partitions)
     samples: list[str] = []
+    starts = list(accumulate(map(len, tasks), initial=0))
     for kind, number, fields, *_ in reports:
         done: messages.Committed | messages.Reduced
         if kind == REDUCE:
@@ -214,10 +362,10 @@ def _accept_reports(
             done = messages.Committed(*fields)._replace(path=f"run {number}")
             notes = tuple(messages.InputNote(*note) for note in done.notes)
             state.apply(messages.InputsNoted(done.path, notes))
-            splits = tuple(split.task for split in tasks[number])
+            splits = tuple(range(*starts[number : number + 2]))
             state.apply(messages.RunAccepted(number + 1, splits, *done[1:5]))
         else:
-            continue  # the only task of a job without input
+            continue  # a task without input
         state.apply(messages.JobCounted(done.path, done.job_counters))
         samples += done.samples
     assert state.map_done, "Spark has lost the report of a map task"

@@ -16,41 +16,67 @@ from engine.record import Record
 if TYPE_CHECKING:
     import socket
 
-PROBE, MAP, REDUCE, FAILED = "probe", "map", "reduce", "failed"
-"""Kinds of tasks and of their reports."""
+PROBE, CUT, SAMPLE, MAP, REDUCE, WRITE, COLUMNS, ALIGN, FAILED = (
+    "probe", "cut", "sample", "map", "reduce", "write", "columns", "align", "failed",
+)  # fmt: skip
+"""Kinds of tasks and of their reports; `tasks` describes them."""
 STATUS, DONE = "status", "done"
 """Kinds of the driver's messages, besides `FAILED`."""
 
+SHUFFLE_COLUMNS = dict.fromkeys(("slot", "part", "task", "section", "chunk"), "int")
+SHUFFLE_COLUMNS["data"] = "binary"
+REPORT_COLUMNS = {"report": "binary"}
+"""Columns of the rows of tasks, with their types in Spark."""
+
+SENTENCE_MARK = "engine: "
+"""Begins an exception on an executor whose text is for the user."""
 SHARED_STORAGE = (
-    "on Spark, the inputs, --out and --scratch must be on storage that all executors reach under "
-    "the same path, as the same user"
+    "on Spark, the inputs and --out (or --scratch) must be in object storage such as s3://, or "
+    "where all executors reach them under the same path, as the same user"
 )
+
+
+class ArchiveFile(Record):
+    """A job's archive."""
+
+    path: str
+    digest: str
+    """SHA-256 of the file."""
+    library: str
+    """Digest of the engine in it."""
 
 
 class TaskSettings(Record):
     """Settings that all tasks of a submission share."""
 
     shared_folder: str
-    """Directory into which they write: that of the output's parts."""
     failure_path: str
     """File with the first `Failure`. Once it exists, tasks skip their work."""
+    arguments_path: str = ""
+    """File with the packed argument of each task, so that no task gets those of all."""
+    offsets: tuple[int, ...] = ()
+    """Start of each argument, and the end of the last."""
     job_config: tuple[Any, ...] = ()
     """Fields of a `JobConfig`."""
     record_timeout: float | None = None
+    slots: tuple[int, ...] = ()
+    """For each partition, a number that Spark's hash sends to a task of its own."""
+    layout: bytes = b""
+    """What an earlier round has shown about the rows; see `outputs.output_notes`."""
 
 
 class Submission(Record):
-    """A request to the driver process: run one Spark job, and return the reports of its tasks."""
+    """A request to run one Spark job, and to return the reports of its tasks."""
 
     name: str
-    archive: str
+    archive: tuple[str, ...]
+    """Fields of an `ArchiveFile` in the shared folder."""
     kind: str
-    """`PROBE`, or `MAP`, which is followed by the shuffle and the reduce tasks."""
+    """Kind of the tasks. Those of `MAP` are followed by the shuffle and the reduce tasks."""
     settings: bytes
     """Packed `TaskSettings`."""
-    tasks: tuple[bytes, ...]
-    """Packed argument of each task."""
-    partitions: int = 0
+    tasks: int
+    partitions: int
 
 
 class ClusterStatus(Record):
@@ -64,6 +90,8 @@ class ClusterStatus(Record):
     tasks: int = 0
     """Number of tasks in the current stage."""
     tasks_done: int = 0
+    is_known: bool = True
+    """False with Spark Connect, whose clients see none of this."""
 
 
 class Failure(Record):
@@ -82,9 +110,11 @@ class TaskReport(Record):
     number: int
     """Number of the task, or its partition."""
     fields: tuple[Any, ...] = ()
-    """Fields of a `Committed`, `Reduced` or `Failure`."""
+    """Fields of a `Committed`, `Reduced` or `Failure`, or the result of another kind."""
     deaths: int = 0
     peak_memory: int = 0
+    layout: tuple[Any, ...] = ()
+    """Fields of the `TableLayout` of an output file."""
 
 
 def pack(value: Any) -> bytes:

@@ -1,18 +1,21 @@
-"""A program's session on a Spark cluster: starts the driver process, and submits tasks to it."""
+"""The Spark session of a job: the caller's own, or one in a driver process that is started here."""
 
 from __future__ import annotations
 
 import os
 import socket
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import Any
 
-from engine.errors import ConnectionFailed, JobFailed, UsageError
-from engine.extras import install_advice
+from engine import errors
+from engine.errors import ConnectionFailed, EngineError, UsageError
+from engine.extras import install_advice, install_command
 from engine.mapreduce.planner import HASH_SEED
-from engine.mapreduce.request import Request
+from engine.mapreduce.request import ClusterFailed, Request
 from engine.mapreduce.spark.messages import (
     DONE,
     STATUS,
@@ -23,9 +26,14 @@ from engine.mapreduce.spark.messages import (
     receive_all,
     unpack,
 )
+from engine.mapreduce.spark.status import notice
+from engine.mapreduce.spark.submitter import Submitter, explain_failure, is_connect
 from engine.storage.files import remove_tree
 
 CONNECT_SECONDS = 10.0
+CONNECT_PORT = 15002
+_GATEWAY = "PYSPARK_GATEWAY_PORT"
+"""Variable by which spark-submit gives its JVM, with the master and the settings, to Python."""
 
 Settings = dict[str, str]
 
@@ -33,43 +41,95 @@ DEFAULT_SETTINGS: Settings = {
     "spark.app.name": "engine",
     "spark.ui.enabled": "false",  # it has no authentication
     "spark.ui.showConsoleProgress": "false",
-}
-REQUIRED_SETTINGS: Settings = {
-    "spark.executorEnv.PYTHONHASHSEED": str(HASH_SEED),
-    # It would join small partitions into one task, and run map and reduce as separate jobs.
-    "spark.sql.adaptive.enabled": "false",
-    # With it, tasks would look for the archive in another folder.
-    "spark.sql.artifact.isolation.enabled": "false",
-    # Two attempts of a map task may differ in their bytes, and are still interchangeable.
+    "spark.sql.adaptive.enabled": "false",  # it has nothing to adapt, and costs time
+    "spark.sql.execution.arrow.maxRecordsPerBatch": "64",  # so that rows can be large
     "spark.sql.shuffle.orderIndependentChecksum.enabled": "false",
     "spark.sql.shuffle.orderIndependentChecksum.enableFullRetryOnMismatch": "false",
 }
+REQUIRED_SETTINGS: Settings = {
+    "spark.executorEnv.PYTHONHASHSEED": str(HASH_SEED),
+}
+
+
+Result = tuple[list[TaskReport], ClusterStatus]
+OnStatus = Callable[[ClusterStatus], None]
 
 
 class Session:
+    """Base class of sessions. `key` is equal for requests that can share one."""
+
+    def __init__(self, key: object) -> None:
+        self.key = key
+        self.cores = 0
+        """Cores of the executors, once a probe has run."""
+        self.has_fixed_seed = False
+        """The executors' Python has the hash seed of local workers."""
+        self.usable = True
+        """False once a submission has been interrupted, or Spark itself has failed."""
+        self.folder = tempfile.mkdtemp(prefix="engine-spark-")
+        """Directory for the archives and Spark's log, until the session is closed."""
+
+    def submit(self, submission: Submission, on_status: OnStatus) -> Result:
+        """Run a Spark job; return its reports and the last status. Raises ClusterFailed."""
+        self.usable = False
+        reports, status = self._run(submission, on_status)
+        self.usable, self.cores = True, status.cores or self.cores
+        return [TaskReport(*unpack(report)) for report in reports], status
+
+    def _run(
+        self, submission: Submission, on_status: OnStatus
+    ) -> tuple[list[bytes], ClusterStatus]:
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """Free what the job has needed."""
+        remove_tree(self.folder)
+
+
+class CallerSession(Session):
+    """A session of the calling program, which stays open and unchanged."""
+
+    def __init__(self, spark: Any) -> None:
+        _check_packages("--on spark", "pyarrow", "pandas")
+        with _explain_errors():
+            self._submitter = Submitter(spark)
+        super().__init__(spark)
+
+    def _run(
+        self, submission: Submission, on_status: OnStatus
+    ) -> tuple[list[bytes], ClusterStatus]:
+        with _explain_errors():
+            return self._submitter.run(submission, on_status)
+
+
+@contextmanager
+def _explain_errors() -> Iterator[None]:
+    try:
+        yield
+    except EngineError:
+        raise
+    except Exception as error:
+        text = explain_failure(f"{type(error).__name__}: {error}")
+        text = text.replace("--conf spark.log.level=WARN shows Spark's log", "see Spark's log")
+        raise ClusterFailed(text.replace("with --conf ", "in ").replace("=PATH", "")) from error
+
+
+class DriverSession(Session):
     """A driver process with its JVM. Raises UsageError or ConnectionFailed if it cannot start."""
 
     def __init__(self, settings: Settings) -> None:
         import subprocess
-        import tempfile
 
-        _check_installation()
-        self.settings = settings
-        self.cores = 0
-        """Cores of the executors at the end of the last submission."""
-        self.usable = True
-        """False once a submission has been interrupted, or Spark itself has failed."""
-        if _is_on_this_computer(settings["spark.master"]):
-            settings = {"spark.driver.host": "127.0.0.1", **settings}
-        self.folder = tempfile.mkdtemp(prefix="engine-spark-")
-        """Directory for the archives and Spark's log, until the session is closed."""
-        warehouse = {"spark.sql.warehouse.dir": os.path.join(self.folder, "warehouse")}
-        environment = os.environ | {"PYTHONHASHSEED": str(HASH_SEED), "TMPDIR": self.folder}
-        environment["PYSPARK_DRIVER_PYTHON"] = sys.executable
-        java_flags = f'"-Djava.io.tmpdir={self.folder}" {os.environ.get("SPARK_SUBMIT_OPTS", "")}'
-        environment["SPARK_SUBMIT_OPTS"] = java_flags  # a killed JVM leaves its files behind
-        if "spark.pyspark.python" in settings:  # only spark-submit reads this setting
-            environment["PYSPARK_PYTHON"] = settings["spark.pyspark.python"]
+        given = settings
+        if "spark.remote" in settings:
+            _check_connect(settings["spark.remote"])
+        else:
+            _check_installation()
+            if _is_on_this_computer(settings["spark.master"]):
+                settings = {"spark.driver.host": "127.0.0.1", **settings}
+        super().__init__(given)
+        if "spark.master" in settings:
+            settings = {"spark.sql.warehouse.dir": f"{self.folder}/warehouse", **settings}
         self._connection, theirs = socket.socketpair()
         command = [sys.executable, "-P", "-m", "engine.mapreduce.spark.driver"]
         with theirs, open(os.path.join(self.folder, "log"), "wb") as file:
@@ -79,18 +139,16 @@ class Session:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=environment,
+                env=_driver_environment(settings, self.folder),
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,
             )
         self._messages = receive_all(self._connection)
-        self._connection.sendall(pack(list((warehouse | settings).items())))
+        self._connection.sendall(pack(list(settings.items())))
 
-    def submit(
-        self, submission: Submission, on_status: Callable[[ClusterStatus], None]
-    ) -> tuple[list[TaskReport], ClusterStatus]:
-        """Run a Spark job; return its reports and the last status. Raises JobFailed."""
-        self.usable = False
+    def _run(
+        self, submission: Submission, on_status: OnStatus
+    ) -> tuple[list[bytes], ClusterStatus]:
         try:
             self._connection.sendall(pack(submission))
         except ConnectionError:
@@ -99,12 +157,10 @@ class Session:
             if kind == STATUS:
                 on_status(ClusterStatus(*fields[0]))
             elif kind == DONE:
-                status = ClusterStatus(*fields[1])
-                self.usable, self.cores = True, status.cores
-                return [TaskReport(*unpack(report)) for report in fields[0]], status
+                return fields[0], ClusterStatus(*fields[1])
             else:
-                raise JobFailed(fields[0])
-        raise JobFailed(
+                raise getattr(errors, fields[0], ClusterFailed)(fields[1])
+        raise ClusterFailed(
             "Spark's driver process has ended unexpectedly; run the job again with "
             "--conf spark.log.level=WARN, which shows Spark's log."
         )
@@ -116,16 +172,51 @@ class Session:
             self._process.wait()
         finally:
             self._connection.close()
-        remove_tree(self.folder)
+        super().close()
+
+
+def _driver_environment(settings: Settings, folder: str) -> dict[str, str]:
+    environment = os.environ | {"PYTHONHASHSEED": str(HASH_SEED), "TMPDIR": folder}
+    environment["PYSPARK_DRIVER_PYTHON"] = sys.executable
+    java_flags = f'"-Djava.io.tmpdir={folder}" {os.environ.get("SPARK_SUBMIT_OPTS", "")}'
+    environment["SPARK_SUBMIT_OPTS"] = java_flags  # a killed JVM leaves its files behind
+    if "spark.pyspark.python" in settings:  # only spark-submit reads this setting
+        environment["PYSPARK_PYTHON"] = settings["spark.pyspark.python"]
+    of_other_sessions = ["SPARK_REMOTE", "SPARK_CONNECT_MODE_ENABLED"]
+    of_other_sessions += [_GATEWAY] if _active_session() is not None else []
+    return {name: value for name, value in environment.items() if name not in of_other_sessions}
+
+
+def _check_packages(place: str, *modules: str) -> None:
+    from importlib.util import find_spec
+
+    for module in modules:
+        if find_spec(module) is None:
+            advice = install_advice("spark")
+            if module == "grpc":
+                advice = f"install it with: {install_command('pyspark[connect]')}"
+            raise UsageError(f"{place} needs {module}; {advice}")
+
+
+def _check_connect(address: str) -> None:
+    """Check that a server answers, since the client of Spark Connect retries for ten minutes."""
+    _check_packages("--on sc://", "pyspark", "pyarrow", "pandas", "grpc")
+    place = address.removeprefix("sc://").partition("/")[0].partition(";")[0]  # without a token
+    host, _, port = place.rpartition(":") if place[-1:].isdigit() else ("", "", "")
+    try:
+        peer = (host.strip("[]"), int(port)) if host else (place.strip("[]"), CONNECT_PORT)
+        socket.create_connection(peer, CONNECT_SECONDS).close()
+    except (OSError, ValueError, OverflowError) as error:
+        reason = getattr(error, "strerror", None) or str(error)
+        raise ConnectionFailed(
+            f"No Spark Connect server answers at {place} ({reason}); start it, or correct --on."
+        ) from None
 
 
 def _check_installation() -> None:
-    import importlib.util
     import shutil
 
-    for module in ("pyspark", "pyarrow", "pandas"):
-        if importlib.util.find_spec(module) is None:
-            raise UsageError(f"--on spark:// needs {module}; {install_advice('spark')}")
+    _check_packages("--on spark://", "pyspark", "pyarrow", "pandas")
     home = os.environ.get("JAVA_HOME")
     if not shutil.which(os.path.join(home, "bin", "java") if home else "java"):
         where = f"JAVA_HOME ({home})" if home else "PATH"
@@ -158,15 +249,78 @@ def _master_addresses(master: str) -> list[tuple[str, int]]:
 
 def session_settings(request: Request) -> Settings:
     """Return the configuration of the Spark session of a request. Raises UsageError."""
-    required = REQUIRED_SETTINGS | {"spark.master": request.on}
-    if request.workers is not None:
+    defaults, required = DEFAULT_SETTINGS, REQUIRED_SETTINGS | {"spark.master": request.on}
+    if not request.on.startswith("spark://"):
+        defaults, required = {}, {} if request.on == "spark" else {"spark.remote": request.on}
+        if request.workers is not None:
+            raise UsageError(
+                "--workers cannot limit the cores of this Spark session; leave it out."
+            )
+    elif request.workers is not None:
         required["spark.cores.max"] = str(request.workers)
     for name, value in request.spark_settings:
         if not name.startswith("spark."):
             raise UsageError(f"--conf {name}: the names of Spark's settings begin with spark.")
         if required.get(name, value) != value:
             raise UsageError(f"--conf {name}: this job needs {required[name]} there; leave it out.")
-    return DEFAULT_SETTINGS | dict(request.spark_settings) | required
+    return defaults | dict(request.spark_settings) | required
+
+
+# --- the caller's session ------------------------------------------------------------------------
+
+
+def _active_session() -> Any:
+    """Return the session that this program has open, or None."""
+    if "pyspark.sql" not in sys.modules:
+        return None
+    try:
+        return sys.modules["pyspark.sql"].SparkSession.active()
+    except Exception:  # there is none; the class of the error differs between versions
+        return None
+
+
+def _callers_session(request: Request, settings: Settings) -> Any:
+    """Return the session of this program that runs a request, or None if it needs a driver."""
+    spark = _active_session() if request.spark_session is None else request.spark_session
+    if request.on != "spark":
+        if spark is None or is_connect(spark) or spark.sparkContext.master != request.on:
+            return None
+        if not request.spark_settings and request.workers is None:
+            return spark
+        notice(
+            f"this program's own session may hold all cores of {request.on}, and the job then "
+            "waits; to use that session, leave out conf and workers."
+        )
+        return None
+    if spark is None:
+        return _start_submitted_session(settings)
+    if settings and spark not in _submitted:
+        raise UsageError("--conf cannot change a session that is open already; configure that.")
+    return spark
+
+
+_submitted: list[Any] = []
+
+
+def _start_submitted_session(settings: Settings) -> Any:
+    """Start the session that spark-submit has described. It lasts until the program ends."""
+    if _GATEWAY not in os.environ and "SPARK_REMOTE" not in os.environ:
+        raise UsageError(
+            "--on spark takes the session of spark-submit, of SPARK_REMOTE or of this program, and "
+            "there is none; start the job's file with spark-submit, or give spark://HOST:PORT."
+        )
+    _check_packages("--on spark", "pyspark")
+    import atexit
+
+    from pyspark.sql import SparkSession
+
+    with _explain_errors():
+        builder = SparkSession.builder
+        for name, value in settings.items():
+            builder = builder.config(name, value)
+        _submitted.append(spark := builder.getOrCreate())
+    atexit.register(spark.stop)
+    return spark
 
 
 # --- reuse of a session --------------------------------------------------------------------------
@@ -198,18 +352,17 @@ def close_idle_session() -> None:
 
 @contextmanager
 def open_session(request: Request) -> Iterator[Session]:
-    """Yield a session for one job. It stays open for the next step of a pipeline."""
-    settings, session = session_settings(request), _take_idle_session()
-    if session is not None and session.settings != settings:
+    """Yield a session for one job. Within `shared_session`, it stays open for the next."""
+    settings = session_settings(request)
+    spark, session = _callers_session(request, settings), _take_idle_session()
+    if session is not None and session.key != (settings if spark is None else spark):
         session.close()
         session = None
-    session = session or Session(settings)
-    keep = _sharing.get()
+    session = session or (DriverSession(settings) if spark is None else CallerSession(spark))
     try:
         yield session
-        keep |= request.step[0] < request.step[1]
     finally:
-        if keep and session.usable:
+        if _sharing.get() and session.usable:
             _idle_session.set(session)
         else:
             session.close()

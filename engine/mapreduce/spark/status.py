@@ -32,6 +32,9 @@ class StatusLine:
 
     def update(self, status: ClusterStatus, now: float) -> None:
         """Show the status."""
+        if not status.is_known:
+            self._show(self._with_step("running"), "", now)
+            return
         if not status.cores:
             self._on_no_executor(now)
             return
@@ -39,14 +42,17 @@ class StatusLine:
         if self._kind == PROBE:
             return
         phase = REDUCE if self._kind == MAP and status.in_last_stage else self._kind
-        step, steps = self._request.step
         details = f"  {status.tasks_done}/{status.tasks} tasks"
         if (left := self._seconds_left(phase, status, now)) > 0:
             details += f"  {format_duration(left)} left"
         details += f"  {plural(status.cores, 'core')}"
         if status.executors_lost:
             details += f"  {plural(status.executors_lost, 'executor')} lost"
-        self._show(f"step {step}/{steps} {phase}" if steps > 1 else phase, details, now)
+        self._show(self._with_step(phase), details, now)
+
+    def _with_step(self, phase: str) -> str:
+        step, steps = self._request.step
+        return f"step {step}/{steps} {phase}" if steps > 1 else phase
 
     def erase(self) -> None:
         """Remove the line from a terminal."""
@@ -71,9 +77,9 @@ class StatusLine:
         if now - self._starved_since >= NOTICE_SECONDS and not self._noticed:
             self._noticed = True
             self.erase()
-            _write(
-                f"engine: {self._request.on} has no executor for this job, which waits for a "
-                "worker with a free core and the memory of spark.executor.memory; ctrl-C cancels.\n"
+            notice(
+                "Spark has no executor for this job, which waits for one with a free core and the "
+                "memory of spark.executor.memory; other sessions may hold them. Ctrl-C cancels."
             )
         self._show("waiting for an executor", "", now)
 
@@ -83,6 +89,11 @@ class StatusLine:
         elif self._request.progress and (phase != self._phase or now >= self._next_log):
             self._phase, self._next_log = phase, now + LOG_SECONDS
             _write(f"engine: {phase}{details}\n")
+
+
+def notice(sentence: str) -> None:
+    """Tell the user something that cannot wait for the end of the job."""
+    _write(f"engine: {sentence}\n")
 
 
 def _write(text: str) -> None:

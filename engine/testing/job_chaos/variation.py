@@ -20,7 +20,15 @@ from engine.mapreduce.apps.stream import Stream
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.blocks import Block
-from engine.mapreduce.job import Job, Pair, bind_input, job_counters, restore_counters
+from engine.mapreduce.job import (
+    Aggregation,
+    Job,
+    Pair,
+    bind_input,
+    has_method,
+    job_counters,
+    restore_counters,
+)
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS
 from engine.mapreduce.messages import JobConfig, Map
 from engine.record import Record
@@ -87,10 +95,9 @@ class VariedWorker:
         trace.note(RECORDS, str(job.records))
         if job.combine is not None:
             trace.note(HAS_COMBINE, "")
-        has_map = getattr(job.map, "__func__", None) is not Job.map
-        if variation.change == REORDER_MAP and has_map:
+        if variation.change == REORDER_MAP and has_method(job, "map"):
             self._reorder_map(executor)
-        elif variation.change == REPEAT_REDUCE:
+        elif variation.change == REPEAT_REDUCE and "reduce" in _own_methods(job):
             vars(job)["reduce"] = partial(self._reduce_twice, job.reduce)
         elif variation.change == SKIP_COMBINE:
             job.combine = None
@@ -101,9 +108,8 @@ class VariedWorker:
                 combine = partial(_note_drops, combine, trace)
             job.combine = partial(_combine_nested, combine, table, variation.share)
         if variation.is_traced:
-            for method in METHODS:
-                if getattr(job, method) is not None and (has_map or method != "map"):
-                    vars(job)[method] = trace.traced(job, method)
+            for method in _own_methods(job):
+                vars(job)[method] = trace.traced(job, method)
             self._note_changed_variables(trace, is_seeded)
 
     def _note_changed_variables(self, trace: TraceWriter, is_seeded: bool) -> None:
@@ -128,7 +134,7 @@ class VariedWorker:
                 self._restart_record_timeout()
             return function(*arguments)
 
-        for name in vars(self._job).keys() & {"map", "reduce"}:
+        for name in {*_own_methods(self._job)} & {"map", "reduce"}:
             vars(self._job)[name] = partial(compare_and_call, getattr(self._job, name), count(1))
         for name in ("commit", "reduce"):
             vars(self.executor)[name] = partial(call_and_compare, getattr(self.executor, name))
@@ -203,6 +209,12 @@ def _map_in_pieces(
     cuts = [start + (end - start) * piece // STREAM_PIECES for piece in range(STREAM_PIECES + 1)]
     for first, last in pairwise(cuts):
         map_records(task, block, lines, first, last)
+
+
+def _own_methods(job: Job) -> list[str]:
+    """Return the names of the methods that the job's author has written."""
+    written = (name for name in METHODS if has_method(job, name))
+    return [name for name in written if not isinstance(getattr(job, name), Aggregation)]
 
 
 def _note_drops(

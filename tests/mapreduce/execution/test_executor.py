@@ -534,7 +534,6 @@ def test_job_error_names_line_method_and_cause(
     ("change", "problem"),
     [
         ({"map": Job.map}, "it has no map; write `def map(self, document, record)`"),
-        ({"reduce": Job.reduce}, "it has no reduce; write `def reduce(self, key, values)`"),
         ({"keys": "int"}, 'keys must be one of "text", "bytes", "integer", "tuple"'),
         ({"combine": 5}, "combine must be a method, `def combine(self, key, values)`, not 5"),
         ({"split_bytes": "1M"}, "split_bytes must be a number, not '1M'"),

@@ -11,7 +11,6 @@ import io
 import json
 import os
 import random
-import subprocess
 import sys
 import tarfile
 import threading
@@ -20,13 +19,13 @@ import zipfile
 from base64 import b64encode
 from contextlib import suppress
 from functools import cache
-from http.client import HTTPConnection
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 from mapreduce import input_jobs
 from mapreduce.input_jobs import collected
+from s3_server import s3_server
 from support import ci_or_full, engine, eventually, import_or_skip, run, scaled_timeout
 
 from engine.errors import UsageError
@@ -367,41 +366,13 @@ def test_errors_name_the_url_without_credentials(web, name, message):
 
 # --- S3 ------------------------------------------------------------------------------------------
 
-S3_SERVER = """
-import sys
-from moto.server import ThreadedMotoServer
-server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-server.start()
-print(server.get_host_and_port()[1], flush=True)
-sys.stdin.read()
-"""
-
 
 @pytest.fixture
-def put_object(monkeypatch):
+def put_object():
     """Start an S3 server with the bucket `data`, and yield a function that writes an object."""
-    import_or_skip("s3fs", "remote")
-    import_or_skip("moto", "test")
-    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
-        monkeypatch.setenv(name, "testing")
-    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-    with subprocess.Popen([sys.executable, "-c", S3_SERVER], **pipes) as server:
-        port = int(server.stdout.readline())
-        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{port}")
-
-        def put(name: str, data: bytes) -> None:
-            connection = HTTPConnection("127.0.0.1", port)
-            connection.request("PUT", f"/data/{name}".removesuffix("/"), data)
-            assert connection.getresponse().status == 200
-            connection.close()
-
-        try:
-            put("", b"")
-            yield put
-        finally:
-            server.kill()
+    with s3_server() as s3:
+        s3.create_bucket(Bucket="data")
+        yield lambda name, data: s3.put_object(Bucket="data", Key=name, Body=data)
 
 
 def test_objects_folders_patterns_and_outputs_are_read_from_s3(put_object):

@@ -17,6 +17,7 @@ from engine.mapreduce import Job, Pipeline
 from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.outputs.output_committer import read_manifest
 from engine.mapreduce.outputs.output_reader import read_output
+from engine.mapreduce.step_folder import LocalStepFolder
 from engine.mapreduce.top_k import top_k
 
 PLACES = {"": "out/manifest.json", "hidden": "out/_manifest.json", "beside": ".out.manifest.json"}
@@ -78,7 +79,7 @@ def test_killed_job_is_resumed_with_the_same_flag(job, point, where, monkeypatch
     fields = {"manifest": where, "reducers": 12}
     with monkeypatch.context() as patch:
         kill_at(patch, f"publish {point}")
-        patch.setattr("engine.mapreduce.pipeline._remove_steps", lambda *_: None)
+        patch.setattr(LocalStepFolder, "close", lambda folder, _: folder._lock.close())
         with pytest.raises(Killed):
             run(job, "csv", force=True, **fields)
     if job == "wordcount":

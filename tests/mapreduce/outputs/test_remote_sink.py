@@ -8,13 +8,12 @@ from __future__ import annotations
 import gzip
 import json
 import os
-import subprocess
 import sys
-from contextlib import closing
 from itertools import count
 from pathlib import Path
 
 import pytest
+from s3_server import s3_server
 from support import engine, import_or_skip
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
@@ -141,38 +140,11 @@ def test_unknown_protocol_is_refused(memory):
 
 # --- S3 ------------------------------------------------------------------------------------------
 
-SERVER = """
-import sys
-from moto.server import ThreadedMotoServer
-
-server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-server.start()
-print(server.get_host_and_port()[1], flush=True)
-sys.stdin.read()
-server.stop()
-"""
-
 
 @pytest.fixture
-def s3(monkeypatch):
-    """Yield a client of a new server, at which the environment points with dummy credentials."""
-    import_or_skip("moto", "test")
-    for name in list(os.environ):
-        if name.startswith(("AWS_", "FSSPEC_")) or name.lower().endswith("_proxy"):
-            monkeypatch.delenv(name)
-    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
-        monkeypatch.setenv(name, "testing")
-    for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):
-        monkeypatch.setenv(name, os.devnull)
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-    with subprocess.Popen([sys.executable, "-c", SERVER], **pipes) as server:
-        endpoint = f"http://127.0.0.1:{int(server.stdout.readline())}"
-        for name in ("AWS_ENDPOINT_URL", "FSSPEC_S3_ENDPOINT_URL"):
-            monkeypatch.setenv(name, endpoint)
-        session = import_or_skip("boto3", "test").Session("testing", "testing")
-        with closing(session.client("s3", "us-east-1", endpoint_url=endpoint)) as connected:
-            yield connected
+def s3():
+    with s3_server() as connected:
+        yield connected
 
 
 def test_s3(s3):

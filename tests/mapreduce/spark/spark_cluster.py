@@ -9,6 +9,7 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import sysconfig
 import urllib.request
 import venv
@@ -25,7 +26,14 @@ JVM_FLAGS = (
     "-XX:MetaspaceSize=256m -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote"
 )
 """For short-lived JVMs: these flags save more than half of the processor time of their start."""
+OPEN_MODULES = [
+    f"--add-opens=java.base/{name}=ALL-UNNAMED"
+    for name in ("java.nio", "sun.nio.ch", "java.lang", "java.lang.invoke", "java.util")
+]
+PORTS = ("--host", "127.0.0.1", "--port", "0", "--webui-port", "0")
 START_SECONDS = 300
+OLD_SPARK = Path(sys.prefix, "spark-3.5")
+"""Folder with the oldest pyspark that is supported, which `make test-spark` installs."""
 
 
 def spark_home() -> Path:
@@ -49,36 +57,69 @@ def make_python(folder: Path, packages=PACKAGES) -> Path:
     return folder / "bin" / "python"
 
 
+def python_with_extras(folder: Path, *first: Path) -> Path:
+    """Return an interpreter with the packages in `first`, and ours without the engine."""
+    python = make_python(folder, ())
+    site = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))
+    (site / "borrowed.pth").write_text("\n".join(map(str, [*first, sysconfig.get_path("purelib")])))
+    return python
+
+
 class SparkCluster:
     """A master, and workers with one core each. Each process has a process group of its own."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, has_extras: bool = False, is_old: bool = False) -> None:
+        self.home = spark_home()
+        self.environment: dict[str, str] = {}
+        """Variables with which a program has this cluster's version of pyspark."""
+        if is_old:
+            if not OLD_SPARK.exists():
+                (pytest.fail if IN_CI else pytest.skip)("`make test-spark` installs Spark 3.5")
+            self.home, self.environment = OLD_SPARK / "pyspark", {"PYTHONPATH": str(OLD_SPARK)}
         # The home lacks pyspark.zip, which each Python worker would compile and each task reread.
         self._folder, self._jars = folder, folder / "jars"
-        self._jars.symlink_to(spark_home() / "jars")
-        self.python = make_python(folder / "python")
+        self._jars.symlink_to(self.home / "jars")
+        make = python_with_extras if has_extras else make_python
+        self.python = make(folder / "python", *[OLD_SPARK] * is_old)
         self._processes: list[subprocess.Popen] = []
         self.address = self._page = ""
 
     def start(self, workers: int) -> None:
         """Start the master and its workers."""
-        log = self._start("master.Master")
+        self._start("master.Master", *PORTS)
         pattern = r"(?s)master at (spark://\S+).*MasterWebUI.* started at (http://\S+)"
-
-        def has_started():
-            assert self._processes[0].poll() is None, log.read_text()
-            return re.search(pattern, log.read_text())
-
-        self.address, self._page = eventually(has_started, START_SECONDS, "the master").groups()
+        self.address, self._page = self._await_log(pattern)
         for _ in range(workers):
             self._start_worker()
+
+    def start_connect(self) -> str:
+        """Start a Spark Connect server, which takes all cores, and return its address."""
+        settings = self.settings() | {
+            "spark.connect.grpc.binding.address": "127.0.0.1",
+            "spark.connect.grpc.binding.port": "0",
+            "spark.ui.enabled": "false",
+        }
+        flags = [f"--conf={name}={value}" for name, value in settings.items()]
+        flags += ["--class", "org.apache.spark.sql.connect.service.SparkConnectServer"]
+        self._start("SparkSubmit", "--master", self.address, *flags, "spark-internal")
+        return "sc://127.0.0.1:{}".format(*self._await_log(r"Connect server started at.*:(\d+)"))
+
+    def _await_log(self, pattern: str) -> tuple[str, ...]:
+        """Return the groups of a pattern in the log of the newest process."""
+        log = self._folder / f"process-{len(self._processes) - 1}/log"
+
+        def has_started():
+            assert self._processes[-1].poll() is None, log.read_text()
+            return re.search(pattern, log.read_text())
+
+        return eventually(has_started, START_SECONDS, pattern).groups()
 
     def _start_worker(self) -> None:
         """Start a worker, which registers in the background."""
         work = self._folder / f"work-{len(self._processes)}"
-        self._start("worker.Worker", "-c", "1", "-m", "1g", "-d", str(work), self.address)
+        self._start("worker.Worker", "-c", "1", "-m", "1g", "-d", str(work), *PORTS, self.address)
 
-    def _start(self, name: str, *arguments: str) -> Path:
+    def _start(self, name: str, *arguments: str) -> None:
         folder = self._folder / f"process-{len(self._processes)}"
         folder.mkdir()
         environment = {name: value for name, value in os.environ.items() if "PYTHON" not in name}
@@ -86,20 +127,19 @@ class SparkCluster:
         environment |= {
             "SPARK_HOME": str(self._folder),
             "SPARK_SCALA_VERSION": core.name.split("_")[1].partition("-")[0],
+            "PYSPARK_PYTHON": str(self.python),
             "SPARK_LOCAL_IP": "127.0.0.1",
             "SPARK_LOCAL_DIRS": str(folder),
             "JAVA_TOOL_OPTIONS": f"{JVM_FLAGS} -Djava.io.tmpdir={folder}",
         }
         command = ["java", "-Xmx1g", "-Dspark.master.rest.enabled=false", "-cp", self._jars / "*"]
-        command += [f"org.apache.spark.deploy.{name}"]
-        command += ["--host", "127.0.0.1", "--port", "0", "--webui-port", "0", *arguments]
+        command += [*OPEN_MODULES, f"org.apache.spark.deploy.{name}", *arguments]
         with open(folder / "log", "wb") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
             process = subprocess.Popen(
                 command, cwd=folder, env=environment, start_new_session=True, **streams
             )
         self._processes.append(process)
-        return folder / "log"
 
     def settings(self) -> dict[str, str]:
         """Return the settings of a session on this cluster."""
@@ -126,6 +166,10 @@ class SparkCluster:
         (number,) = [n for n, process in enumerate(self._processes) if process.pid in above]
         _kill_tree(self._processes[number])
         shutil.rmtree(self._folder / f"process-{number}")
+
+    def kill_executor_of(self, pid: int) -> None:
+        """Kill the JVM below which a process runs, which its worker then replaces."""
+        next(one for one in psutil.Process(pid).parents() if one.name() == "java").kill()
 
     def close(self) -> None:
         """Kill all processes, and delete their files."""

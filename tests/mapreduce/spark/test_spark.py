@@ -25,6 +25,7 @@ import psutil
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, run_page
+from mapreduce.orders import JOBS, files_of, write_orders
 from mapreduce.spark.spark_cluster import PACKAGES, START_SECONDS, SparkCluster, make_python
 from support import ci_or_full, engine, eventually, import_or_skip, is_running, run, scaled_timeout
 
@@ -125,10 +126,6 @@ def locally(app, *inputs, **fields):
     return client.run(Request(app, inputs, "local", on="local", workers=2, **fields))
 
 
-def files_of(folder):
-    return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
-
-
 def compare(cluster, app, *inputs, **fields):
     """Run a job in both places; return the summary from Spark if all files and counts are equal."""
     here, there = locally(app, *inputs, **fields), on_spark(cluster, app, *inputs, **fields)
@@ -226,7 +223,7 @@ def test_executors_import_everything_from_the_archive(cluster, project):
     assert sorted(files_of("spark")) == ["manifest.json", "mr-out-0", "mr-out-1", "mr-out-2"]
     paths = b"".join(path.read_bytes() for path in Path("spark").glob("mr-out-*")).decode().split()
     assert len(paths) == 4
-    assert all("/work-" in path and ".tgz/" in path for path in paths), paths
+    assert all("/work-" in path and "/engine-" in path for path in paths), paths
 
 
 def test_pipeline_with_typed_keys_total_order_and_secondary_sort(cluster, project):
@@ -249,6 +246,30 @@ def test_second_round_for_the_columns_with_a_hidden_manifest(cluster, project):
     (warning,) = compare(cluster, job("OptionalField"), "few", **fields).warnings
     assert "for a formula" in warning
     assert files_of("spark")["mr-out-0.csv"] == b"sum,word\n,bad\n,one\n=1+2,three\n,two\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "form"),
+    [
+        ("Large", "csv"),
+        ("BatchTotals", "text"),
+        ("Largest", "jsonl"),
+        ("Report", "text"),
+        *ci_or_full([], [("Large", "parquet"), ("Means", "text"), ("Customers", "text")]),
+    ],
+)
+def test_everyday_jobs(cluster, project, name, form):
+    write_orders(project)
+    inputs = ("orders.csv", "cities.csv") if name == "Report" else ("orders.csv",)
+    assert compare(cluster, f"{JOBS}:{name}", *inputs, output_format=form, reducers=2).distinct
+
+
+@in_soak
+@pytest.mark.parametrize("name", ["keywords", "pagerank"])
+def test_tf_idf_and_page_rank(cluster, project, name):
+    write_files(project, {"links/a": "a b\na c\nb c\n", "links/b": "c a\nc d\n"})
+    options = (("tolerance", "0.05"),) if name == "pagerank" else ()
+    compare(cluster, f"{ROOT}/tests/mapreduce/jobs/{name}.py", "links", options=options, reducers=1)
 
 
 def test_sort_runs_its_kernel(cluster, project):

@@ -3,11 +3,13 @@ one."""
 
 from __future__ import annotations
 
+import os
 import socket
 import sys
 import tarfile
 from importlib.util import find_spec
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from support import import_or_skip, run
@@ -20,10 +22,10 @@ from engine.mapreduce.request import Request
 from engine.mapreduce.spark import cluster_job
 from engine.mapreduce.spark import messages as spark_messages
 from engine.mapreduce.spark.archive import JobArchive
-from engine.mapreduce.spark.driver import explain_failure
 from engine.mapreduce.spark.messages import ClusterStatus, TaskReport, TaskSettings, pack, unpack
 from engine.mapreduce.spark.session import session_settings
 from engine.mapreduce.spark.status import NOTICE_SECONDS, StatusLine
+from engine.mapreduce.spark.submitter import explain_failure
 
 JOB = """
 from engine.mapreduce import Job
@@ -73,7 +75,8 @@ def test_master_that_does_not_answer(no_master, installed):
         ({"on": "spark://no-port"}, "spark://HOST:PORT"),
         ({"on": "local", "spark_settings": (("spark.a", "1"),)}, "add --on spark://"),
         ({"spark_settings": (("executor.memory", "1g"),)}, "begin with spark"),
-        ({"spark_settings": (("spark.sql.adaptive.enabled", "true"),)}, "needs false there"),
+        ({"on": "spark"}, "start the job's file with spark-submit"),
+        ({"on": "sc://127.0.0.1", "workers": 2}, "cannot limit the cores"),
         ({"spark_settings": (("spark.cores.max", "3"),), "workers": 2}, "needs 2 there"),
         ({"listen": ""}, "others cannot join"),
     ],
@@ -107,6 +110,33 @@ def test_class_without_a_file_is_refused(no_master):
     assert "Cell is defined in a notebook" in sentence
 
 
+@pytest.mark.parametrize("version", ["3.4.4", "2.4.8-amzn-1"])
+def test_old_session_is_refused_before_it_is_used(no_master, version):
+    import_or_skip("pyarrow", "spark")
+    session = SimpleNamespace(version=version)
+    with pytest.raises(UsageError, match=f"version {version}, but jobs need Spark 3.5 or later"):
+        client.run(no_master._replace(on="spark", spark_session=session))
+
+
+def test_old_package_is_refused_before_java_starts(no_master, monkeypatch):
+    monkeypatch.setattr("engine.mapreduce.spark.session._is_on_this_computer", lambda _: True)
+    monkeypatch.setattr("engine.mapreduce.spark.session._check_installation", lambda: None)
+    Path("old/pyspark").mkdir(parents=True)
+    Path("old/pyspark/version.py").write_text("__version__ = '3.4.4'")
+    Path("old/pyspark/__init__.py").touch()
+    monkeypatch.setenv("PYTHONPATH", os.path.abspath("old"))
+    with pytest.raises(UsageError, match=r"pyspark has version 3\.4\.4, but jobs need Spark 3\.5"):
+        client.run(no_master)
+
+
+def test_connect_server_that_does_not_answer(no_master):
+    import_or_skip("grpc", "test-extras")
+    address = no_master.on.replace("spark://", "sc://") + "/;token=secret"
+    with pytest.raises(ConnectionFailed, match="No Spark Connect server answers") as caught:
+        client.run(no_master._replace(on=address))
+    assert "secret" not in str(caught.value)
+
+
 def test_workers_limit_the_cores(no_master):
     assert session_settings(no_master._replace(workers=3))["spark.cores.max"] == "3"
     assert "spark.cores.max" not in session_settings(no_master)
@@ -115,7 +145,6 @@ def test_workers_limit_the_cores(no_master):
 @pytest.mark.parametrize(
     ("text", "sentence"),
     [
-        ("RuntimeError: the kernels do not load on linux-riscv64\n", "executors (linux-riscv64)"),
         ("Reason: All masters are unresponsive! Giving up.", "No Spark master answers"),
         (
             "Py4JJavaError: An error occurred while calling o1.x.\n: a.SparkException: aborted\n"
@@ -143,7 +172,7 @@ def test_archive_has_the_job_and_nothing_else_of_its_folder(no_master, tmp_path)
         Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text("from spark_deep import LATE" if "inner" in name else "")
     cls = write_job(("tables",))
-    path = JobArchive(cls, b"").write(str(tmp_path))
+    path = JobArchive(cls, b"").write(str(tmp_path)).path
     with tarfile.open(path) as archive:
         names = {member.name for member in archive if member.isfile()}
     prefix = f"files{tmp_path}/"
@@ -151,9 +180,9 @@ def test_archive_has_the_job_and_nothing_else_of_its_folder(no_master, tmp_path)
     assert shipped == {"job.py", *wanted}
     assert any(name.startswith("lib/engine/kernels/words.") and ".so" in name for name in names)
     assert ("lib/isal/__init__.py" in names) == bool(find_spec("isal"))
-    assert JobArchive(cls, b"").write(str(tmp_path)) == path
+    assert JobArchive(cls, b"").write(str(tmp_path)).path == path
     Path("tables/a/b.txt").write_text("changed")
-    assert JobArchive(cls, b"").write(str(tmp_path)) != path
+    assert JobArchive(cls, b"").write(str(tmp_path)).path != path
 
 
 def test_shipped_file_must_exist_and_be_relative(no_master, tmp_path):
@@ -188,11 +217,11 @@ def test_executor_without_the_shared_folder_says_so(tmp_path):
     from engine.mapreduce.spark.tasks import run_tasks
 
     settings = pack(TaskSettings(str(tmp_path / "out"), str(tmp_path / "out/failure")))
-    batch = arrow.record_batch({"number": [0], "argument": [b""]})
-    (answer,) = run_tasks(str(tmp_path), spark_messages.PROBE, settings, [batch])
+    batch = arrow.record_batch({"number": [0]})
+    (answer,) = run_tasks(str(tmp_path), [batch], spark_messages.PROBE, settings, 1024, False)
     report = TaskReport(*unpack(answer["report"][0].as_py()))
     assert report.kind == spark_messages.FAILED
-    assert f"cannot write to {tmp_path}/out; on Spark, the inputs, --out" in report.fields[0]
+    assert "cannot write to the output (No such file or directory); on Spark" in report.fields[0]
 
 
 # --- progress ------------------------------------------------------------------------------------

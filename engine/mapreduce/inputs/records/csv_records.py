@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Any, BinaryIO
 
 from engine.errors import JobFailed
-from engine.kernels.fields import csv_field
+from engine.kernels.fields import csv_field, csv_rows
 from engine.kernels.lines import count_lines
 from engine.mapreduce.inputs.blocks import (
     NO_END,
@@ -106,6 +106,11 @@ class CsvReader(RecordReader):
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return a dict for each row."""
+        delimiter, rows = self.plain_rows(block)
+        if rows:
+            return csv_rows(
+                block.data, layout_from(block.document.layout).names, delimiter.encode()
+            )
         with long_fields():
             try:
                 records: list[Any] = _parse_at_once(block)
@@ -118,6 +123,18 @@ class CsvReader(RecordReader):
         self._note_doubts(block)
         self._note_merged_rows(block, len(records))
         return records
+
+    def plain_rows(self, block: Block) -> tuple[str, int]:
+        """Return the delimiter and the number of rows, or 0 if the block has any irregularity."""
+        layout = layout_from(block.document.layout)
+        extracted = layout.names and _extract_column(block.data, layout, 0, b"")
+        if extracted:
+            self._note_doubts(block)
+        return layout.dialect.delimiter, len(extracted[1]) if extracted else 0
+
+    def width(self, block: Block) -> int:
+        """Return the number of columns, without the unnamed ones at the end."""
+        return layout_from(block.document.layout).required
 
     def field_values(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return the values of a column."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import repeat
+from operator import itemgetter
 from typing import Any
 
 from engine.errors import UsageError
@@ -22,9 +24,11 @@ class JsonReader(RecordReader):
         """Return the value of each line that is not blank."""
         import json
 
-        decode = json.JSONDecoder().raw_decode  # `json.loads` takes twice as long for short lines
-        records: list[Any] = []
-        for line in _lines(block):
+        decoder, lines = json.JSONDecoder(), _lines(block)
+        if (records := _parse_regular(decoder, lines)) is not None:
+            return records
+        decode, records = decoder.raw_decode, []  # `json.loads` takes twice as long for short lines
+        for line in lines:
             if not (text := line.strip(_SPACE)):
                 continue
             try:
@@ -71,6 +75,16 @@ class JsonReader(RecordReader):
         """Return where a record begins in its block."""
         numbers = [number for number, text in enumerate(_lines(block)) if text.strip(_SPACE)]
         return super().position(block, numbers[index])
+
+
+def _parse_regular(decoder: Any, lines: list[str]) -> list[Any] | None:
+    """Return the values if each line is exactly one, in a loop without Python code; else None."""
+    try:
+        found = list(map(decoder.scan_once, lines, repeat(0)))  # which ends at a line without one
+    except (ValueError, RecursionError):
+        return None
+    is_regular = len(found) == len(lines) and sum(map(itemgetter(1), found)) == sum(map(len, lines))
+    return list(map(itemgetter(0), found)) if is_regular else None
 
 
 def _check_not_array(block: Block) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import re
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import accumulate
 from typing import Any, BinaryIO
@@ -30,7 +30,7 @@ from engine.mapreduce.inputs.blocks import (
 from engine.mapreduce.inputs.records.record_formats import PARQUET_MAGIC, format_advice
 from engine.mapreduce.outputs.parquet_values import rows_of
 
-_BATCH_ROWS, _FIELD_BATCH_ROWS = 1024, 8192
+_BATCH_ROWS, _FIELD_BATCH_ROWS, _ARROW_BATCH_ROWS = 1024, 8192, 65536
 _BATCH_BYTES = 1 << 20
 _WHOLE_GROUP_BYTES = 128 << 20
 _SAMPLE_ROWS = 64
@@ -78,7 +78,7 @@ class ParquetReader(RecordReader):
         with _explain_errors(document.path):
             if cursor is None or cursor.document != document:
                 cursor = self._new_cursor(document, file)
-            yield from self._read(cursor, start, end)
+            yield from self._read(cursor, start, end, is_one_block=self.reading.batches)
         self._cursor = cursor
 
     def read_file(self, document: Document, file: BinaryIO, block_bytes: int) -> Iterator[Block]:
@@ -89,12 +89,15 @@ class ParquetReader(RecordReader):
 
     def _new_cursor(self, document: Document, file: BinaryIO) -> _Cursor:
         batch_rows = _FIELD_BATCH_ROWS if self.reading.field else _BATCH_ROWS
+        batch_rows = _ARROW_BATCH_ROWS if self.reading.batches else batch_rows
         cursor = _Cursor(document, file, self._selected, batch_rows)
         if self.reading.parquet_columns:
             self.columns |= dict.fromkeys(_column_paths(cursor.schema))
         return cursor
 
-    def _read(self, cursor: _Cursor, start: int, end: int) -> Iterator[Block]:
+    def _read(
+        self, cursor: _Cursor, start: int, end: int, *, is_one_block: bool = False
+    ) -> Iterator[Block]:
         import pyarrow
 
         size, rows = cursor.size, cursor.rows
@@ -102,16 +105,22 @@ class ParquetReader(RecordReader):
         if self.reading.field:
             row, last = cursor.group_boundary(row), cursor.group_boundary(last)
         document = cursor.document._replace(layout=tuple(cursor.schema.names))
-        for batch in cursor.read(row, last):
-            self.reading.beat()
-            if not batch.num_rows:
-                continue
+        batches: Iterable[Any] = self._filled(cursor.read(row, last))
+        if is_one_block and (batches := list(batches)):  # their sizes depend on earlier ranges
+            batches = pyarrow.Table.from_batches(batches).combine_chunks().to_batches()
+        for batch in batches:
             sink = pyarrow.BufferOutputStream()
             with pyarrow.ipc.new_stream(sink, batch.schema) as writer:
                 writer.write_batch(batch)
             share = (row + batch.num_rows) * size // rows - row * size // rows
             yield Block(document, sink.getvalue().to_pybytes(), row, share, 0)
             row += batch.num_rows
+
+    def _filled(self, batches: Iterable[Any]) -> Iterator[Any]:
+        for batch in batches:
+            self.reading.beat()
+            if batch.num_rows:
+                yield batch
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return the rows as dicts, with None for the `parquet_columns` that their file lacks."""

@@ -1,0 +1,68 @@
+"""Executor of jobs with `map_batch`: each block is one Arrow batch, and counts as one record."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache, partial
+from typing import Any
+
+from engine.mapreduce import progress
+from engine.mapreduce.execution.executor import AttemptFailed
+from engine.mapreduce.execution.ordered_executor import OrderedExecutor
+from engine.mapreduce.execution.python_executor import PythonExecutor
+from engine.mapreduce.inputs.blocks import Block
+from engine.mapreduce.inputs.records.arrow_batches import BatchReader
+from engine.mapreduce.job import Job
+from engine.mapreduce.loading.job_errors import describe_cause, explain_error, user_traceback
+from engine.mapreduce.messages import JobConfig, Map
+
+ARROW_FACTOR = 4
+"""Memory of a batch and of what the job makes of it, relative to its block."""
+
+
+class BatchExecutor(PythonExecutor):
+    """With `--skip-bad`, a batch that fails is halved until its bad records are found."""
+
+    def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
+        super().__init__(config, job, page)
+        self._batches = BatchReader(type(job).__name__, job.batch_columns)
+        self._halves: list[tuple[Any, Sequence[int]]] = []
+        """Batches that are left of the block, the next one last, with their records' indexes."""
+
+    def _read_block(self, task: Map, block: Block) -> None:
+        if task.skip:
+            text = f"a batch of {task.split.describe()} ends its workers or takes too long"
+            raise AttemptFailed("user", f"{text}, and --skip-bad cannot skip that; correct the job")
+        reader = self.documents.reader(block.document.format)
+        self._record_texts = cache(partial(reader.records, block, lambda index, reason: None))
+
+        def on_unreadable(index: int, reason: str) -> None:
+            self._report.unreadable(block, index, self._record_texts()[index], reason)
+
+        self._check_utf8(block)
+        self.page[progress.PHASE] = progress.MAPPING  # which has a heartbeat
+        skipped = self._report.skipped
+        batch, indexes = self._batches.read(reader, block, on_unreadable)
+        count = len(indexes) + self._report.skipped - skipped
+        self._begin_block(task, block, count, ARROW_FACTOR * len(block.data))
+        self._records += count
+        self._halves = [(batch, indexes)] if indexes else []
+        while self._halves:
+            self._current = self._halves.pop()
+            self._map_records(task, block, [self._current[0]], 0, 1)
+
+    def _on_bad_record(self, block: Block, bad: int, record: Any, error: BaseException) -> None:
+        (batch, indexes), report = self._current, self._report
+        if report.can_skip and (half := len(indexes) // 2):
+            self._halves += [(batch[half:], indexes[half:]), (batch[:half], indexes[:half])]
+        elif report.can_skip:
+            reason = f"map_batch: {describe_cause('map_batch', error)}"
+            report.skip(block, indexes[0], self._record_texts()[indexes[0]], reason)
+        else:
+            subject = report.describe_rows(block, indexes[0], indexes[-1])
+            text = explain_error(self.job, "map_batch", subject, error)
+            raise AttemptFailed("user", text, 0, user_traceback(error)) from error
+
+
+class OrderedBatchExecutor(BatchExecutor, OrderedExecutor):
+    """Executor of jobs with `map_batch` and without `reduce`."""

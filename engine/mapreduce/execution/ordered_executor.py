@@ -1,0 +1,88 @@
+"""Executor of jobs without `reduce`, whose output keeps the order of the input.
+
+No pair is grouped or sorted. `map` makes the rows of the output, which go into the table in large
+pieces, with the number of their split as the key. `JobConfig.ranges` gives each output file a range
+of splits, and its task joins their pieces.
+
+The layout of `output_columns` is only known when all rows are (`outputs.output_notes`). So with
+these, the pieces have pairs, and the task of the file makes the rows.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any
+
+from engine.kernels.shuffle import GroupReader, GroupTable, MapLoop
+from engine.mapreduce import progress
+from engine.mapreduce.execution.executor import AttemptFailed, MergedPart
+from engine.mapreduce.execution.python_executor import PythonExecutor
+from engine.mapreduce.execution.row_writer import RowWriter, join_rows
+from engine.mapreduce.job import Job
+from engine.mapreduce.loading.job_errors import explain_error
+from engine.mapreduce.messages import JobConfig, Map, Reduce, Scanned
+from engine.mapreduce.outputs.output_formats import RowFunction
+from engine.mapreduce.outputs.output_notes import load_layout
+from engine.mapreduce.outputs.pair_files import decode_pairs, pair_encoder
+from engine.storage.sorted_runs import SegmentRange
+
+PIECE_BYTES = 256 << 10
+"""Size of a value of the table, unless it has pairs. Merges need a buffer for the largest one."""
+
+
+class OrderedExecutor(PythonExecutor):
+    """Executor of a job without `reduce`. A value of its table is (rows, their bytes)."""
+
+    def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
+        super().__init__(config, job, page)
+        self._ranges = config.ranges
+
+    def _clear_table(self) -> None:
+        form = self.output_format
+        self._has_pairs = form.name not in ("text", "pairs") and bool(self.job.output_columns)
+        row = pair_encoder() if self._has_pairs else form.row_function(self.job)
+        is_default = getattr(row, "__func__", None) is Job.line
+        self._loop = self._rows = MapLoop(None if is_default else row, form.row_type)
+        self._table = GroupTable(self.config.partitions, self.config.memory, "integer")
+
+    def _read_split(self, task: Map) -> Scanned:
+        report = super()._read_split(task)
+        self._make_room()
+        return report
+
+    def _make_room(self) -> None:
+        if rows := self._rows.take():
+            data, task = join_rows(rows), self.page[progress.TASK]
+            size = len(data) if self._has_pairs else PIECE_BYTES
+            for start in range(0, len(data), size):
+                self._table.add(task, (0 if start else len(rows), data[start : start + size]))
+        if self._table.full:
+            super()._make_room()
+
+    def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
+        writer = RowWriter(out)
+        if self._has_pairs:
+            load_layout(self.job, self.config.parts_path)
+        row = self.output_format.row_function(self.job)
+        arguments: dict[str, Any] = self._merge_arguments(task) | {
+            "page": None
+        }  # no code of the job runs
+        with closing(GroupReader(segments, codec="integer", **arguments)) as reader:
+            for count, data in (piece for _, pieces in reader for piece in pieces):
+                if self._has_pairs:
+                    self._add_rows(writer.rows, row, data)
+                    writer.flush()
+                else:
+                    writer.write(data, count)
+        return writer.lines, writer.lines, writer.size, writer.digest
+
+    def _add_rows(self, rows: list[Any], row: RowFunction, pairs: bytes) -> None:
+        for pair in decode_pairs(pairs):
+            try:
+                rows.append(row(*pair))
+            except (TypeError, ValueError) as error:
+                subject = f"the pair {pair!r:.200}"
+                if len(self._skipped_keys) >= self.config.skip_bad:
+                    text = explain_error(self.job, "map", subject, error)
+                    raise AttemptFailed("user", text) from error
+                self._skipped_keys.append(f"{subject}: {error}"[:500])

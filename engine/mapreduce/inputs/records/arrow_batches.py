@@ -1,0 +1,232 @@
+"""Reads the records of a block as one Arrow batch, for `Job.map_batch`.
+
+pyarrow parses CSV and JSON lines, but the reader of the format decides what the records are: a
+block with anything unusual is read record by record first, and written again without that.
+"""
+
+from __future__ import annotations
+
+import csv
+import json
+from collections.abc import Callable, Mapping, Sequence
+from io import StringIO
+from typing import Any
+
+import pyarrow as pa
+
+from engine.errors import UsageError
+from engine.kernels.lines import count_lines, is_utf8
+from engine.mapreduce.inputs.blocks import BYTE_ORDER_MARK, Block, OnUnreadable, RecordReader
+from engine.mapreduce.inputs.records.partitions import partitions_of
+
+Types = dict[str, Any]
+"""Arrow types by column."""
+Batch = tuple[Any, Sequence[int]]
+"""A `RecordBatch`, and the index in its block of the record of each row."""
+
+_TYPES = {
+    "str": pa.string(),
+    "bytes": pa.binary(),
+    "int": pa.int64(),
+    "float": pa.float64(),
+    "bool": pa.bool_(),
+    "date": pa.date32(),
+    "datetime": pa.timestamp("us"),
+}
+_ONE_COLUMN = {"lines": "line", "files": "text", "fixed": "record"}
+_ERRORS = (pa.ArrowException, ValueError, TypeError, OverflowError)
+
+
+class BatchReader:
+    """Makes the batches of a job. `columns` is its `batch_columns`. Raises UsageError."""
+
+    def __init__(self, job: str, columns: Mapping[str, Any]) -> None:
+        self._job = job
+        self._types: Types = {}
+        for name, kind in columns.items():
+            self._types[name] = _TYPES.get(getattr(kind, "__name__", ""), kind)
+            if not isinstance(self._types[name], pa.DataType):
+                raise UsageError(
+                    f"{job}: the type of {name!r} in batch_columns is one of {', '.join(_TYPES)} "
+                    f"or a type of pyarrow, not {kind!r:.80}."
+                )
+
+    def read(self, reader: RecordReader, block: Block, on_unreadable: OnUnreadable) -> Batch:
+        """Return the batch of a block, without the records that are unreadable."""
+        partitions = partitions_of(block.document.path) if reader.reading.partition_columns else {}
+        types = {name: kind for name, kind in self._types.items() if name not in partitions}
+        read = getattr(self, f"_read_{block.document.format}", self._read_records)
+        table, indexes = read(reader, block, types, on_unreadable)
+        for name, value in partitions.items():
+            if name not in table.schema.names and (name in self._types or not self._types):
+                column = pa.repeat(pa.scalar(value, pa.string()), len(indexes))
+                table = table.append_column(name, self._cast(block, name, column))
+        if self._types:
+            table = table.select(list(self._types))
+        return next(iter(table.combine_chunks().to_batches()), None), indexes
+
+    def _read_csv(
+        self, reader: Any, block: Block, types: Types, on_unreadable: OnUnreadable
+    ) -> Batch:
+        names = reader.field_names(block, 0)[: reader.width(block)]
+        if not names:  # an empty file
+            return pa.schema(types).empty_table(), ()
+        self._check_names(block, types, names)
+        types = types or dict.fromkeys(names, pa.string())
+        delimiter, rows = reader.plain_rows(block)
+        if rows and not block.data.startswith(BYTE_ORDER_MARK.encode()):
+            try:
+                if (table := _parse_csv(block.data, names, delimiter, types)).num_rows == rows:
+                    return table, range(rows)
+            except _ERRORS:
+                pass
+
+        def parse(records: list[Any]) -> Any:
+            text = StringIO()
+            writer = csv.writer(text, quoting=csv.QUOTE_ALL)
+            writer.writerows([record.get(name, "") for name in types] for record in records)
+            return _parse_csv(text.getvalue().encode(), list(types), ",", types)
+
+        return _parse_readable(reader, block, parse, types, on_unreadable)
+
+    def _read_jsonl(
+        self, reader: RecordReader, block: Block, types: Types, on_unreadable: OnUnreadable
+    ) -> Batch:
+        if not self._types:
+            raise UsageError(
+                f"{self._job}: JSON lines such as {block.document.path} have no columns; name them "
+                'in the job, as batch_columns = {"city": str, "amount": float}.'
+            )
+        data = block.data
+        lines = count_lines(data) + (not data.endswith(b"\n"))
+        if data.count(b"\n{") + data.startswith(b"{") == lines and is_utf8(data):
+            try:
+                if (table := _parse_json(data, types)).num_rows == lines:
+                    return table, range(lines)
+            except _ERRORS:
+                pass
+
+        def parse(records: list[Any]) -> Any:
+            if not all(type(record) is dict for record in records):
+                raise TypeError("it is not a JSON object")
+            rows = ({name: record.get(name) for name in types} for record in records)
+            return _parse_json("\n".join(map(json.dumps, rows)).encode(), types)
+
+        return _parse_readable(reader, block, parse, types, on_unreadable)
+
+    def _read_parquet(
+        self, reader: RecordReader, block: Block, types: Types, on_unreadable: OnUnreadable
+    ) -> Batch:
+        self._check_names(block, types, block.document.layout)
+        table = pa.ipc.open_stream(block.data).read_all()
+        return self._with_types(block, table, types), range(table.num_rows)
+
+    def _read_records(
+        self, reader: RecordReader, block: Block, types: Types, on_unreadable: OnUnreadable
+    ) -> Batch:
+        """Read lines, whole files or fixed records as one column, and pairs as two."""
+        records, indexes = _readable_records(reader, block, on_unreadable)
+        if (name := _ONE_COLUMN.get(block.document.format)) is not None:
+            columns = {name: records}
+        else:
+            columns = {"key": [key for key, _ in records], "value": [one for _, one in records]}
+        self._check_names(block, types, list(columns))
+        try:
+            arrays = {name: pa.array(cells, types.get(name)) for name, cells in columns.items()}
+        except _ERRORS as error:
+            raise UsageError(
+                f"{self._job}: the records of {block.document.path} do not fit columns of Arrow "
+                f"({error}); give their types in batch_columns, or read them with map."
+            ) from error
+        return pa.table(arrays), indexes
+
+    def _check_names(self, block: Block, types: Types, names: Sequence[str]) -> None:
+        if missing := [name for name in types if name not in names]:
+            raise UsageError(
+                f"{self._job}: batch_columns has {missing[0]!r}, but the columns of "
+                f"{block.document.path} are {', '.join(map(repr, names)):.200}; correct the name."
+            )
+
+    def _with_types(self, block: Block, table: Any, types: Types) -> Any:
+        columns = {name: self._cast(block, name, table[name]) for name in types}
+        return pa.table(columns) if types else table
+
+    def _cast(self, block: Block, name: str, column: Any) -> Any:
+        kind = self._types.get(name, column.type)
+        try:
+            return column if column.type == kind else column.cast(kind)
+        except _ERRORS as error:
+            raise UsageError(
+                f"{self._job}: the column {name!r} of {block.document.path} cannot be read as "
+                f"{kind} ({error}); change its type in batch_columns."
+            ) from error
+
+
+def _readable_records(
+    reader: RecordReader, block: Block, on_unreadable: OnUnreadable
+) -> tuple[list[Any], list[int]]:
+    reasons: dict[int, str] = {}
+    records = reader.records(block, reasons.__setitem__)
+    for index, reason in reasons.items():
+        on_unreadable(index, reason)
+    indexes = [index for index in range(len(records)) if index not in reasons]
+    return [records[index] for index in indexes], indexes
+
+
+def _parse_readable(
+    reader: RecordReader,
+    block: Block,
+    parse: Callable[[list[Any]], Any],
+    types: Types,
+    on_unreadable: OnUnreadable,
+) -> Batch:
+    """Return the table of the records that `parse` accepts; the others are found by halving."""
+    records, indexes = _readable_records(reader, block, on_unreadable)
+    tables, kept = [pa.schema(types).empty_table()], list[int]()
+    pending = [(0, len(records))] if records else []
+    while pending:
+        start, end = pending.pop()
+        try:
+            tables.append(parse(records[start:end]))
+            kept += indexes[start:end]
+        except _ERRORS as error:
+            if end - start > 1:
+                pending += [((start + end) // 2, end), (start, (start + end) // 2)]
+            else:
+                on_unreadable(indexes[start], _misfit(records[start], error, parse, types))
+    return pa.concat_tables(tables), kept
+
+
+def _misfit(record: Any, error: Exception, parse: Callable[[list[Any]], Any], types: Types) -> str:
+    """Return the reason why a record cannot be parsed."""
+    for name in types if type(record) is dict else ():
+        try:
+            parse([{name: record[name]} if name in record else {}])
+        except _ERRORS:
+            return f"batch_columns has {name!r} as {types[name]}, not {record.get(name)!r:.80}"
+    return str(error)
+
+
+def _parse_csv(data: bytes, names: Sequence[str], delimiter: str, types: Types) -> Any:
+    from pyarrow import csv as arrow_csv
+
+    return arrow_csv.read_csv(
+        pa.BufferReader(data),
+        arrow_csv.ReadOptions(use_threads=False, block_size=len(data) + 1, column_names=names),
+        arrow_csv.ParseOptions(delimiter=delimiter, newlines_in_values=True),
+        # By default, texts such as "NA" and "nan" would be nulls too.
+        arrow_csv.ConvertOptions(column_types=types, include_columns=types, null_values=[""]),
+    )
+
+
+def _parse_json(data: bytes, types: Types) -> Any:
+    from pyarrow import json as arrow_json
+
+    # It has no parser for dates, but converts their text.
+    read = {name: pa.string() if pa.types.is_date(kind) else kind for name, kind in types.items()}
+    table = arrow_json.read_json(
+        pa.BufferReader(data),
+        arrow_json.ReadOptions(use_threads=False, block_size=len(data) + 1),
+        arrow_json.ParseOptions(pa.schema(read), unexpected_field_behavior="ignore"),
+    )
+    return table if read == types else table.cast(pa.schema(types))

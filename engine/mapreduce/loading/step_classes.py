@@ -1,0 +1,133 @@
+"""Makes a class for each step of a pipeline, with the records and options that it has there."""
+
+from __future__ import annotations
+
+from engine.errors import UsageError
+from engine.mapreduce.job import TABLE_SETTINGS, Job, Loop, Pipeline, is_join
+from engine.record import Record
+from engine.static_typing import Any, Sequence
+
+STEP_MARK = "#"
+"""Separates the name of a pipeline from the number of one of its steps."""
+INPUT_ATTRIBUTES = ("records", "record_bytes", "csv_delimiter", *TABLE_SETTINGS)
+"""Attributes of a pipeline that the steps inherit which read its input."""
+_OUTPUT_ATTRIBUTES = ("output_format", "output_columns", "parquet_structs", "total_order")
+"""Attributes of a pipeline that its last step inherits."""
+
+
+class Place(Record):
+    """The place of a step in its pipeline; the attribute `_engine_place` of its class."""
+
+    written: tuple[type[Job], ...]
+    """All steps as the pipeline names them, with those of its loops."""
+    loop: type[Loop] | None = None
+    """The loop that the step is in; a class of its own for each time that it is named."""
+    loop_steps: range = range(0)
+    """Indexes of the steps of that loop."""
+    reads_input: bool = False
+    """It reads the pipeline's input, and not the pairs of a step."""
+    further: Any = None
+    """The `left_input` of a join with a further input, or with an earlier step."""
+
+
+def place_of(job: Job | type[Job]) -> Place | None:
+    """Return the place of a step, or None for a job of its own."""
+    return getattr(job, "_engine_place", None)
+
+
+def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
+    """Return a subclass of each step. After a final loop, one more copies its result."""
+    assert issubclass(pipeline, Pipeline), pipeline
+    parts = [pipeline] if issubclass(pipeline, Loop) else _steps_of(pipeline, app)
+    inner = [_steps_of(part, app) if issubclass(part, Loop) else [part] for part in parts]
+    written = tuple(step for steps in inner for step in steps)
+    found: list[type[Job]] = []
+    place = Place(written, reads_input=True)
+    for part, steps in zip(parts, inner, strict=True):
+        place = place._replace(loop=None, loop_steps=range(0))
+        if issubclass(part, Loop):
+            attributes = {"options": _options(pipeline, part), "_engine_place": Place(written)}
+            loop = type(part.__name__, (part,), attributes | {"__module__": part.__module__})
+            place = place._replace(loop=loop, loop_steps=range(len(found), len(found) + len(steps)))
+        for step in steps:
+            is_last = len(found) + 1 == len(written) and not place.loop
+            attributes = _declared(pipeline, _OUTPUT_ATTRIBUTES) if is_last else {}
+            attributes["options"] = _options(pipeline, step, part)
+            found.append(_make_step(pipeline, step, len(found), place, attributes))
+            if place.reads_input and step.side_result is not True:
+                _check_first_round(app, found[place.loop_steps.start :] if place.loop else [])
+                place = place._replace(reads_input=False)
+    if place.loop:
+        found.append(_make_copy(pipeline, written))
+    return found
+
+
+def _steps_of(pipeline: type[Pipeline], app: str) -> list[type[Job]]:
+    steps = pipeline.steps if isinstance(pipeline.steps, list | tuple) else ()
+    valid = [step for step in steps if isinstance(step, type) and issubclass(step, Job)]
+    nested = [step for step in valid if issubclass(step, Pipeline)]
+    may_nest = not issubclass(pipeline, Loop) and all(issubclass(one, Loop) for one in nested)
+    if not steps or len(valid) < len(steps) or (nested and not may_nest):
+        raise UsageError(
+            f"{app}: steps must be a list of Job classes, such as [First, Second], "
+            f"not {pipeline.steps!r:.80}."
+        )
+    return valid
+
+
+def _make_step(
+    pipeline: type[Job], step: Any, index: int, place: Place, attributes: dict[str, Any]
+) -> type[Job]:
+    attributes["__module__"] = pipeline.__module__
+    attributes["__qualname__"] = f"{pipeline.__qualname__}{STEP_MARK}{index + 1}"
+    if place.reads_input:
+        attributes |= _declared(pipeline, INPUT_ATTRIBUTES)
+    if is_join(step) and (not place.reads_input or isinstance(step.left_input, type)):
+        if isinstance(step.left_input, type) and step.left_input not in place.written[:index]:
+            raise UsageError(
+                f"{step.__name__}: left_input is {step.left_input.__name__}, which is no earlier "
+                f"step of {pipeline.__name__}; name one of these, or an INPUT."
+            )
+        place = place._replace(further=step.left_input)
+        attributes["left_input"] = step.left_input and 1
+    elif not place.reads_input:
+        attributes |= {"records": "pairs", "native": ""}
+    return type(step.__name__, (step,), attributes | {"_engine_place": place})
+
+
+def _make_copy(pipeline: type[Pipeline], written: tuple[type[Job], ...]) -> type[Job]:
+    """Return a step that writes the pairs of the last one, as that would have."""
+    last = written[-1]
+    attributes = _declared(pipeline, _OUTPUT_ATTRIBUTES) | {"options": _options(pipeline, last)}
+    if attributes.get("total_order"):
+        raise UsageError(f"{pipeline.__name__} ends with a loop; set total_order in its last step.")
+    same = ("map", "map_batch", "combine", "partition", "secondary_sort", "total_order", "native")
+    attributes |= {name: getattr(Job, name) for name in same}
+
+    def initialize(job: Any, **settings: Any) -> None:
+        last.__init__(job, **settings)
+        job.reduce = None
+
+    attributes |= {"__init__": initialize, "reduce": None, "records": "pairs"}
+    attributes["__module__"] = pipeline.__module__
+    attributes["__qualname__"] = f"{pipeline.__qualname__}{STEP_MARK}{len(written) + 1}"
+    return type(last.__name__, (last,), attributes | {"_engine_place": Place(written)})
+
+
+def _check_first_round(app: str, steps: Sequence[type[Job]]) -> None:
+    """Refuse steps of a loop that would get records in the first round, and pairs in the others."""
+    if wrong := [step for step in steps if step.records != "pairs"]:
+        raise UsageError(
+            f"{app}: {wrong[0].__name__} is in a loop, so it reads pairs, and not the input; "
+            "put a step before the loop that makes pairs of the records."
+        )
+
+
+def _options(pipeline: type[Pipeline], step: type[Job], part: type[Job] = Job) -> dict[str, Any]:
+    of_loop = part.own_options if issubclass(part, Loop) else {}
+    return {**pipeline.options, **step.options, **of_loop, **pipeline.own_options}
+
+
+def _declared(cls: type[Job], names: tuple[str, ...]) -> dict[str, Any]:
+    """Return those of these attributes that differ from the defaults of `Job`."""
+    return {name: getattr(cls, name) for name in names if getattr(cls, name) != getattr(Job, name)}

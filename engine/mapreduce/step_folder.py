@@ -1,0 +1,108 @@
+"""The folder in which a pipeline keeps the outputs of its earlier steps: `OUT/.steps`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from typing import Any, Protocol
+
+from engine.errors import JobFailed, RefusedError
+from engine.mapreduce.outputs.output_committer import (
+    STEPS,
+    OutputDirectory,
+    read_manifest,
+    write_manifest,
+)
+from engine.mapreduce.request import ClusterFailed
+from engine.storage.files import DirectoryLock, remove_tree, unlink_if_exists, write_atomically
+
+
+class StepFolder(Protocol):
+    """The steps of one output, on a disk or in object storage."""
+
+    path: str
+
+    def open(self, *, force: bool, resume: bool) -> bool:
+        """Take the folder; return False if the output is finished. Raises RefusedError."""
+
+    def keep(self, name: str, parts: Iterator[bytes]) -> bool:
+        """Write a file if it is new; return whether it has these bytes."""
+
+    def finished(self, out: str) -> dict[str, Any] | None:
+        """Return the manifest of a step or of the output, if its job has ended."""
+
+    def has_begun(self, app: str) -> bool:
+        """Return whether the last step, which has this name, has begun to write the output."""
+
+    def delete(self, paths: Iterable[str]) -> None:
+        """Delete files of steps, if they exist."""
+
+    def write_manifest(self, manifest: dict[str, Any]) -> None:
+        """Replace the manifest of the output."""
+
+    def close(self, error: BaseException | None) -> None:
+        """Delete the folder, unless the pipeline can be resumed after this error."""
+
+
+class LocalStepFolder:
+    """Implements `StepFolder` in an output directory."""
+
+    def __init__(self, out: str) -> None:
+        self._output = OutputDirectory(out)
+        self.path = os.path.join(self._output.path, STEPS)
+
+    def open(self, *, force: bool, resume: bool) -> bool:
+        output, begun = self._output, os.path.isdir(self.path)
+        if begun:
+            DirectoryLock(self.path).close()  # RefusedError if the pipeline still runs
+            if not resume and not force:
+                raise RefusedError(
+                    f"{output.path} holds a job that was killed: finish it with --resume, "
+                    "or start over with --force."
+                )
+        state = output.acquire(force=force, resume=resume)
+        if state == "complete" and not begun:
+            return False
+        if state == "resume" and not begun:
+            output.release(keep=True)
+            raise RefusedError(f"{output.path} holds another killed job; start over with --force.")
+        if not resume:
+            remove_tree(self.path)
+        os.makedirs(self.path, mode=0o700, exist_ok=True)
+        self._lock, self._is_resumed = DirectoryLock(self.path), begun and resume
+        output.release(keep=state == "resume")
+        return True
+
+    def keep(self, name: str, parts: Iterator[bytes]) -> bool:
+        try:
+            with open(path := os.path.join(self.path, name), "rb") as file:
+                return all(file.read(len(part)) == part for part in parts) and not file.read(1)
+        except FileNotFoundError:
+            write_atomically(path, parts)
+            return True
+
+    def finished(self, out: str) -> dict[str, Any] | None:
+        return None if os.path.exists(OutputDirectory(out).journal_path) else read_manifest(out)
+
+    def has_begun(self, app: str) -> bool:
+        manifest = read_manifest(self._output.path) or {}
+        return os.path.exists(self._output.journal_path) or manifest.get("app") == app
+
+    def delete(self, paths: Iterable[str]) -> None:
+        for path in paths:
+            unlink_if_exists(path)
+
+    def write_manifest(self, manifest: dict[str, Any]) -> None:
+        write_manifest(self._output.path, manifest)
+
+    def close(self, error: BaseException | None) -> None:
+        output, keep = self._output, error is not None and self._is_resumed
+        if isinstance(error, ClusterFailed):
+            keep = self.finished(f"{self.path}/1") is not None
+        elif isinstance(error, JobFailed | KeyboardInterrupt):
+            keep = os.path.exists(output.journal_path)  # the last step can still be resumed
+        if not keep:  # renamed first, so that a crash leaves no step half deleted
+            remove_tree(output.job_path)
+            os.rename(self.path, output.job_path)
+            output.release()
+        self._lock.close()

@@ -1,0 +1,311 @@
+"""Spark as it is deployed: a notebook's session, spark-submit, Spark Connect, Spark 3.5 and S3."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+from code_rules import ROOT
+from documented_examples import blocks_of
+from mapreduce.orders import JOBS, files_of, write_orders
+from mapreduce.spark.spark_cluster import START_SECONDS, SparkCluster
+from s3_server import s3_server
+from support import ci_or_full, engine, engine_command, eventually, run
+
+from engine.mapreduce import run as run_job
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture(scope="module")
+def s3():
+    with s3_server() as connected:
+        yield connected
+
+
+@pytest.fixture
+def bucket(s3, tmp_path, monkeypatch):
+    """Work in a folder with orders, which a new bucket has too. Return its name."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    s3.create_bucket(Bucket=(name := os.urandom(6).hex()))
+    write_orders(tmp_path)
+    for file in ("orders.csv", "cities.csv"):
+        s3.upload_file(file, name, file)
+    return name
+
+
+@contextmanager
+def started(folders, *, is_old):
+    cluster = SparkCluster(folders.mktemp("cluster"), has_extras=True, is_old=is_old)
+    try:
+        cluster.start(workers=2)
+        yield cluster
+    finally:
+        cluster.close()
+
+
+def objects_of(s3, bucket, folder):
+    listed = s3.list_objects_v2(Bucket=bucket, Prefix=f"{folder}/").get("Contents", ())
+    keys = [one["Key"] for one in listed]
+    bodies = (s3.get_object(Bucket=bucket, Key=key)["Body"].read() for key in keys)
+    return dict(zip((key.removeprefix(f"{folder}/") for key in keys), bodies, strict=True))
+
+
+def assert_as_local(found, app, *inputs, **arguments):
+    """Compare the files of an output with those of a local run, and what their manifests count."""
+    shutil.rmtree("local", ignore_errors=True)
+    run_job(app, *inputs, out="local", reducers=2, on="inline", **arguments)
+    wanted = files_of("local")
+    assert found.keys() == wanted.keys()
+    for name, data in wanted.items():
+        if name.endswith("manifest.json"):  # it names the inputs and the options
+            for field in ("files", "records", "counters"):
+                assert json.loads(found[name]).get(field) == json.loads(data).get(field)
+        else:
+            assert found[name] == data, name
+
+
+# --- a session of the caller ---------------------------------------------------------------------
+
+NOTEBOOK = """
+import json, sys
+from IPython.core.interactiveshell import InteractiveShell
+
+for cell in json.load(open("cells.json")):
+    InteractiveShell.instance().run_cell(cell, store_history=True).raise_error()
+"""
+CELLS = r"""
+def state():
+    context = None if "connect" in type(spark).__module__ else spark.sparkContext
+    tags = context and (context.getLocalProperty("spark.jobGroup.id"), context.listFiles)
+    return sorted(map(tuple, spark.sql("SET").collect())), tags or spark.getTags()
+before = state()
+# %%
+import math
+from engine.mapreduce import Job, Sum, run
+LEAST = 0
+def size(row):
+    return math.fabs(float(row["amount"]))
+class Sizes(Job):
+    records, reduce = "csv", Sum()
+    def map(self, document, row):
+        if size(row) > LEAST:
+            yield row["city"], size(row)
+# %%
+LEAST = 1
+here = run(Sizes, "orders.csv", on="inline", reducers=2)
+assert list(run(Sizes, "orders.csv", on=spark, reducers=2, scratch=SCRATCH)) == list(here) != []
+# %%
+from engine.mapreduce.spark.cluster_job import hash_slots
+slots = spark.createDataFrame([(slot,) for slot in hash_slots(7)], "slot int")
+found = slots.repartition(7, "slot").selectExpr("spark_partition_id()", "slot").collect()
+assert sorted(map(tuple, found)) == list(enumerate(hash_slots(7)))
+assert state() == before
+"""
+
+
+def run_notebook(cluster, builder, scratch, *more):
+    first = f"from pyspark.sql import SparkSession\nspark = {builder}.getOrCreate()"
+    cells = [f"{first}\nSCRATCH = {scratch!r}", *CELLS.split("# %%\n"), *more]
+    Path("cells.json").write_text(json.dumps(cells))
+    environment = os.environ | cluster.environment | {"IPYTHONDIR": os.path.abspath("ipython")}
+    environment |= {"PYSPARK_PYTHON": str(cluster.python), "SPARK_LOCAL_IP": "127.0.0.1"}
+    ran = run([sys.executable, "-c", NOTEBOOK], START_SECONDS, env=environment)
+    assert ran.code == 0, ran.out[-6000:] + ran.err[-3000:]
+    return ran
+
+
+def example_of_the_manual():
+    """Return the cells of the manual's notebook, and write its input."""
+    Path("texts").mkdir()
+    Path("texts/hamlet.txt").write_text("to be or not to sleep\n")
+    blocks = blocks_of(ROOT / "docs/jobs/spark.md")
+    return blocks[0][1], next(text for language, text in blocks if language == "py")
+
+
+# --- an executor that is killed ------------------------------------------------------------------
+
+GATED = f"""
+import sys
+sys.path.append({str(JOBS.parent)!r})
+from engine.mapreduce import main
+from everyday import Gated
+
+if __name__ == "__main__":
+    sys.exit(main(Gated))
+"""
+
+
+def run_with_a_killed_executor(cluster, s3, bucket, command, *flags, **options):
+    """Run a job from S3 to S3, and kill an executor in the reduce phase."""
+    Path("gated.py").write_text(GATED)
+    gates = Path("gates").absolute()
+    gates.mkdir()
+
+    def kill():
+        try:
+            eventually(lambda: os.listdir(gates) or ran.done(), START_SECONDS, "a reduce task")
+            for pid in os.listdir(gates)[:1]:
+                cluster.kill_executor_of(int(pid))
+        finally:
+            (gates / "open").touch()
+
+    words = ["gated.py", f"s3://{bucket}/orders.csv", "--out", f"s3://{bucket}/out", *flags]
+    words += ["--reducers", "2", "--set", f"gates={gates}", "--json"]
+    with ThreadPoolExecutor(1) as pool:
+        ran = pool.submit(run, [*command, *words], START_SECONDS, **options)
+        kill()
+    assert ran.result().code == 0, ran.result().out[-3000:] + ran.result().err[-3000:]
+    assert len(os.listdir(gates)) > 3  # `open`, and the attempts of two tasks
+    assert_as_local(objects_of(s3, bucket, "out"), f"{JOBS}:Gated", "orders.csv")
+    return ran.result()
+
+
+class TestClassic:
+    @pytest.fixture(scope="class", params=["3.5", "4"])
+    @classmethod
+    def cluster(cls, request, s3, tmp_path_factory):
+        with started(tmp_path_factory, is_old=request.param == "3.5") as running:
+            yield running
+
+    def test_notebook_keeps_its_session(self, cluster, bucket):
+        settings = cluster.settings() | {"spark.ui.enabled": "false"}
+        builder = f"SparkSession.builder.master({cluster.address!r}).config(map={settings!r})"
+        by_address = f"run('wordcount', 'texts', on={cluster.address!r}, out='words')"
+        ran = run_notebook(cluster, builder, ".", *example_of_the_manual(), by_address)
+        assert "to be,sleep" in ran.out
+        assert b"to 2\n" in b"".join(files_of("words").values())
+
+    def test_spark_submit_from_s3_to_s3_with_a_killed_executor(self, cluster, s3, bucket):
+        settings = cluster.settings() | {"spark.pyspark.driver.python": sys.executable}
+        settings |= {"spark.ui.enabled": "false", "spark.shuffle.io.maxRetries": "0"}
+        command = [cluster.home / "bin/spark-submit", "--master", cluster.address, "--name", "own"]
+        command += [f"--conf={name}={value}" for name, value in settings.items()]
+        environment = {"SPARK_HOME": str(cluster.home), "SPARK_LOCAL_IP": "127.0.0.1"}
+        environment = os.environ | cluster.environment | environment
+        ran = run_with_a_killed_executor(
+            cluster, s3, bucket, command, "--on", "spark", env=environment
+        )
+        (summary,) = (json.loads(line) for line in ran.out.splitlines() if line.startswith("{"))
+        assert summary["deaths"] == 1
+        eventually(lambda: "own" in [app["name"] for app in cluster.state()["completedapps"]])
+
+    @pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+    def test_command_starts_a_session(self, cluster, bucket):
+        flags = [f"--conf={name}={value}" for name, value in cluster.settings().items()]
+        words = (f"{JOBS}:Report", "orders.csv", "cities.csv", "--out", "out", "--reducers", 2)
+        options = {"seconds": START_SECONDS, "env": os.environ | cluster.environment}
+        ran = engine("mr", "run", *words, "--on", cluster.address, *flags, **options)
+        assert (ran.code, ran.err) == (0, "")
+        assert_as_local(files_of("out"), *words[:3])
+
+
+# --- Spark Connect -------------------------------------------------------------------------------
+
+
+@contextmanager
+def counting_proxy(endpoint):
+    """Yield the URL of a proxy for a server on 127.0.0.1, and the sizes of what it passes on."""
+    sizes = []
+
+    def copy(source, target):
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                sizes.append(len(data))
+                target.sendall(data)
+            target.shutdown(socket.SHUT_WR)
+
+    def serve():
+        with suppress(OSError):
+            while True:
+                sockets.append(near := listener.accept()[0])
+                far = socket.create_connection(("127.0.0.1", int(endpoint.rpartition(":")[2])))
+                sockets.append(far)
+                for pair in ((near, far), (far, near)):
+                    threading.Thread(target=copy, args=pair, daemon=True).start()
+
+    sockets = [listener := socket.create_server(("127.0.0.1", 0))]
+    threading.Thread(target=serve, daemon=True).start()
+    try:
+        yield f"http://127.0.0.1:{listener.getsockname()[1]}", sizes
+    finally:
+        for one in sockets:
+            with suppress(OSError), one:
+                one.shutdown(socket.SHUT_RDWR)
+
+
+class TestConnect:
+    @pytest.fixture(scope="class")
+    @classmethod
+    def cluster(cls, s3, tmp_path_factory):
+        with started(tmp_path_factory, is_old=False) as running:
+            running.connect = running.start_connect()
+            yield running
+
+    def test_notebook_keeps_its_session(self, cluster, s3, bucket):
+        builder = f"SparkSession.builder.remote({cluster.connect!r})"
+        run_notebook(cluster, builder, f"s3://{bucket}/scratch")
+        assert not objects_of(s3, bucket, "scratch")
+
+    def test_from_s3_to_s3_with_a_killed_executor(self, cluster, s3, bucket):
+        run_with_a_killed_executor(cluster, s3, bucket, [sys.executable], "--on", cluster.connect)
+
+    @pytest.mark.parametrize("form", ci_or_full(["parquet"], ["parquet", "csv"]))
+    def test_traffic_of_the_driver_does_not_grow_with_the_data(self, cluster, s3, bucket, form):
+        """The files of this job get different columns, so some are written a second time."""
+        totals = []
+        for count in (8_000, 160_000):
+            write_orders(Path(), count)
+            s3.upload_file("orders.csv", bucket, "orders.csv")
+            words = (
+                f"{JOBS}:Large",
+                f"s3://{bucket}/orders.csv",
+                "--out",
+                f"s3://{bucket}/{count}",
+            )
+            flags = ("--on", cluster.connect, "--reducers", 2, "--format", form)
+            with counting_proxy(os.environ["AWS_ENDPOINT_URL"]) as (url, sizes):
+                environment = os.environ | {"AWS_ENDPOINT_URL": url}
+                ran = engine("mr", "run", *words, *flags, seconds=START_SECONDS, env=environment)
+            assert ran.code == 0, ran.err
+            totals.append(sum(sizes))
+        found = objects_of(s3, bucket, str(count))
+        assert_as_local(found, *words[:2], output_format=form)
+        assert totals[1] - totals[0] < 300_000 < max(map(len, found.values()))
+
+    def test_resume_repeats_no_finished_step(self, cluster, s3, bucket):
+        inputs = [f"s3://{bucket}/{name}.csv" for name in ("orders", "cities")]
+        words = ["mr", "run", f"{JOBS}:Report", *inputs, "--out", f"s3://{bucket}/out"]
+        words += ["--on", cluster.connect, "--reducers", 2, "--set", f"calls={Path.cwd()}/calls"]
+        line = ["sh", "-c", 'echo $$ > calls.pid; exec "$@"', "sh", *engine_command(*words)]
+        killed = subprocess.run(line, env=os.environ | {"TMPDIR": os.getcwd()})
+        assert killed.returncode == -signal.SIGKILL
+        assert "finish it with --resume" in engine(*words).err
+        ran = engine(*words, "--resume", seconds=START_SECONDS)
+        assert ran.code == 0, ran.err
+        assert Path("calls").read_text() == "hhh"
+        assert_as_local(objects_of(s3, bucket, "out"), words[2], "orders.csv", "cities.csv")
+
+    def test_kernels_that_do_not_load_fail_the_job_at_its_start(self, cluster, bucket):
+        """One kernel of a copy of the engine needs a glibc that does not exist."""
+        shutil.copytree(ROOT / "engine", "copy/engine", ignore=shutil.ignore_patterns("*.pyc"))
+        (kernel,) = Path("copy/engine/kernels").glob("power_loss*.so")
+        broken = kernel.read_bytes().replace(b"GLIBC_2.", b"GLIBC_9.")
+        kernel.with_name(kernel.name.replace("power_loss", "newer")).write_bytes(broken)
+        words = ("wordcount", "cities.csv", "--out", "out", "--on", cluster.connect)
+        environment = os.environ | {"PYTHONPATH": os.path.abspath("copy")}
+        ran = run([sys.executable, "-m", "engine", "mr", "run", *words], env=environment)
+        assert (ran.code, ran.err.count("\n")) == (1, 1), ran.err
+        assert "cannot load the kernels of engine (version `GLIBC_9." in ran.err
+        assert "install the manylinux wheel" in ran.err
