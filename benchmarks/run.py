@@ -15,6 +15,7 @@ MODULES = {
     "wordcount": "jobs.wordcount",
     "corpora": "jobs.corpora",
     "python_jobs": "jobs.python_jobs",
+    "everyday": "jobs.everyday",
     "sort": "jobs.sort",
     "faults": "jobs.faults",
     "hyperfine": "jobs.against_hyperfine",

@@ -236,7 +236,7 @@ def compare_parts(folder: Path, inputs: Inputs) -> str:
 def output_parts(folder: Path) -> list[Path]:
     """Return the files that engine has written, in the order of their numbers."""
     parts = (folder / "answer").glob("mr-out-*")
-    return sorted(parts, key=lambda part: int(part.name.rsplit("-", 1)[1]))
+    return sorted(parts, key=lambda part: int(part.stem.rsplit("-", 1)[1]))
 
 
 # --- selection ------------------------------------------------------------------------------------

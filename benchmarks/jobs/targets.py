@@ -16,6 +16,14 @@ from jobs.report import MB, Table, limit_of
 
 FASTER_THAN_AT_15_MB = ("multiprocessing.Pool", "DuckDB")
 FRAMEWORKS = ("mrjob", "Dask bag", "Ray Core", "Spark RDD")
+EVERYDAY_BOUNDS = {
+    "words": {"": 1.0},
+    "bigrams": {"": 1.3},
+    "cities": {", by record": 5.0, ", in batches": 1.5},
+    "filter": {"": 1.2},
+    "spark": {"": 0.333},
+}
+"""Time relative to the peer, by job and end of the name of engine's row."""
 
 
 def check_targets(tables: Sequence[Table]) -> tuple[Target, ...]:
@@ -118,6 +126,13 @@ def python_job(table: Table) -> Iterable[Target]:
         yield Target(text, ratio(ours, peer), 1, "x")
 
 
+def everyday(table: Table) -> Iterable[Target]:
+    peer = find(table, "peer")
+    for name, bound in EVERYDAY_BOUNDS[table.title].items():
+        text = f"{table.title}{name} beside {peer.name if peer else 'its peer'}"
+        yield Target(text, ratio(find(table, "engine", name), peer), bound, "x")
+
+
 def sort(table: Table) -> Iterable[Target]:
     gnu = find(table, "peer", "GNU sort")
     for row in table.rows:
@@ -138,5 +153,6 @@ RULES: dict[str, Callable[[Table], Iterable[Target]]] = {
     "killed natural": killed(1.1),
     "killed cardinal": killed(1.4),
     "python job": python_job,
+    "everyday": everyday,
     "sort": sort,
 }
