@@ -1,6 +1,9 @@
 """Benchmark of everyday jobs: sums beside DuckDB, a filter beside `multiprocessing`, and a word
 count on a standalone Spark cluster beside Spark's own DataFrame functions.
 
+`words` counts runs of any letters with `find_words`; `regex` and `bigrams` find those of ASCII
+with a regular expression.
+
 Each competitor is a whole command from files to files, and each output is compared with that of a
 single loop. Only engine sorts and syncs its output. The cluster has a worker with one core for each
 of `--workers`, on 127.0.0.1, and both competitors start a session of their own on it.
@@ -34,9 +37,11 @@ from jobs.competitors import PEERS, Build, Candidate, Inputs, Peer
 from jobs.expected_output import compare
 from jobs.targets import check_targets
 
-SIZES = {"words": "30M", "bigrams": "30M", "cities": "100M", "filter": "100M", "spark": "2G"}
+TEXT_JOBS = ("words", "regex", "bigrams")
+SIZES = dict.fromkeys(TEXT_JOBS, "30M") | {"cities": "100M", "filter": "100M", "spark": "2G"}
 CLASSES = {
     "words": {"engine": "Words"},
+    "regex": {"engine": "WordsByPattern"},
     "bigrams": {"engine": "Bigrams"},
     "cities": {"engine, by record": "Cities", "engine, in batches": "CitiesInBatches"},
     "filter": {"engine": "Filter"},
@@ -72,10 +77,12 @@ def write_sums(sums: Counter[str], path: Path) -> None:
 
 
 def text_input(job: str, size: int, work: Path) -> Inputs:
-    (path,) = inputs.generated(work, "natural", size, 1).inputs.paths
-    counts = Counter[str]()
+    given = inputs.generated(work, "natural", size, 1).inputs
+    if job == "words":
+        return given
+    (path,), counts = given.paths, Counter[str]()
     for words in map(re.compile("[A-Za-z]+").findall, path.read_text().split("\n")):
-        counts.update(words if job == "words" else map(" ".join, pairwise(words)))
+        counts.update(words if job == "regex" else map(" ".join, pairwise(words)))
     write_sums(counts, work / "expected")
     return Inputs((path,), work / "expected")
 
@@ -170,7 +177,7 @@ class Everyday(Workload):
 
     def measure_locally(self, job: str, size: int) -> None:
         workers = self.options.workers
-        given = (text_input if job in ("words", "bigrams") else table_input)(job, size, self.work)
+        given = (text_input if job in TEXT_JOBS else table_input)(job, size, self.work)
 
         def ours(name: str, cls: str) -> Competitor | str:
             if "batches" in name and not find_spec("pyarrow"):

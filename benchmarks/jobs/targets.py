@@ -18,6 +18,7 @@ FASTER_THAN_AT_15_MB = ("multiprocessing.Pool", "DuckDB")
 FRAMEWORKS = ("mrjob", "Dask bag", "Ray Core", "Spark RDD")
 EVERYDAY_BOUNDS = {
     "words": {"": 1.0},
+    "regex": {"": 1.0},
     "bigrams": {"": 1.3},
     "cities": {", by record": 5.0, ", in batches": 1.5},
     "filter": {"": 1.2},

@@ -86,6 +86,9 @@ class WordTable:
         """
     def clear(self) -> None: ...
 
+def find_words(text: str) -> list[str]:
+    """Return the words of a text, as the built-in `wordcount` finds them."""
+
 def fold(text: bytes) -> bytes:
     """Return UTF-8 `text` with simple case folding, as `fold_case` does it (for tests)."""
 

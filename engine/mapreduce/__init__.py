@@ -31,6 +31,7 @@ from engine.mapreduce.job import Job, Loop, Pipeline
 from engine.static_typing import TYPE_CHECKING, Any, Sequence
 
 if TYPE_CHECKING:
+    from engine.kernels.words import find_words
     from engine.mapreduce.aggregations import (
         Count,
         CountDistinct,
@@ -47,10 +48,16 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Count", "CountDistinct", "Distinct", "Job", "JoinJob", "Loop", "Max", "Mean", "Min",
-    "Pipeline", "Result", "Stream", "Sum", "Top", "main", "run",
+    "Pipeline", "Result", "Stream", "Sum", "Top", "find_words", "main", "run",
 ]  # fmt: skip
 
-_MODULES = {"JoinJob": "join", "Result": "library", "run": "library", "Stream": "apps.stream"}
+_MODULES = {
+    "JoinJob": ".join",
+    "Result": ".library",
+    "Stream": ".apps.stream",
+    "find_words": "..kernels.words",
+    "run": ".library",
+}
 
 
 def __getattr__(name: str) -> Any:
@@ -59,9 +66,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib
 
-    return getattr(
-        importlib.import_module(f"{__name__}.{_MODULES.get(name, 'aggregations')}"), name
-    )
+    return getattr(importlib.import_module(_MODULES.get(name, ".aggregations"), __name__), name)
 
 
 def main(job: type[Job], argv: Sequence[object] | None = None) -> int:

@@ -70,7 +70,7 @@ cdef enum:
     REUSED_BYTES_MAX = 16 << 20
 
 cdef enum:
-    RECENT_TEXTS = 4096
+    RECENT_TEXTS = 1 << 15
 
 
 @cython.final
@@ -219,7 +219,8 @@ def arrow_strings(offsets, bint wide, data, Py_ssize_t offset, Py_ssize_t length
     cdef _Input starts = _Input(offsets), values = _Input(b"" if data is None else data)
     cdef size_t start, end, slot
     cdef Py_ssize_t row
-    cdef list texts = [], recent = [""] * RECENT_TEXTS  # keys repeat, and a known str costs less
+    cdef Py_ssize_t slots = RECENT_TEXTS if length > 4096 else 256
+    cdef list texts = [], recent = [""] * slots  # keys repeat, and a known str costs less
     cdef str text
     cdef const char *known
     cdef Py_ssize_t size
@@ -232,12 +233,12 @@ def arrow_strings(offsets, bint wide, data, Py_ssize_t offset, Py_ssize_t length
             start, end = (<const uint32_t *>starts.at)[row], (<const uint32_t *>starts.at)[row + 1]
         if not start <= end <= values.size:
             raise ValueError("the offsets of the array do not ascend")
-        slot = fnv_continue(FNV_BASIS, values.at + start, min(end - start, <size_t>32))
-        text = recent[slot % RECENT_TEXTS]
+        slot = fnv_continue(FNV_BASIS, values.at + start, min(end - start, <size_t>32)) & slots - 1
+        text = recent[slot]
         known = PyUnicode_AsUTF8AndSize(text, &size)
         if <size_t>size != end - start or memcmp(known, values.at + start, size):
             text = PyUnicode_DecodeUTF8(<const char *>values.at + start, end - start, NULL)
-            recent[slot % RECENT_TEXTS] = text
+            recent[slot] = text
         texts.append(text)
     return texts
 

@@ -13,7 +13,7 @@ from cpython.buffer cimport (
     PyBuffer_Release,
     PyObject_GetBuffer,
 )
-from cpython.unicode cimport PyUnicode_DecodeUTF8
+from cpython.unicode cimport PyUnicode_AsEncodedString, PyUnicode_DecodeUTF8
 from libc.errno cimport errno
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
@@ -76,6 +76,8 @@ cdef extern from "simd_dispatch.h" nogil:
     void word_counter_clear(word_counter *counter)
     size_t FOLDED_BYTES_MAX(size_t size)
     size_t text_fold(uint8_t *to, const uint8_t *text, size_t size)
+    size_t word_bytes(const word_rule *rule, const uint8_t *at)
+    size_t letter_bytes(const uint8_t *at)
 
 cdef extern from "word_table.h":
     int word_table_take(
@@ -307,6 +309,31 @@ cdef class WordTable:
         enter(&self.busy)
         word_counter_clear(self.counter)
         leave(&self.busy)
+
+
+def find_words(text):
+    if not isinstance(text, str):
+        raise TypeError(f"find_words takes a str, not {type(text).__name__}")
+    cdef bytes data = PyUnicode_AsEncodedString(text, "utf-8", "surrogatepass") + b"\0\0\0\0"
+    cdef const uint8_t *at = data
+    cdef const uint8_t *stop = at + len(data) - 4
+    cdef const uint8_t *begin
+    cdef const uint8_t *end
+    cdef size_t size
+    cdef list words = []
+    while at < stop:
+        size = letter_bytes(at)
+        if not size:
+            at += 1
+            continue
+        begin = end = at
+        while size:
+            if size != 3 or at[0] != 0xE2 or at[1] != 0x80:  # a joiner does not end a word
+                end = at + size
+            at += size
+            size = word_bytes(&rule_marks, at)
+        words.append(PyUnicode_DecodeUTF8(<const char *>begin, end - begin, NULL))
+    return words
 
 
 def fold(bytes text):

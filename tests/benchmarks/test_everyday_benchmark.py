@@ -14,7 +14,7 @@ pytestmark = pytest.mark.skipif(not BENCHMARK.exists(), reason="an sdist has no 
 
 def test_quick_run_checks_every_output(tmp_path):
     import_or_skip("duckdb", "test-extras")
-    jobs = ["words", "bigrams", "cities", "filter", *ci_or_full([], ["spark"])]
+    jobs = ["words", "regex", "bigrams", "cities", "filter", *ci_or_full([], ["spark"])]
     command = [sys.executable, str(BENCHMARK), "everyday", "--quick", "--folder", str(tmp_path)]
     ran = run([*command, "--jobs", ",".join(jobs)], seconds=600)
     if "in memory: choose another --folder" in ran.err:

@@ -8,8 +8,10 @@ LINES = """read_csv($input, columns = {line: 'VARCHAR'}, delim = chr(1), quote =
     header = false, auto_detect = false)"""
 WORDS = f"(SELECT regexp_extract_all(line, '[A-Za-z]+') AS words FROM {LINES})"
 BIGRAMS = "list_transform(range(1, len(words)), lambda i: words[i] || ' ' || words[i + 1])"
+COUNTS = f"SELECT k, count(*) FROM (SELECT unnest(words) AS k FROM {WORDS}) GROUP BY k"
 QUERIES = {
-    "words": f"SELECT k, count(*) FROM (SELECT unnest(words) AS k FROM {WORDS}) GROUP BY k",
+    "words": COUNTS.replace("[A-Za-z]", r"\pL"),
+    "regex": COUNTS,
     "bigrams": f"SELECT k, count(*) FROM (SELECT unnest({BIGRAMS}) AS k FROM {WORDS}) GROUP BY k",
     "cities": "SELECT city, sum(amount) FROM read_csv($input) GROUP BY city",
 }

@@ -3,9 +3,9 @@
 import re
 from itertools import pairwise
 
-from engine.mapreduce import Job, Sum
+from engine.mapreduce import Job, Sum, find_words
 
-find_words = re.compile("[A-Za-z]+").findall
+find_letters = re.compile("[A-Za-z]+").findall
 
 
 class Words(Job):
@@ -16,9 +16,15 @@ class Words(Job):
             yield word, 1
 
 
+class WordsByPattern(Words):
+    def map(self, document, line):
+        for word in find_letters(line):
+            yield word, 1
+
+
 class Bigrams(Words):
     def map(self, document, line):
-        for first, second in pairwise(find_words(line)):
+        for first, second in pairwise(find_letters(line)):
             yield f"{first} {second}", 1
 
 

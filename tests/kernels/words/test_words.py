@@ -35,6 +35,7 @@ from words_reference import (
     reference_counts,
     reference_partition,
     texts,
+    word_spans,
     written_words,
 )
 
@@ -147,6 +148,13 @@ def test_every_code_point_and_every_forbidden_form(folder: Path) -> None:
             assert table.malformed == 1
             assert (table.keys, table.words) == (len(expected), expected.total())
         assert written_words(table, 1, folder / "run") == expected
+
+
+@pytest.mark.parametrize("make", [random_text, marked_text])
+def test_find_words_has_the_rule_of_the_count(make) -> None:
+    every = "".join(f"{chr(code)}a{chr(code)} " for code in range(0x3000))
+    for text in ("", every, make(random.Random(1), 5000).decode("utf-8", "surrogateescape")):
+        assert kernel.find_words(text) == [text[a:b] for a, b in word_spans(text, "marks")]
 
 
 def test_well_formed_text_is_not_malformed(folder: Path) -> None:
