@@ -26,9 +26,12 @@ def compiler_environment(folder: Path) -> dict[str, str]:
     compiler = folder / "cc"
     # Debian's pyconfig.h includes another one from /usr/include.
     target = f"-target {machine}-linux-gnu.{GLIBC} -idirafter /usr/include"
+    if machine == "x86_64":  # else zig forbids it even in functions for SSE 4.2, its only users
+        target += " -mcrc32"
     compiler.write_text(f'#!/bin/sh\nexec "{zig}" cc {target} "$@"\n')
     compiler.chmod(0o755)
-    flags = "-fwrapv -DNDEBUG"  # this interpreter's own may be for another compiler
+    # This interpreter's own flags may be for another compiler. With -O0, zig would add a sanitizer.
+    flags = "-fwrapv -DNDEBUG -fno-sanitize=undefined"
     settings = {"CC": str(compiler), "LDSHARED": f"{compiler} -shared -s", "CFLAGS": flags}
     return os.environ | settings | {"ZIG_GLOBAL_CACHE_DIR": str(ROOT / "build/zig-cache")}
 

@@ -4,8 +4,9 @@
 and a slow reference implementation in `tests/kernels/`. Cython generates `cython_support`, which
 all kernels import.
 
-* MapReduce: `words` splits and counts text, `shuffle` and `count_merge` write and merge sorted
-  runs, `lines` counts and filters lines, `text_generator` generates input
+* MapReduce: `words` splits and counts text, `shuffle` groups and aggregates pairs, and with
+  `count_merge` writes and merges sorted runs, `lines` counts and filters lines, `text_generator`
+  generates input
 * inputs: `fields` extracts the text of one field from JSON lines, CSV rows or Arrow arrays,
   `small_files` reads a whole file
 * n-grams: `ngrams` counts them exactly, in bounded memory
