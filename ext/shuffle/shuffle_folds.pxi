@@ -206,7 +206,7 @@ cdef class Folds:
 
 
 cdef list exact_parts(fold *one):
-    """Return at least one number, whose exact sum is that of an accumulator; floats if it has any."""
+    """Return one or more numbers with the exact sum of an accumulator; floats if it has any."""
     if not one.has_float:
         return [(<object>fold_high(one) << 64) + fold_low(one)]
     cdef list parts = [fold_take_float(one)]

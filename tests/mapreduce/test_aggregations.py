@@ -8,7 +8,7 @@ from fractions import Fraction
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, example, given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from mapreduce.orders import JOBS, files_of, write_orders
 from support import ci_or_full, engine
@@ -80,7 +80,7 @@ CUTS = st.dictionaries(st.integers(0, 45), st.sampled_from(["combine", "write"])
 @example([("a", 1.7e308), ("a", 1.7e308), ("a", -1.7e308)], {2: "combine"})
 @example([("a", 1e100), ("a", 1.0), ("a", 1e-100), ("a", -1e100), ("a", -1.0)], {})
 @example([("a", (1 << 63) - 1)] * 3 + [("b", None)], {})
-@settings(max_examples=ci_or_full(150, 5000), suppress_health_check=list(HealthCheck))
+@settings(max_examples=ci_or_full(150, 5000))
 def test_results_are_exact_wherever_values_are_merged(pairs, cuts):
     groups = {key: [v for k, v in pairs if k == key] for key, _ in pairs}
     assert through_tables(Count(), pairs, cuts) == {key: len(one) for key, one in groups.items()}

@@ -11,7 +11,6 @@ import os
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate, count, groupby, pairwise
-from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
@@ -165,7 +164,8 @@ class SparkJob(PlanReader):
             return JobResult(False, text, "\n".join(samples))
         notes = dict(state.totals()).get("notes", ())
         if is_first and revise_layout(notes, self._output.parts_path):
-            self._layout = Path(self._output.parts_path, LAYOUT_FILE).read_bytes()
+            with open(os.path.join(self._output.parts_path, LAYOUT_FILE), "rb") as file:
+                self._layout = file.read()
             return self._run_round(plan, is_first=False)
         job_counters = state.job_counters()
         totals = (*state.totals(), *([("counters", job_counters)] if job_counters else []))

@@ -199,7 +199,8 @@ class TestClassic:
         )
         (summary,) = (json.loads(line) for line in ran.out.splitlines() if line.startswith("{"))
         assert summary["deaths"] == 1
-        eventually(lambda: "own" in [app["name"] for app in cluster.state()["completedapps"]])
+        state = cluster.state()
+        assert "own" in [app["name"] for app in state["activeapps"] + state["completedapps"]]
 
     @pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
     def test_command_starts_a_session(self, cluster, bucket):
@@ -305,7 +306,9 @@ class TestConnect:
         kernel.with_name(kernel.name.replace("power_loss", "newer")).write_bytes(broken)
         words = ("wordcount", "cities.csv", "--out", "out", "--on", cluster.connect)
         environment = os.environ | {"PYTHONPATH": os.path.abspath("copy")}
-        ran = run([sys.executable, "-m", "engine", "mr", "run", *words], env=environment)
+        ran = run(
+            [sys.executable, "-m", "engine", "mr", "run", *words], START_SECONDS, env=environment
+        )
         assert (ran.code, ran.err.count("\n")) == (1, 1), ran.err
         assert "cannot load the kernels of engine (version `GLIBC_9." in ran.err
         assert "install the manylinux wheel" in ran.err

@@ -22,7 +22,8 @@ BETWEEN_RECORDS, IN_QUOTES, AFTER_ESCAPE = _STATES = range(3)
 """States at the beginning of a line. After an escaped newline, a field without quotes goes on."""
 _WINDOW_BYTES = 16 << 10
 """Bytes before a boundary that are examined first."""
-_CHUNK_BYTES = 1 << 20
+_CHUNK_BYTES = 60 << 10
+"""Two of these stay in the cache, and in the heap of `malloc`: no page faults."""
 _SPACE, _NEWLINE = b" \n"
 _PLAIN = b"\x80"
 """A byte without a meaning in any dialect."""
