@@ -28,7 +28,7 @@ class BuiltInAggregation(Aggregation):
 
     def __call__(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
         """Yield the result for values of `map`, as in a unit test."""
-        yield key, self.result(self.partial(value) for value in _without_none(values))
+        yield from self.reduce(key, map(self.partial, _without_none(values)))
 
     def partial(self, value: Any) -> Any:
         """Return the partial result of a value. Raises TypeError."""
@@ -184,6 +184,8 @@ class Top(BuiltInAggregation):
     def __init__(self, k: int, key: Callable[[Any], Any] | None = None) -> None:
         if type(k) is not int or not 0 < k < 1 << 31:
             raise ValueError(f"Top keeps k values, so k is a whole number above 0, not {k!r}")
+        if key is not None and not callable(key):
+            raise TypeError(f"key is a function, as lambda row: row['price'], not {key!r:.80}")
         self.size, self.key = k, key
         self._select = nlargest if self.kernel == "largest" else nsmallest
         if key is not None:
@@ -191,7 +193,9 @@ class Top(BuiltInAggregation):
 
     def partial(self, value: Any) -> Any:
         if self.key is not None:
-            return _encode(self, self.key(value), "let `key` return a number or a text"), value
+            if (rank := self.key(value)) is None:
+                return None
+            return _encode(self, rank, "let `key` return a number or a text"), value
         if is_numpy_scalar(value):
             value = value.item()
         if isinstance(value, float):

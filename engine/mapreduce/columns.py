@@ -75,6 +75,7 @@ def _to_arrow(data: Any) -> Any:
     if isinstance(data, pyarrow.Scalar):
         raise TypeError("it yielded a scalar of pyarrow; convert it with .as_py()")
     if is_instance(data, "pandas", "DataFrame"):
+        data = data.reset_index() if any(data.index.names) else data  # as after groupby
         return pyarrow.Table.from_pandas(data, preserve_index=False, nthreads=1)
     if any(is_instance(data, "polars", name) for name in ("Series", "DataFrame")):
         return data.to_arrow()

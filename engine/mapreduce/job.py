@@ -25,6 +25,11 @@ TABLE_SETTINGS = (
 """Attributes whose names a job for release 0.2 may use for data of its own."""
 COUNTERS_MAX = 1000
 """Maximum number of counters of one task; they are sent with each report and journaled."""
+BATCH_TYPES = {
+    "str": "string", "bytes": "binary", "int": "int64", "float": "double", "bool": "bool",
+    "date": "date32", "datetime": "timestamp[us]",
+}  # fmt: skip
+"""The names of Python's types in `Job.batch_columns`, and those of Arrow's."""
 
 
 class _InputAttribute:

@@ -20,7 +20,7 @@ from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import find_inputs
 from engine.mapreduce.inputs.remote.url_names import is_http
-from engine.mapreduce.job import Job, Loop, Pipeline, has_method, shipped_paths
+from engine.mapreduce.job import Job, Loop, Pipeline, shipped_paths
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS, explain_error, user_traceback
 from engine.mapreduce.loading.job_loader import absolute_job_name, create_job
 from engine.mapreduce.loading.job_sources import shipped_checksum, source_checksums
@@ -185,10 +185,7 @@ class _PipelineRun:
             skip_bad=max(0, request.skip_bad - sum(done.skipped for done in self._summaries)),
         )
         if flow := self._runs[-1] if index == len(place.written) else self._flow:
-            keeps_order = not all(map(_has_reduce, (cls, self._steps[flow.step])))
-            # In a folder, mr-out-10 comes before mr-out-2.
-            names = tuple(self._files[flow.output]) if keeps_order else (flow.output,)
-            request = request._replace(inputs=names, input_lists=())
+            request = request._replace(inputs=(flow.output,), input_lists=())
             request = request if index in self._further else request._replace(encoding="")
         if place.further is None:
             return request
@@ -218,10 +215,6 @@ class _PipelineRun:
         if summary.counters:
             manifest["counters"] = summary.counters
         self._folder.write_manifest(manifest)
-
-
-def _has_reduce(cls: type[Job]) -> bool:
-    return bool(cls.native) or has_method(cls, "reduce")
 
 
 def _has_ended(loop: Loop, number: int) -> bool:

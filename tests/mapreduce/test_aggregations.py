@@ -119,6 +119,7 @@ def test_other_types_than_plain_numbers():
     rows = [{"price": price, "at": at} for at, price in enumerate([1, 5, 3, 5, 3])]
     assert [row["at"] for row in aggregate(Top(3, lambda row: row["price"]), rows)] == [1, 3, 2]
     assert aggregate(Min(key=len), ["cc", "b", "a"]) == "b"
+    assert aggregate(Min(key=lambda row: row[0]), [(None,), (3,), (1,)]) == (1,)
 
 
 @pytest.mark.parametrize(
@@ -155,6 +156,7 @@ def test_skipped_record_adds_nothing():
 @pytest.mark.parametrize(
     ("attributes", "sentence"),
     [
+        ({"reduce": max}, r"write `reduce = Max\(\)`"),
         ({"reduce": Sum}, r"write `reduce = Sum\(\)`"),
         ({"reduce": Sum(), "combine": Sum()}, "it has combine, but no method reduce"),
     ],

@@ -105,6 +105,17 @@ def test_wrong_batch_columns_are_refused(columns, sentence):
         rows("a.csv", b"n\n1\n", columns)
 
 
+def test_field_that_no_json_line_has_gives_a_warning(capsys):
+    rows("a.jsonl", b'{"N": 1}\n{"m": 2}\n', {"m": int, "n": int})
+    assert "no JSON line has a value for 'n'" in capsys.readouterr().err
+
+
+def test_wrong_type_is_refused_before_workers_get_it():
+    Path("a.csv").write_text("n\n1\n")
+    with pytest.raises(UsageError, match="such as decimal128"):
+        run(type("Some", (Rows,), {"batch_columns": {"n": complex}}), "a.csv", workers=2)
+
+
 class Picky(Rows):
     def map_batch(self, document, batch):
         self.increment("rows", len(batch))

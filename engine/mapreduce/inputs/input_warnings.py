@@ -14,6 +14,8 @@ CSV_HEADER, CSV_COMMENT, CSV_MERGED = _DETAILED = "csv header", "csv comment", "
 """Kinds of notes whose `detail` is the text of the warning."""
 CSV_FLAGS, OWN_ATTRIBUTE = "csv flags", "own attribute"
 """Kinds of notes about the job. The amount of the first counts the blocks that the flags met."""
+BATCH_FIELD = "batch field"
+"""Kind of a note whose `path` is a name in `batch_columns`, and whose amount counts its values."""
 
 
 def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]:
@@ -52,6 +54,8 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
             "no row of CSV was read with the --csv-… flags; check that they do not leave out all "
             'lines, and for records = "auto" that the files end in .csv or .tsv.'
         )
+    if empty := [name for name, note in by_kind[BATCH_FIELD].items() if name and not note.amount]:
+        warnings.append(f"no JSON line has a value for {empty[0]!r}; check it in batch_columns.")
     warnings += [f"{note.detail}." for note in by_kind[OWN_ATTRIBUTE].values()]
     return warnings
 

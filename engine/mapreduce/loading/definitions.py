@@ -15,6 +15,8 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from inspect import unwrap
+from itertools import takewhile
+from logging import Logger
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -31,6 +33,8 @@ from engine.mapreduce.loading.step_classes import STEP_MARK
 
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _SPARK_NAMES = {"SparkSession", "SparkContext"}
+_VIEWS = {"print", "display", "len", "head", "tail", "sample", "describe", "info", "plot"}
+"""Functions and methods with which people look at an object."""
 
 Cell = tuple[str, str]
 """Name and text of a cell; the name is "" for the job's own file."""
@@ -159,6 +163,7 @@ class _Extractor:
             _check_current(self._module, value)
         (cell, text), statement = self._find(name, value)
         now = set(_names_outside_functions(statement))
+        self._check_repeatable(name, (cell, text), statement, now)
         for node in ast.walk(statement):
             if isinstance(node, ast.Name) and node.id in now:
                 self._define(node.id, is_needed_now=True)
@@ -170,6 +175,36 @@ class _Extractor:
         source = "".join(_split_lines(text)[first - 1 : statement.end_lineno])
         place = (first, source, "annotations" in self._space)
         self._lines.append(f"_engine_definitions.define(globals(), {cell!r}, *{place!r})")
+
+    def _check_repeatable(self, name: str, cell: Cell, statement: ast.stmt, now: set[str]) -> None:
+        """Refuse a statement that would not give the value that the program has by now."""
+        newer = takewhile(lambda other: other[1].strip() != cell[1].strip(), self._cells)
+        later = [one for _, text in newer for one in _statements(_parse(text))]
+        later += [one for one in _statements(_parse(cell[1])) if one.lineno > statement.lineno]
+        later = [one for one in later if not isinstance(one, _DEFINITIONS)]
+        if isinstance(statement, ast.Assign | ast.AnnAssign):
+            if any(_is_of_spark(self._space.get(one)) for one in now):
+                raise UsageError(
+                    f"The job uses {name}, which is made with Spark and is no plain data; convert "
+                    "it to lists and dicts, as with [row.asDict() for row in rows]."
+                )
+            is_changed = name in now or any(_may_change(one, name) for one in later)
+            if is_changed and not isinstance(self._space[name], Logger):
+                raise UsageError(
+                    f"The job uses {name}, which is no plain data and may have changed since it "
+                    "was assigned; convert it to lists, dicts or NumPy arrays, or let a function "
+                    f"make it, as in `{name} = load()`."
+                )
+        else:  # the attributes of a class are sent as data, but not the defaults of functions
+            lists = [one for one in ast.walk(statement) if isinstance(one, ast.arguments)]
+            defaults = [one for some in lists for one in (*some.defaults, *some.kw_defaults) if one]
+            now = {one for default in defaults for one in _names_outside_functions(default)}
+        assigned = (one for one in later if isinstance(one, ast.Assign | ast.AugAssign))
+        if stale := now & {other for one in assigned for other in _bound_names(one)}:
+            raise UsageError(
+                f"The definition of {name} uses {min(stale)}, which was assigned again after it; "
+                "run the definition again, or give the later value another name."
+            )
 
     def _find(self, name: str, value: Any) -> tuple[Cell, ast.stmt]:
         """Return the statement that has bound a name: the one with its code, or else the last."""
@@ -191,7 +226,8 @@ class _Extractor:
                 return cell, (around or found)[-1]
         raise UsageError(
             f"The job uses {name}, which is no plain data and has no definition that executors "
-            "could repeat; assign it in a statement of its own, or in the job's __init__."
+            "could repeat; define it at the top level of a cell without a %% magic, or in the "
+            "job's __init__."
         )
 
 
@@ -209,10 +245,22 @@ def _bound_names(statement: ast.stmt) -> set[str]:
         return {statement.name}
     if isinstance(statement, ast.Import | ast.ImportFrom):
         return {alias.asname or alias.name for alias in statement.names}
-    if not isinstance(statement, ast.Assign | ast.AnnAssign):
+    if not isinstance(statement, ast.Assign | ast.AnnAssign | ast.AugAssign):
         return set()
     names = (node for node in ast.walk(statement) if isinstance(node, ast.Name))
     return {node.id for node in names if isinstance(node.ctx, ast.Store)}
+
+
+def _may_change(statement: ast.stmt, name: str) -> bool:
+    """Return whether a statement stores into an object, or is only a call that involves it."""
+    if isinstance(statement, ast.Expr) and isinstance(call := statement.value, ast.Call):
+        is_view = ast.unparse(call.func).rpartition(".")[2] in _VIEWS
+        return not is_view and name in _names_outside_functions(call)
+    if not isinstance(statement, ast.Assign | ast.AugAssign | ast.Delete):
+        return False
+    stores = (one for one in ast.walk(statement) if isinstance(one, ast.Subscript | ast.Attribute))
+    stores = (one for one in stores if not isinstance(one.ctx, ast.Load))
+    return any(name in _names_outside_functions(one.value) for one in stores)
 
 
 def _names_outside_functions(node: ast.AST) -> Iterator[str]:

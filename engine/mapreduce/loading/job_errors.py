@@ -14,7 +14,14 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import UsageError
 from engine.kernels.shuffle import CODECS
-from engine.mapreduce.job import Aggregation, Job, has_method, is_map_only, takes_batches
+from engine.mapreduce.job import (
+    BATCH_TYPES,
+    Aggregation,
+    Job,
+    has_method,
+    is_map_only,
+    takes_batches,
+)
 from engine.mapreduce.loading.job_sources import APPS_FOLDER, ENGINE_FOLDER, is_user_file
 
 if TYPE_CHECKING:  # its import takes too long for small jobs
@@ -76,6 +83,16 @@ def _check_batches(job: Job, where: str) -> None:
     if not isinstance(job.batch_columns, Mapping):
         example = '{"city": str, "amount": float}'
         raise UsageError(f"{where}: batch_columns must have names and types, such as {example}.")
+    for name, kind in job.batch_columns.items():
+        is_plain = isinstance(kind, type) and kind.__name__ in BATCH_TYPES
+        if not is_plain and not isinstance(
+            kind, getattr(sys.modules.get("pyarrow"), "DataType", ())
+        ):
+            raise UsageError(
+                f"{where}: the type of {name!r} in batch_columns is one of "
+                f"{', '.join(BATCH_TYPES)} or a type of pyarrow, such as decimal128(12, 2), "
+                f"not {kind!r:.80}."
+            )
 
 
 def _check_reduce(job: Job, where: str) -> None:
@@ -83,6 +100,9 @@ def _check_reduce(job: Job, where: str) -> None:
     reduce: Any = job.reduce
     if isinstance(reduce, type) and issubclass(reduce, Aggregation):
         raise UsageError(f"{where}: write `reduce = {reduce.__name__}()`, with parentheses.")
+    if any(reduce is function for function in (sum, min, max, len)):
+        name = "Count" if reduce is len else reduce.__name__.title()
+        raise UsageError(f"{where}: write `reduce = {name}()`, from engine.mapreduce.")
     unused = ["combine", "secondary_sort"] if isinstance(reduce, Aggregation) else []
     if is_map_only(job):
         unused = ["combine", "secondary_sort", "partition", "total_order"]

@@ -17,39 +17,29 @@ import pyarrow as pa
 from engine.errors import UsageError
 from engine.kernels.lines import count_lines, is_utf8
 from engine.mapreduce.inputs.blocks import BYTE_ORDER_MARK, Block, OnUnreadable, RecordReader
+from engine.mapreduce.inputs.input_warnings import BATCH_FIELD
 from engine.mapreduce.inputs.records.partitions import partitions_of
+from engine.mapreduce.job import BATCH_TYPES
+from engine.mapreduce.messages import InputNote
 
 Types = dict[str, Any]
 """Arrow types by column."""
 Batch = tuple[Any, Sequence[int]]
 """A `RecordBatch`, and the index in its block of the record of each row."""
 
-_TYPES = {
-    "str": pa.string(),
-    "bytes": pa.binary(),
-    "int": pa.int64(),
-    "float": pa.float64(),
-    "bool": pa.bool_(),
-    "date": pa.date32(),
-    "datetime": pa.timestamp("us"),
-}
 _ONE_COLUMN = {"lines": "line", "files": "text", "fixed": "record"}
 _ERRORS = (pa.ArrowException, ValueError, TypeError, OverflowError)
 
 
 class BatchReader:
-    """Makes the batches of a job. `columns` is its `batch_columns`. Raises UsageError."""
+    """Makes the batches of a job. `columns` is its `batch_columns`, which are valid."""
 
     def __init__(self, job: str, columns: Mapping[str, Any]) -> None:
         self._job = job
-        self._types: Types = {}
-        for name, kind in columns.items():
-            self._types[name] = _TYPES.get(getattr(kind, "__name__", ""), kind)
-            if not isinstance(self._types[name], pa.DataType):
-                raise UsageError(
-                    f"{job}: the type of {name!r} in batch_columns is one of {', '.join(_TYPES)} "
-                    f"or a type of pyarrow, not {kind!r:.80}."
-                )
+        self._types: Types = {
+            name: pa.type_for_alias(BATCH_TYPES[kind.__name__]) if isinstance(kind, type) else kind
+            for name, kind in columns.items()
+        }
 
     def read(self, reader: RecordReader, block: Block, on_unreadable: OnUnreadable) -> Batch:
         """Return the batch of a block, without the records that are unreadable."""
@@ -57,6 +47,8 @@ class BatchReader:
         types = {name: kind for name, kind in self._types.items() if name not in partitions}
         read = getattr(self, f"_read_{block.document.format}", self._read_records)
         table, indexes = read(reader, block, types, on_unreadable)
+        for name in types if block.document.format == "jsonl" and indexes else ():
+            reader.reading.note(InputNote(BATCH_FIELD, name, len(table) - table[name].null_count))
         for name, value in partitions.items():
             if name not in table.schema.names and (name in self._types or not self._types):
                 column = pa.repeat(pa.scalar(value, pa.string()), len(indexes))
@@ -203,7 +195,9 @@ def _misfit(record: Any, error: Exception, parse: Callable[[list[Any]], Any], ty
         try:
             parse([{name: record[name]} if name in record else {}])
         except _ERRORS:
-            return f"batch_columns has {name!r} as {types[name]}, not {record.get(name)!r:.80}"
+            reason = f"batch_columns has {name!r} as {types[name]}, not {record.get(name)!r:.80}"
+            is_naive = pa.types.is_timestamp(types[name]) and types[name].tz is None
+            return reason + is_naive * ' (with time zones, use pyarrow.timestamp("us", "UTC"))'
     return str(error)
 
 
