@@ -1,8 +1,8 @@
 """Benchmark of everyday jobs: sums beside DuckDB, a filter beside `multiprocessing`, and a word
 count on a standalone Spark cluster beside Spark's own DataFrame functions.
 
-`words` counts runs of any letters with `find_words`; `regex` and `bigrams` find those of ASCII
-with a regular expression.
+`words` and `bigrams` find runs of any letters with `find_words`, and `regex` those of ASCII with a
+regular expression.
 
 Each competitor is a whole command from files to files, and each output is compared with that of a
 single loop. Only engine sorts and syncs its output. The cluster has a worker with one core for each
@@ -81,7 +81,8 @@ def text_input(job: str, size: int, work: Path) -> Inputs:
     if job == "words":
         return given
     (path,), counts = given.paths, Counter[str]()
-    for words in map(re.compile("[A-Za-z]+").findall, path.read_text().split("\n")):
+    pattern = re.compile("[A-Za-z]+" if job == "regex" else r"[^\W\d_]+")
+    for words in map(pattern.findall, path.read_text().split("\n")):
         counts.update(words if job == "regex" else map(" ".join, pairwise(words)))
     write_sums(counts, work / "expected")
     return Inputs((path,), work / "expected")

@@ -311,28 +311,55 @@ cdef class WordTable:
         leave(&self.busy)
 
 
+cdef extern from "Python.h":
+    bint PyUnicode_IS_ASCII(object text)
+    uint8_t *PyUnicode_1BYTE_DATA(object text)
+    Py_ssize_t PyUnicode_GET_LENGTH(object text)
+    str PyUnicode_New(Py_ssize_t size, uint32_t largest)
+
+
+cdef inline bint is_ascii_letter(uint8_t byte) noexcept:
+    return <uint8_t>((byte | 0x20) - 0x61) < 26
+
+
 def find_words(text):
     if not isinstance(text, str):
         raise TypeError(f"find_words takes a str, not {type(text).__name__}")
-    cdef bytes data = PyUnicode_AsEncodedString(text, "utf-8", "surrogatepass") + b"\0\0\0\0"
-    cdef const uint8_t *at = data
-    cdef const uint8_t *stop = at + len(data) - 4
+    cdef const uint8_t *at
+    cdef const uint8_t *stop
+    cdef bytes padded  # a character is looked up by four bytes
+    if PyUnicode_IS_ASCII(text):
+        at = PyUnicode_1BYTE_DATA(text)
+        stop = at + PyUnicode_GET_LENGTH(text)  # where it has a NUL
+    else:
+        padded = PyUnicode_AsEncodedString(text, NULL, "surrogatepass") + b"\0\0\0\0"
+        at = padded
+        stop = at + len(padded) - 4
     cdef const uint8_t *begin
     cdef const uint8_t *end
-    cdef size_t size
+    cdef uint8_t *letters
+    cdef Py_ssize_t size
     cdef list words = []
     while at < stop:
-        size = letter_bytes(at)
-        if not size:
+        if not (is_ascii_letter(at[0]) if at[0] < 0x80 else letter_bytes(at) != 0):
             at += 1
             continue
-        begin = end = at
-        while size:
-            if size != 3 or at[0] != 0xE2 or at[1] != 0x80:  # a joiner does not end a word
-                end = at + size
-            at += size
-            size = word_bytes(&rule_marks, at)
-        words.append(PyUnicode_DecodeUTF8(<const char *>begin, end - begin, NULL))
+        begin = at
+        while is_ascii_letter(at[0]):
+            at += 1
+        if at[0] < 0x80:
+            word = PyUnicode_New(at - begin, 0x7F)
+            letters = PyUnicode_1BYTE_DATA(word)
+            for size in range(at - begin):
+                letters[size] = begin[size]
+        else:
+            end = at
+            while size := word_bytes(&rule_marks, at):
+                if size != 3 or at[0] != 0xE2 or at[1] != 0x80:  # a joiner does not end a word
+                    end = at + size
+                at += size
+            word = PyUnicode_DecodeUTF8(<const char *>begin, end - begin, NULL)
+        words.append(word)
     return words
 
 

@@ -6,12 +6,12 @@ import duckdb
 
 LINES = """read_csv($input, columns = {line: 'VARCHAR'}, delim = chr(1), quote = '', escape = '',
     header = false, auto_detect = false)"""
-WORDS = f"(SELECT regexp_extract_all(line, '[A-Za-z]+') AS words FROM {LINES})"
+WORDS = f"(SELECT regexp_extract_all(line, '\\pL+') AS words FROM {LINES})"
 BIGRAMS = "list_transform(range(1, len(words)), lambda i: words[i] || ' ' || words[i + 1])"
 COUNTS = f"SELECT k, count(*) FROM (SELECT unnest(words) AS k FROM {WORDS}) GROUP BY k"
 QUERIES = {
-    "words": COUNTS.replace("[A-Za-z]", r"\pL"),
-    "regex": COUNTS,
+    "words": COUNTS,
+    "regex": COUNTS.replace(r"\pL", "[A-Za-z]"),
     "bigrams": f"SELECT k, count(*) FROM (SELECT unnest({BIGRAMS}) AS k FROM {WORDS}) GROUP BY k",
     "cities": "SELECT city, sum(amount) FROM read_csv($input) GROUP BY city",
 }

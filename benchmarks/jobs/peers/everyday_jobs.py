@@ -24,7 +24,7 @@ class WordsByPattern(Words):
 
 class Bigrams(Words):
     def map(self, document, line):
-        for first, second in pairwise(find_letters(line)):
+        for first, second in pairwise(find_words(line)):
             yield f"{first} {second}", 1
 
 

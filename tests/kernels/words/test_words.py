@@ -153,7 +153,12 @@ def test_every_code_point_and_every_forbidden_form(folder: Path) -> None:
 @pytest.mark.parametrize("make", [random_text, marked_text])
 def test_find_words_has_the_rule_of_the_count(make) -> None:
     every = "".join(f"{chr(code)}a{chr(code)} " for code in range(0x3000))
-    for text in ("", every, make(random.Random(1), 5000).decode("utf-8", "surrogateescape")):
+    for text in (
+        "",
+        "A z, it's\0 @[`{ ok",
+        every,
+        make(random.Random(1), 5000).decode("utf-8", "surrogateescape"),
+    ):
         assert kernel.find_words(text) == [text[a:b] for a, b in word_spans(text, "marks")]
 
 
