@@ -47,6 +47,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
     for folder in FOLDERS:
         if (ROOT / folder).is_dir():
             shutil.copytree(ROOT / folder, copy / folder, ignore=ignored)
+    shutil.copytree(ROOT / ".ci", copy / ".ci", symlinks=True)
     for path in ROOT.iterdir():
         if path.is_file() and not path.name.startswith("."):
             shutil.copy(path, copy)
@@ -176,10 +177,12 @@ def test_installed_kill_tests_need_no_compiler(installed: Path, tmp_path: Path) 
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="manylinux wheels are built on Linux")
-def test_manylinux_wheel_needs_no_later_glibc_than_2_28(tmp_path: Path) -> None:
+def test_manylinux_wheel_needs_no_later_glibc_than_2_28(built: Built, tmp_path: Path) -> None:
     """The command of users, but without optimization. It fails if auditwheel refuses the tag."""
+    assert run(["tar", "-xf", str(built.sdist)], cwd=tmp_path).code == 0
+    tree = tmp_path / f"engine-{__version__}"
     settings = (f"DIST={tmp_path}", f"PYTHON={os.path.realpath(sys.executable)}")
-    ran = run(["make", "wheel", *settings], 900, cwd=ROOT, env=CLEAN | {"ENGINE_CFLAGS": "-O0"})
+    ran = run(["make", "wheel", *settings], 900, cwd=tree, env=CLEAN | {"ENGINE_CFLAGS": "-O0"})
     assert ran.code == 0, ran.err[-4000:]
     (wheel,) = tmp_path.glob(f"*manylinux_2_28_{platform.machine()}.whl")
     with zipfile.ZipFile(wheel) as archive:
