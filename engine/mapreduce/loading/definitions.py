@@ -16,7 +16,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from inspect import unwrap
 from itertools import takewhile
-from logging import Logger
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -189,7 +188,7 @@ class _Extractor:
                     "it to lists and dicts, as with [row.asDict() for row in rows]."
                 )
             is_changed = name in now or any(_may_change(one, name) for one in later)
-            if is_changed and not isinstance(self._space[name], Logger):
+            if is_changed and type(self._space[name]).__module__ != "logging":
                 raise UsageError(
                     f"The job uses {name}, which is no plain data and may have changed since it "
                     "was assigned; convert it to lists, dicts or NumPy arrays, or let a function "
