@@ -327,17 +327,17 @@ MUTANTS = MutantTable()
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def advanced_without_acknowledgement(original: Any, self: ViewService) -> None:
+def advanced_without_acknowledgement(original: Any, self: ViewService, now: Nanos) -> None:
     """Leave a view that its primary has not acknowledged."""
     self.acknowledged = True
-    original(self)
+    original(self, now)
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def incomplete_backup_promoted(original: Any, self: ViewService) -> None:
+def incomplete_backup_promoted(original: Any, self: ViewService, now: Nanos) -> None:
     """Promote a backup that has not reported that it has the data."""
     self.ready_backup = True
-    original(self)
+    original(self, now)
 
 
 @MUTANTS.patch(ViewService, "_on_ping")
@@ -353,9 +353,9 @@ def restart_ignored(original: Any, self: ViewService, now: Nanos, ping: Ping) ->
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def idle_server_promoted(original: Any, self: ViewService) -> None:
+def idle_server_promoted(original: Any, self: ViewService, now: Nanos) -> None:
     """Promote an idle server if the whole view is dead."""
-    original(self)
+    original(self, now)
     is_dead = not self._is_alive(self.primary) and not self._is_alive(self.backup)
     if self.number and self.acknowledged and is_dead and self._pick_spare() != NO_SERVER:
         self._next_view(self._pick_spare(), NO_SERVER)

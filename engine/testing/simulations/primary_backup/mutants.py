@@ -46,11 +46,11 @@ def response_before_acknowledgement(original: Any, self: StoreServer, now: Nanos
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def incomplete_backup_promoted(original: Any, self: ViewService) -> None:
+def incomplete_backup_promoted(original: Any, self: ViewService, now: Nanos) -> None:
     """Promote a backup that may lack the data; neither the view service nor the backup checks
     it."""
     self.ready_backup = True
-    original(self)
+    original(self, now)
 
 
 @MUTANTS.patch(StoreServer, "_replicate")
@@ -71,10 +71,10 @@ def sessions_not_transferred(original: Any, self: KeyTable, chunk: CopyChunk) ->
 
 
 @MUTANTS.patch(ViewService, "_advance")
-def view_without_acknowledgement(original: Any, self: ViewService) -> None:
+def view_without_acknowledgement(original: Any, self: ViewService, now: Nanos) -> None:
     """Change the view even if its primary has not acknowledged it."""
     self.acknowledged = self.ready_backup = True
-    original(self)
+    original(self, now)
 
 
 @MUTANTS.patch(ViewService, "_on_ping")
