@@ -212,8 +212,8 @@ def _map_in_pieces(
 
 
 def _own_methods(job: Job) -> list[str]:
-    """Return the names of the methods that the job's author has written."""
-    written = (name for name in METHODS if has_method(job, name))
+    """Return the methods that the job's author has written, and `line`, which shows keys."""
+    written = (name for name in METHODS if name == "line" or has_method(job, name))
     return [name for name in written if not isinstance(getattr(job, name), Aggregation)]
 
 
