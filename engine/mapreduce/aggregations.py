@@ -83,7 +83,7 @@ class Sum(BuiltInAggregation):
 
 
 class Count(Sum):
-    """The number of pairs, whatever their values are."""
+    """Counts the pairs of a key, also those whose value is None."""
 
     kernel = "count"
 

@@ -1,4 +1,4 @@
-"""What a step of a pipeline can read of the steps before it: counters, and small results.
+"""Gives a step of a pipeline the counters and side results of earlier steps.
 
 Workers get their `StepRun`s as JSON. A process reads a result from the folder of its step when the
 job first asks for it.

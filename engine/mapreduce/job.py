@@ -100,7 +100,7 @@ class Job:
     own, these are used."""
 
     _engine_earlier: ClassVar[Any] = None
-    """For a step of a pipeline: its `engine.mapreduce.earlier_steps.EarlierSteps`."""
+    """The `earlier_steps.EarlierSteps` of this class, if it is a step of a pipeline."""
 
     input_path = _InputAttribute("Absolute path of the input that `map` is reading.")
     input_name = _InputAttribute(

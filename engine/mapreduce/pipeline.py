@@ -91,7 +91,7 @@ def _definition(code: str, inputs: InputList) -> Iterator[bytes]:
 
 
 class _PipelineRun:
-    """One start of a pipeline. The *flow* is the output whose pairs the next step reads."""
+    """Runs the steps of a pipeline. The *flow* is the output whose pairs the next step reads."""
 
     def __init__(
         self,

@@ -25,7 +25,7 @@ class Place(Record):
     loop_steps: range = range(0)
     """Indexes of the steps of that loop."""
     reads_input: bool = False
-    """It reads the pipeline's input, and not the pairs of a step."""
+    """True if the step reads the pipeline's input, and not the pairs of another step."""
     further: Any = None
     """The `left_input` of a join with a further input, or with an earlier step."""
 

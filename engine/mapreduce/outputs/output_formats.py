@@ -45,7 +45,7 @@ RowFunction = Callable[[Any, Any], str | bytes]
 
 
 class TableLayout(Record):
-    """What the alignment of a job's files needs to know about one of them."""
+    """The columns of one output file, and whether the file has rows."""
 
     columns: tuple[Any, ...]
     has_rows: bool

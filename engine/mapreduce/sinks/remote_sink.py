@@ -44,7 +44,7 @@ class RemoteSink:
         self._names: set[str] = set()
         """Entries of the folder at the last `inspect`."""
         self.work_folders: set[str] = set()
-        """Those of a job on Spark among them, which are not in `_names`."""
+        """The `.job` and `.steps` that a job on Spark has there; `_names` omits them."""
         self._manifests: dict[str, dict[str, Any]] = {}
         """Manifests among them by name, and the one `BESIDE` the folder."""
         with self._explain_errors():

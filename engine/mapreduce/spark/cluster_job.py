@@ -67,7 +67,7 @@ _STARTED_OVER = "the unfinished job started over, since Spark keeps no map outpu
 
 
 class Destination(Record):
-    """Where the executors write, and how their files become the output."""
+    """The folder in which executors write, and the function that publishes their files."""
 
     shared: SharedFolder
     publish: Callable[[list[Part], dict[str, Any]], object]

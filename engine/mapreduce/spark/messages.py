@@ -60,9 +60,9 @@ class TaskSettings(Record):
     """Fields of a `JobConfig`."""
     record_timeout: float | None = None
     slots: tuple[int, ...] = ()
-    """For each partition, a number that Spark's hash sends to a task of its own."""
+    """The shuffle key of each partition, chosen so that Spark gives each a task of its own."""
     layout: bytes = b""
-    """What an earlier round has shown about the rows; see `outputs.output_notes`."""
+    """The column layout that the job's first round has found; see `outputs.output_notes`."""
 
 
 class Submission(Record):

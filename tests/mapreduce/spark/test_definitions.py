@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from pathlib import Path
 
@@ -16,6 +17,7 @@ print(*space["Some"]().map("", ""))
 """
 NOTEBOOK = """
 import json
+import os
 from IPython.core.interactiveshell import InteractiveShell
 
 for cell in json.load(open("cells.json")):
@@ -44,5 +46,7 @@ def test_value_is_that_of_the_program_or_is_refused(tmp_path, cells, printed, is
     if is_notebook:
         import_or_skip("IPython", "test-extras")
     words = ["-c", NOTEBOOK] if is_notebook else ["script.py"]
-    ran = run([sys.executable, *words], cwd=tmp_path, env={"IPYTHONDIR": str(tmp_path)})
+    ran = run(
+        [sys.executable, *words], cwd=tmp_path, env=os.environ | {"IPYTHONDIR": str(tmp_path)}
+    )
     assert ran.out == printed if printed.endswith("\n") else printed in ran.out + ran.err, ran

@@ -299,7 +299,7 @@ class TestConnect:
         assert_as_local(objects_of(s3, bucket, "out"), words[2], "orders.csv", "cities.csv")
 
     def test_kernels_that_do_not_load_fail_the_job_at_its_start(self, cluster, bucket):
-        """One kernel of a copy of the engine needs a glibc that does not exist."""
+        """The test ships a copy of the engine with a kernel that requires glibc 9."""
         shutil.copytree(ROOT / "engine", "copy/engine", ignore=shutil.ignore_patterns("*.pyc"))
         (kernel,) = Path("copy/engine/kernels").glob("power_loss*.so")
         broken = kernel.read_bytes().replace(b"GLIBC_2.", b"GLIBC_9.")

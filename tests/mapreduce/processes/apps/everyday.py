@@ -46,7 +46,7 @@ class Customers(Totals):
 
 
 class BatchTotals(Job):
-    """Its own sums are rounded for each batch, so they show where the batches end."""
+    """Sums each batch in floating point, so the output changes if the batches' limits do."""
 
     records = "auto"
     batch_columns = {"city": str, "amount": float}
