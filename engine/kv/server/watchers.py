@@ -56,6 +56,8 @@ PENDING_MAX = 1 << 16
 """Maximum number of undelivered events; while there are more, no further events are dispatched."""
 STEPS_MAX = 8_000
 """Steps in one loop iteration."""
+LAST_ITERATIONS_MAX = 128
+"""Limit of the work before the last reports, in loop iterations."""
 EVENT_STEPS, START_STEPS, NOTIFY_STEPS, REMOVE_STEPS = 2, 20, 100, 5
 """Cost in steps of an event that is dispatched or examined; of a new watch; of a message; and of a
 watch that is removed."""
@@ -204,7 +206,11 @@ class Watchers:
             yield from self._report_progress()
 
     def last_reports(self) -> Iterator[tuple[Link, WatchMessage]]:
-        """Yield a progress report for every client, before all watches are cancelled."""
+        """Yield a progress report for every client, before all watches are cancelled. A report
+        covers only watches that are up to date, so the remaining work is done first."""
+        for _ in range(LAST_ITERATIONS_MAX):
+            if self.busy:
+                yield from self.notifications()
         self._steps_left = INTEGER_MAX
         self._dispatch_events()
         while self._missed_events:

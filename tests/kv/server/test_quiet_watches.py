@@ -179,14 +179,19 @@ def test_no_report_covers_a_watch_that_has_missed_events() -> None:
     assert watch.position == 1
 
 
-def test_last_report_has_the_last_revision() -> None:
+@pytest.mark.parametrize("writes", [4, 4 * HISTORY])
+def test_last_report_has_the_last_revision(writes: int) -> None:
+    """Also after a burst that exceeds the history, and with an event that was not yet sent."""
     pair = Pair()
-    watch = pair.watch(b"missing")
+    busy = pair.watch(b"busy")
+    watches = [pair.watch(*watched) for watched in 250 * QUIET]
     pair.settle()
-    pair.write_others(4)
+    pair.write_others(writes)
+    pair.apply(c.put(b"busy", b""))
     pair.inbox += [Received(SERVER, report) for _, report in pair.watchers.last_reports()]
     pair.step_client()
-    assert watch.position == pair.machine.revision
+    assert {watch.position for watch in watches} == {pair.machine.revision}
+    assert pair.read(busy) == [(pair.machine.revision, b"busy")]
 
 
 def test_progress_of_ten_thousand_watches_takes_one_short_message() -> None:
