@@ -9,6 +9,8 @@ from support import engine
 from web.browser.chrome import browser
 from web.browser.layout import check_layout
 
+from engine.bench.page_plots import axis_for
+
 pytestmark = pytest.mark.processes
 
 HOSTILE = '<img src=x onerror="window.planted=1">&amp;' + "z" * 150
@@ -85,7 +87,10 @@ def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
         assert all(-0.01 < height < 1.01 for height in heights)
         ordered = [height for _, height in sorted(zip(values, heights, strict=True))]
         assert ordered == pytest.approx(sorted(heights), abs=0.001)
-        assert ordered[-1] > 0.01
+        axis = axis_for(values, log=plot["log_y"])
+        assert heights == pytest.approx([axis.percent(y) / 100 for y in values], abs=0.01)
+        # If the disk stalls, the throughput is 0 for all of so short a turn.
+        assert ordered[-1] > 0.01 or max(values) <= 1.1 * axis.ticks[0]
     assert kind == "kv" or "ideal" in figures[0]["legend"]
 
     (tmp_path / "a.json").write_text(ran.out)
