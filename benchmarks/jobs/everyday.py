@@ -30,12 +30,12 @@ from pathlib import Path
 
 from harness import system_info
 from harness.rounds import Competitor, Rounds, run_rounds
-from harness.workload import Workload, make_parser, run_workload, warm_bytecode, work_folder
+from harness.workload import make_parser
 
 from jobs import competitors, inputs, report
-from jobs.competitors import PEERS, Build, Candidate, Inputs, Peer
+from jobs.competitors import PEERS, Candidate, Inputs, Peer
 from jobs.expected_output import compare
-from jobs.targets import check_targets
+from jobs.table_workload import TableWorkload
 
 TEXT_JOBS = ("words", "regex", "bigrams")
 SIZES = dict.fromkeys(TEXT_JOBS, "30M") | {"cities": "100M", "filter": "100M", "spark": "2G"}
@@ -154,17 +154,8 @@ def standalone_cluster(workers: int, folder: Path) -> Iterator[str]:
 # --- the benchmark -------------------------------------------------------------------------------
 
 
-class Everyday(Workload):
+class Everyday(TableWorkload):
     """Benchmark with one table for each job."""
-
-    def __init__(self, options: argparse.Namespace, work: Path) -> None:
-        super().__init__(options, work)
-        self.build = Build(sys.executable, work, system_info.environment()["PATH"])
-        self.tables: list[report.Table] = []
-        self.missing: competitors.Missing = {}
-
-    def prepare(self) -> None:
-        warm_bytecode()
 
     def execute(self) -> None:
         for job in self.options.jobs:
@@ -220,19 +211,8 @@ class Everyday(Workload):
         rounds = Rounds(self.options.rounds, 1800, self.options.patience)
         rows = run_rounds(selected, given.paths, size, self.work, rounds)
         about = f"{size / 1e6:,.0f} MB; {self.options.workers} workers."
-        self.tables.append(table := report.Table("everyday", job, about, tuple(rows)))
-        self.wrong += report.wrong_answers(table)
-        print(report.table_lines(table), end="\n\n", flush=True)
+        self.add_table(report.Table("everyday", job, about, tuple(rows)))
 
 
 def main() -> int:
-    options = parse()
-    with work_folder(options.folder, "everyday") as work:
-        machine = system_info.describe(work, sys.executable)
-        print(report.machine_lines(machine), end="\n\n", flush=True)
-        workload = Everyday(options, work)
-        code = run_workload(workload)
-    tables = tuple(workload.tables)
-    results = report.Results(machine, tables, check_targets(tables), workload.missing)
-    report.finish(results, options.folder / "everyday.json")
-    return code
+    return Everyday.main("everyday", parse())

@@ -22,15 +22,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from harness import system_info
 from harness.rounds import Competitor, Rounds, run_rounds
-from harness.workload import Workload, make_parser, run_workload, warm_bytecode, work_folder
+from harness.workload import make_parser
 
 from jobs import competitors, inputs, report
-from jobs.competitors import PEERS, Build, Inputs, Peer
+from jobs.competitors import PEERS, Inputs, Peer
 from jobs.expected_output import compare
 from jobs.peers.job_functions import JOBS
-from jobs.targets import check_targets
+from jobs.table_workload import TableWorkload
 
 SIZES = {"index": "24M", "ngrams": "7M"}
 """Default input sizes, with which engine takes a few seconds."""
@@ -80,24 +79,12 @@ def write_expected(job: str, paths: Sequence[Path], expected: Path) -> int:
     return len(groups)
 
 
-class PythonJobs(Workload):
+class PythonJobs(TableWorkload):
     """Benchmark with one table for each job."""
-
-    def __init__(self, options: argparse.Namespace, work: Path) -> None:
-        super().__init__(options, work)
-        self.build = Build(options.peers_python, work, system_info.environment()["PATH"])
-        self.tables: list[report.Table] = []
-        self.missing: competitors.Missing = {}
-
-    def prepare(self) -> None:
-        warm_bytecode()
 
     def execute(self) -> None:
         for job in self.options.jobs:
-            table = self.measure(job)
-            self.tables.append(table)
-            self.wrong += report.wrong_answers(table)
-            print(report.table_lines(table), end="\n\n", flush=True)
+            self.add_table(self.measure(job))
 
     def measure(self, job: str) -> report.Table:
         options = self.options
@@ -139,13 +126,4 @@ class PythonJobs(Workload):
 
 
 def main() -> int:
-    options = parse()
-    with work_folder(options.folder, "python-jobs") as work:
-        machine = system_info.describe(work, options.peers_python)
-        print(report.machine_lines(machine), end="\n\n", flush=True)
-        workload = PythonJobs(options, work)
-        code = run_workload(workload)
-    tables = tuple(workload.tables)
-    results = report.Results(machine, tables, check_targets(tables), workload.missing)
-    report.finish(results, options.folder / "python_jobs.json")
-    return code
+    return PythonJobs.main("python_jobs", parse())

@@ -24,11 +24,11 @@ from pathlib import Path
 
 from harness import system_info
 from harness.rounds import Competitor, Rounds, run_rounds
-from harness.workload import Workload, evict, make_parser, run_workload, warm_bytecode, work_folder
+from harness.workload import evict, make_parser
 
 from jobs import competitors, inputs, report
 from jobs.competitors import PEERS, Inputs
-from jobs.targets import check_targets
+from jobs.table_workload import TableWorkload
 
 RECORD_BYTES = 100
 CHARACTERS = bytes(range(ord("0"), ord("0") + 64))
@@ -103,19 +103,14 @@ class Verifier:
         return "equal"
 
 
-class Sort(Workload):
+class Sort(TableWorkload):
     """Benchmark with one table."""
 
     verifier: Verifier
-    table: report.Table
 
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         super().__init__(options, work)
         self.given = Inputs((work / "input",), Path())
-        self.missing: competitors.Missing = {}
-
-    def prepare(self) -> None:
-        warm_bytecode()
 
     def generate(self) -> None:
         records = inputs.parse_size(self.options.size) // RECORD_BYTES
@@ -138,8 +133,7 @@ class Sort(Workload):
             f" {options.workers} workers or threads with {options.memory} MiB together."
         )
         title, figures = f"sort, {inputs.size_name(size)}", {"memory": options.memory << 20}
-        self.table = report.Table("sort", title, about, tuple(rows), figures)
-        self.wrong += report.wrong_answers(self.table)
+        self.add_table(report.Table("sort", title, about, tuple(rows), figures))
 
     def engine(self, name: str, *flags: str) -> Competitor:
         workers = self.options.workers
@@ -167,14 +161,4 @@ class Sort(Workload):
 
 
 def main() -> int:
-    options = parse()
-    with work_folder(options.folder, "sort") as work:
-        machine = system_info.describe(work)
-        print(report.machine_lines(machine), end="\n\n", flush=True)
-        workload = Sort(options, work)
-        code = run_workload(workload)
-    tables = (workload.table,)
-    print(report.table_lines(workload.table), end="\n\n")
-    results = report.Results(machine, tables, check_targets(tables), workload.missing)
-    report.finish(results, options.folder / "sort.json")
-    return code
+    return Sort.main("sort", parse())
