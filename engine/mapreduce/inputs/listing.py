@@ -318,7 +318,9 @@ def check_outside_output(inputs: InputList, out: str) -> None:
     inside = os.path.realpath(out) + os.sep
     for folder in inputs.unfinished:
         if not inside.startswith(os.path.realpath(folder) + os.sep):
-            inputs.warn(f"{folder} was left out: it is the output of a job that has not finished.")
+            from engine.mapreduce.inputs.folder_rules import describe_left_out
+
+            inputs.warn(describe_left_out(folder))
     for path, identity, _, _ in inputs if inodes else ():
         if identity[2] in inodes and is_local(path) and os.path.realpath(path).startswith(inside):
             raise inside_output(path, out)

@@ -16,7 +16,7 @@ from typing import Any
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError, UsageError
 from engine.mapreduce.inputs.input_files import UPLOADING, is_url, public_name
 from engine.mapreduce.inputs.listing import find_inputs, inside_output
-from engine.mapreduce.inputs.remote.remote_requests import is_s3, open_system, s3_reply
+from engine.mapreduce.inputs.remote.remote_requests import check_bucket, is_s3, open_system
 from engine.mapreduce.inputs.remote.url_names import canonical_url
 from engine.mapreduce.outputs.output_committer import (
     BESIDE,
@@ -113,9 +113,7 @@ class RemoteSink:
             entries = self._system.ls(self._folder, detail=True)
         except FileNotFoundError as error:
             # A request for the bucket itself needs more rights than the upload.
-            if s3_reply(error).get("Error", {}).get("Code") == "NoSuchBucket":
-                bucket = self._folder.partition("/")[0]
-                raise NotFoundError(f"{self.name}: there is no bucket {bucket}.") from None
+            check_bucket(self._url, error)
             return set()
         own = [one for one in entries if one["name"] == self._folder and one["type"] == "file"]
         if own and (own[0]["size"] or not is_s3(self._url)):  # an empty object marks a folder

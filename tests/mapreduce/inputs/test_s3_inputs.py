@@ -112,6 +112,23 @@ def test_slash_chooses_between_an_object_and_a_folder_of_one_name(jobs, bucket):
     assert jobs.collect("s3://b/none/").error == "s3://b/none/: not found; check the URL."
 
 
+@pytest.mark.parametrize("path", ["in", "in/", "in/a.csv", "in/*.csv", "*/a.csv", "**/a.csv"])
+def test_missing_bucket_is_named(jobs, bucket, path):
+    bucket.fault = lambda *_: failure(404, "NoSuchBucket")
+    assert jobs.collect(f"s3://b/{path}").error == f"s3://b/{path}: there is no bucket b."
+
+
+@pytest.mark.parametrize("work", [".job/1f/archive", ".steps/1/mr-out-0"])
+def test_unfinished_output_of_a_job_on_spark_is_named(jobs, bucket, work):
+    bucket |= {f"in/killed/{work}": b"a\n", "in/done/b": b"b\n"}
+    for url in ("in/killed", "in/killed/*", "in/k*/mr-out-*"):
+        assert jobs.collect(f"s3://b/{url}").error.startswith("s3://b/in/killed is the output of")
+    for url in ("in", "in/*", "in/*/*"):
+        (warning,) = jobs.collect(f"s3://b/{url}").warnings
+        assert warning.startswith("s3://b/in/killed was left out")
+    assert jobs.collect("s3://b/in/d*").warnings == []
+
+
 def test_keys_may_have_any_character(jobs, bucket):
     names = ["_day=1/a", "a b", "a#b", "a%20b", "a*", "a::b", "a?b", "a[1]", "x//y", "é"]
     bucket |= {f"in::put/{name}": b"line\n" for name in names}

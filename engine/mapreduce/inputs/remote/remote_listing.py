@@ -14,7 +14,12 @@ from urllib.parse import urlsplit
 
 from engine.errors import EngineError, NotFoundError, UsageError
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.folder_rules import FolderRules, is_written_by_job
+from engine.mapreduce.inputs.folder_rules import (
+    FolderRules,
+    describe_left_out,
+    describe_unfinished,
+    is_written_by_job,
+)
 from engine.mapreduce.inputs.input_files import (
     HEAD_BYTES,
     InputFile,
@@ -29,6 +34,7 @@ from engine.mapreduce.inputs.remote.http_index import read_index
 from engine.mapreduce.inputs.remote.http_replies import Reply, http_info, name_with_target
 from engine.mapreduce.inputs.remote.remote_requests import (
     Info,
+    MissingBucket,
     explain_errors,
     identity_of,
     is_s3,
@@ -40,10 +46,12 @@ from engine.mapreduce.inputs.remote.remote_requests import (
 from engine.mapreduce.inputs.remote.url_names import decode_names, is_http, path_of_url
 from engine.mapreduce.outputs.output_committer import (
     FORMAT,
+    JOB,
     MANIFEST,
     MANIFEST_BYTES_MAX,
     MANIFESTS,
     OUTPUT_PREFIX,
+    STEPS,
     parse_manifest,
     path_beside,
 )
@@ -146,6 +154,8 @@ class RemoteFinder:
         refusal = None
         try:
             info = retry(url, partial(system.info, path))
+        except MissingBucket:
+            raise  # a listing would be empty
         except NotFoundError as error:
             refusal = error  # rights for a prefix do not include the object with its name
         if wildcard and not info:
@@ -195,6 +205,10 @@ class RemoteFinder:
         below = (_folders_of(path)[depths[path] + 1 :] for path in (paths if names else ()))
         outputs = (next(filter(None, map(names.get, folders)), "") for folders in below)
         warn_of_outputs(dict.fromkeys(outputs), self._warn)
+        for folder in tree.unfinished_outputs():
+            if not paths:
+                raise NotFoundError(describe_unfinished(folder))
+            self._warn(describe_left_out(folder))
         if not paths:
             what = "no file matches this pattern" if tree.pattern else "no files in it to read"
             raise NotFoundError(f"{public_name(url)}: {what}.")
@@ -273,6 +287,13 @@ class _Tree:
         name = self._decode(folder)
         fits = all(level(part) for level, part in zip(self.levels, name.split("/"), strict=False))
         return fits and not is_hidden_match(name, self.pattern)
+
+    def unfinished_outputs(self) -> Iterator[str]:
+        """Yield the URLs of the folders that hold nothing but the work in progress of a job."""
+        for folder, names in self.names.items():
+            is_read = not folder or self.may_contain(folder[:-1])
+            if names and names.keys() <= {JOB, STEPS} and is_read:
+                yield (self.root + folder).rstrip("/")
 
 
 def _folders_of(path: str) -> list[str]:

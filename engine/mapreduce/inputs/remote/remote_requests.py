@@ -48,6 +48,10 @@ class RequestFailed(ConnectionFailed):
     status = 0
 
 
+class MissingBucket(NotFoundError):
+    """The bucket of a URL does not exist."""
+
+
 def identity_of(info: Mapping[str, Any]) -> Identity | None:
     """Return the identity of a file, or None if the server gives no size or no version."""
     version = next((info[field] for field in _VERSION_FIELDS if info.get(field)), None)
@@ -185,6 +189,13 @@ def s3_reply(error: BaseException | None) -> dict[str, Any]:
     return getattr(error, "response", {})
 
 
+def check_bucket(url: str, error: BaseException) -> None:
+    """Raise MissingBucket if S3 has replied that the bucket of a URL does not exist."""
+    if s3_reply(error).get("Error", {}).get("Code") == "NoSuchBucket":
+        name = public_name(url)
+        raise MissingBucket(f"{name}: there is no bucket {name.split('/')[2]}.") from None
+
+
 @contextmanager
 def explain_errors(url: str) -> Iterator[None]:
     """Convert the errors of fsspec and its drivers, which share no class, to one sentence."""
@@ -195,6 +206,7 @@ def explain_errors(url: str) -> Iterator[None]:
     except Exception as error:
         if isinstance(error, OSError) and is_disk_full(error):
             raise
+        check_bucket(url, error)
         # Without the cause, since a traceback would show the credentials in its text.
         raise _explain(url, error) from None
 
