@@ -63,7 +63,7 @@ TASKS_PER_CORE = 2
 EXPANSION = 3
 """Assumed ratio between the decoded and the stored size of a stream."""
 
-_STARTED_OVER = "the unfinished job started over, since Spark keeps no map output of a killed job."
+_STARTED_OVER = "the unfinished step started over, since Spark keeps no map output of a killed job."
 
 
 class Destination(Record):

@@ -16,14 +16,14 @@ from typing import Any
 
 from engine.errors import EngineError
 from engine.mapreduce.spark.messages import DONE, FAILED, STATUS, Submission, pack, receive_all
-from engine.mapreduce.spark.submitter import Submitter, check_version, explain_failure
+from engine.mapreduce.spark.submitter import Submitter, check_version, explain_failure, is_connect
 from engine.storage.files import remove_tree
 
 STOP_SECONDS = 20.0
 """Time for the session to end by itself, before its processes are killed."""
 
 _connected: list[Any] = []
-"""The session, if it is one of Spark Connect: no process here runs its jobs."""
+"""The session, if a Spark Connect server has answered: no process here runs its jobs."""
 
 
 def main(descriptor: int, folder: str) -> None:
@@ -37,7 +37,8 @@ def main(descriptor: int, folder: str) -> None:
         connection.sendall(pack((kind, *fields)))
 
     try:
-        submitter = Submitter(_start_session(dict(inbox.get())))
+        submitter = Submitter(spark := _start_session(dict(inbox.get())))
+        _connected.extend([spark] if is_connect(spark) else [])
         while True:
             try:
                 submission = Submission(*inbox.get())
@@ -57,9 +58,7 @@ def _start_session(settings: dict[str, str]) -> Any:
     builder = SparkSession.builder
     for name, value in settings.items():
         builder = builder.config(name, value)
-    spark = builder.getOrCreate()
-    _connected.extend([spark] if "spark.remote" in settings else [])
-    return spark
+    return builder.getOrCreate()
 
 
 def _describe(error: Exception, log: str) -> tuple[str, str]:

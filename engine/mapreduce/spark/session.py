@@ -26,7 +26,7 @@ from engine.mapreduce.spark.messages import (
     receive_all,
     unpack,
 )
-from engine.mapreduce.spark.status import notice
+from engine.mapreduce.spark.status import awaiting_connect, notice
 from engine.mapreduce.spark.submitter import Submitter, explain_failure, is_connect
 from engine.storage.files import remove_tree
 
@@ -91,7 +91,7 @@ class CallerSession(Session):
 
     def __init__(self, spark: Any) -> None:
         _check_packages("--on spark", "pyarrow", "pandas")
-        with _explain_errors():
+        with _explain_errors(), awaiting_connect(is_connect(spark)):
             self._submitter = Submitter(spark)
         super().__init__(spark)
 
@@ -120,8 +120,8 @@ class DriverSession(Session):
     def __init__(self, settings: Settings) -> None:
         import subprocess
 
-        given = settings
-        if "spark.remote" in settings:
+        given, self._is_connect = settings, "spark.remote" in settings
+        if self._is_connect:
             _check_connect(settings["spark.remote"])
         else:
             _check_installation()
@@ -153,13 +153,15 @@ class DriverSession(Session):
             self._connection.sendall(pack(submission))
         except ConnectionError:
             pass  # the driver has ended, which the loop below reports
-        for kind, *fields in self._messages:
-            if kind == STATUS:
-                on_status(ClusterStatus(*fields[0]))
-            elif kind == DONE:
-                return fields[0], ClusterStatus(*fields[1])
-            else:
-                raise getattr(errors, fields[0], ClusterFailed)(fields[1])
+        with awaiting_connect(self._is_connect) as on_answer:
+            for kind, *fields in self._messages:
+                on_answer()
+                if kind == STATUS:
+                    on_status(ClusterStatus(*fields[0]))
+                elif kind == DONE:
+                    return fields[0], ClusterStatus(*fields[1])
+                else:
+                    raise getattr(errors, fields[0], ClusterFailed)(fields[1])
         raise ClusterFailed(
             "Spark's driver process has ended unexpectedly; run the job again with "
             "--conf spark.log.level=WARN, which shows Spark's log."

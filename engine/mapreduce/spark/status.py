@@ -1,9 +1,12 @@
-"""Progress line of a job on Spark, and the notice for a cluster that gives the job no executor."""
+"""Progress line of a job on Spark, and the notices for a cluster that lets the job wait."""
 
 from __future__ import annotations
 
 import os
 import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from engine.mapreduce.monitoring.progress_bar import LOG_SECONDS
 from engine.mapreduce.request import Request
@@ -11,7 +14,7 @@ from engine.mapreduce.spark.messages import MAP, PROBE, REDUCE, ClusterStatus
 from engine.mapreduce.units import format_duration, plural
 
 NOTICE_SECONDS = 30.0
-"""Time without any executor after which the user gets a notice."""
+"""Time without any executor, or without an answer, after which the user gets a notice."""
 _ERASE = "\r\x1b[K"
 
 
@@ -89,6 +92,25 @@ class StatusLine:
         elif self._request.progress and (phase != self._phase or now >= self._next_log):
             self._phase, self._next_log = phase, now + LOG_SECONDS
             _write(f"engine: {phase}{details}\n")
+
+
+@contextmanager
+def awaiting_connect(is_connect: bool) -> Iterator[Callable[[], None]]:
+    """Give a notice if a Spark Connect server is silent; yield the function for its answer.
+
+    Its client retries for ten minutes without a word. That is no error: a cluster may be starting.
+    """
+    sentence = (
+        "the Spark Connect server has not answered yet, and the job waits; check that it runs, and "
+        "that the address is not that of a master or another service. Ctrl-C cancels."
+    )
+    timer = threading.Timer(NOTICE_SECONDS, notice, [sentence])
+    if is_connect:
+        timer.start()
+    try:
+        yield timer.cancel
+    finally:
+        timer.cancel()
 
 
 def notice(sentence: str) -> None:

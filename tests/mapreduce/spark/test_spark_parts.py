@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import socket
+import subprocess
 import sys
 import tarfile
 from importlib.util import find_spec
@@ -135,6 +136,29 @@ def test_connect_server_that_does_not_answer(no_master):
     with pytest.raises(ConnectionFailed, match="No Spark Connect server answers") as caught:
         client.run(no_master._replace(on=address))
     assert "secret" not in str(caught.value)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("on", ["address", "SparkSession.builder.remote(address).getOrCreate()"])
+def test_wait_for_a_silent_connect_server_is_reported(tmp_path, on):
+    import_or_skip("grpc", "test-extras")
+    (tmp_path / "in.txt").write_text("a b\n")
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        program = f"""
+from pyspark.sql import SparkSession
+from engine.mapreduce import run
+from engine.mapreduce.spark import status
+status.NOTICE_SECONDS, address = 0, "sc://127.0.0.1:{silent.getsockname()[1]}"
+run("wordcount", "in.txt", out="out", on={on})
+"""
+        options = {"cwd": tmp_path, "env": os.environ | {"TMPDIR": str(tmp_path)}, "text": True}
+        with subprocess.Popen(
+            [sys.executable, "-c", program], stderr=subprocess.PIPE, **options
+        ) as process:
+            try:
+                assert any("Connect server has not answered" in line for line in process.stderr)
+            finally:
+                process.kill()
 
 
 def test_workers_limit_the_cores(no_master):
