@@ -171,7 +171,7 @@ def make_plan(
     """
     app, reader = absolute_job_name(request.app), reader or PlanReader()
     inputs = find_inputs(request.inputs)
-    check_outside_output(inputs, output.path)
+    check_outside_output(inputs, output.path, request.out)
     records = output.read_journal() if resume else ()
     journaled = dict(records[0].extra) if records else {}
     cls = request.job or request.loaded or find_job_class(app)

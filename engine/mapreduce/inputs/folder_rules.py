@@ -195,11 +195,6 @@ def describe_unfinished(folder: str) -> str:
     )
 
 
-def describe_left_out(folder: str) -> str:
-    """Return the warning for such a folder among others, if it has no files yet."""
-    return f"{public_name(folder)} was left out: it is the output of a job that has not finished."
-
-
 def _unfinished_upload(folder: str) -> UsageError:
     return UsageError(
         f"{public_name(folder)} is an unfinished upload, as its {UPLOADING} shows; "

@@ -98,7 +98,9 @@ class _Finder:
             from engine.mapreduce.inputs.remote.remote_listing import RemoteFinder
 
             if self._remote is None:
-                self._remote = RemoteFinder(self._inputs.warn, self._warn_of_spreadsheet)
+                self._remote = RemoteFinder(
+                    self._inputs.warn, self._warn_of_spreadsheet, self._inputs.unfinished.append
+                )
             entries = self._remote.find(name)
             self._warn_of_copies("", sorted(entry.path for entry in entries))
         for entry in entries:
@@ -305,10 +307,11 @@ def is_excluded(path: str, inputs: Iterable[str]) -> bool:
     return False
 
 
-def check_outside_output(inputs: InputList, out: str) -> None:
+def check_outside_output(inputs: InputList, out: str, url: str = "") -> None:
     """Raise UsageError if an input lies in the output directory, except in the job's own files.
 
-    Adds a warning for each unfinished output among the inputs that is not this job's.
+    Adds a warning for each unfinished output among the inputs that is not this job's, which
+    is `url` if executors write there.
     """
     inodes = set()
     for folder, folders, names in os.walk(out):
@@ -317,10 +320,9 @@ def check_outside_output(inputs: InputList, out: str) -> None:
         inodes |= {os.lstat(os.path.join(folder, name)).st_ino for name in names}
     inside = os.path.realpath(out) + os.sep
     for folder in inputs.unfinished:
-        if not inside.startswith(os.path.realpath(folder) + os.sep):
-            from engine.mapreduce.inputs.folder_rules import describe_left_out
-
-            inputs.warn(describe_left_out(folder))
+        is_own = is_url(url) and f"{url}/".startswith(f"{folder}/")
+        if not is_own and not inside.startswith(os.path.realpath(folder) + os.sep):
+            inputs.warn(f"{folder} was left out: it is the output of a job that has not finished.")
     for path, identity, _, _ in inputs if inodes else ():
         if identity[2] in inodes and is_local(path) and os.path.realpath(path).startswith(inside):
             raise inside_output(path, out)

@@ -285,6 +285,14 @@ class TestConnect:
         assert_as_local(found, *words[:2], output_format=form)
         assert totals[1] - totals[0] < 300_000 < max(map(len, found.values()))
 
+    def test_own_output_inside_the_input_gives_no_warning(self, cluster, s3, bucket):
+        for folder in ("out", "killed"):
+            s3.put_object(Bucket=bucket, Key=f"{folder}/.job/1f/archive", Body=b"a")
+        words = ("wordcount", f"s3://{bucket}", "--out", f"s3://{bucket}/out", "--resume")
+        ran = engine("mr", "run", *words, "--on", cluster.connect, seconds=START_SECONDS)
+        assert (ran.code, ran.err.count("was left out")) == (0, 1), ran.err
+        assert "killed was left out" in ran.err
+
     def test_resume_repeats_no_finished_step(self, cluster, s3, bucket):
         inputs = [f"s3://{bucket}/{name}.csv" for name in ("orders", "cities")]
         words = ["mr", "run", f"{JOBS}:Report", *inputs, "--out", f"s3://{bucket}/out"]

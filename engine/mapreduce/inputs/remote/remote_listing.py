@@ -14,12 +14,7 @@ from urllib.parse import urlsplit
 
 from engine.errors import EngineError, NotFoundError, UsageError
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.folder_rules import (
-    FolderRules,
-    describe_left_out,
-    describe_unfinished,
-    is_written_by_job,
-)
+from engine.mapreduce.inputs.folder_rules import FolderRules, describe_unfinished, is_written_by_job
 from engine.mapreduce.inputs.input_files import (
     HEAD_BYTES,
     InputFile,
@@ -64,13 +59,17 @@ _HADOOP_FOLDER = "_$folder$"
 class RemoteFinder:
     """Finds the files of the URLs of one job.
 
-    `on_output` gets each folder that is the output of a job, with its manifest.
+    `on_output` gets each folder that is the output of a job, with its manifest, and `on_unfinished`
+    each output that has no files yet.
     """
 
     def __init__(
-        self, warn: Callable[[str], None], on_output: Callable[[str, dict[str, Any]], None]
+        self,
+        warn: Callable[[str], None],
+        on_output: Callable[[str, dict[str, Any]], None],
+        on_unfinished: Callable[[str], None],
     ) -> None:
-        self._warn, self._on_output = warn, on_output
+        self._warn, self._on_output, self._on_unfinished = warn, on_output, on_unfinished
         self._rules = FolderRules(self._list_names, warn)
         self._query = ""
         """Query of the current pattern, which all its requests have."""
@@ -208,7 +207,7 @@ class RemoteFinder:
         for folder in tree.unfinished_outputs():
             if not paths:
                 raise NotFoundError(describe_unfinished(folder))
-            self._warn(describe_left_out(folder))
+            self._on_unfinished(public_name(folder))
         if not paths:
             what = "no file matches this pattern" if tree.pattern else "no files in it to read"
             raise NotFoundError(f"{public_name(url)}: {what}.")
