@@ -26,18 +26,21 @@ pytestmark = pytest.mark.processes
 Start = Callable[..., Program]
 LONG = ("--ttl", "100000")
 """A lease that outlives every test: a lock that is released was released by its holder."""
-CLEANS = """
+CLEANS = r"""
 import os, signal, sys
 
+def say(line):  # with one write, so that no signal comes before the end of the line
+    os.write(1, f"{line}\n".encode())
+
 def clean(number, frame):
-    print("cleans", flush=True)
+    say("cleans")
     with open("go") as file:
-        print(file.read(), flush=True)
+        say(file.read())
     sys.exit(7)
 
 os.chdir(sys.argv[1])
 signal.signal(signal.SIGTERM, clean)
-print("runs", flush=True)
+say("runs")
 while True:
     signal.pause()
 """
