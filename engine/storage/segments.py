@@ -3,6 +3,9 @@
 A segment that grows costs a sync of its size each time (190 µs against 120), so segments are
 filled with zeros in advance, in small steps that are synced one by one: a burst of zeros would
 delay every other sync for a tenth of a second. Segments that are no longer needed are recycled.
+
+A log begins with small segments, and each is twice as large as the last one, up to a limit. So a
+store with few writes takes little space.
 """
 
 from __future__ import annotations
@@ -30,7 +33,8 @@ ZEROS = bytes(1 << 18)
 
 
 class WalConfig(Record):
-    """Sizes in bytes. `spare_segments` are kept ready, filled in steps of `step_bytes`."""
+    """Sizes in bytes. Segments grow to `segment_bytes`. `spare_segments` are kept ready, filled in
+    steps of `step_bytes`."""
 
     segment_bytes: int = 64 << 20
     spare_segments: int = 1
@@ -109,6 +113,7 @@ def close_all(segments: list[Segment]) -> None:
 
 SMALL_SEGMENT: int = 1 << 20
 """Size of a segment that is created while an append waits for it."""
+FIRST_SPARE: int = 4 << 20
 
 
 def opening_segment_size(size: int, segment_bytes: int, more: int) -> int:
@@ -156,7 +161,9 @@ class SegmentPool:
 
     def __init__(self, directory: Directory, settings: WalConfig) -> None:
         """Adopt the existing spare files. Raises OSError."""
-        self.directory, self.size = directory, settings.segment_bytes
+        self.directory, self._size_max = directory, settings.segment_bytes
+        self.size = min(FIRST_SPARE, self._size_max)
+        """Size of the next spare."""
         self.target, self.step = settings.spare_segments, settings.step_bytes
         self.ready: list[tuple[str, File, int]] = []
         """(name, file, size), in order of use."""
@@ -224,6 +231,8 @@ class SegmentPool:
         none."""
         for index, spare in enumerate(self.ready):
             if record_capacity(spare[2]) >= size:
+                if spare[2] >= self.size:
+                    self.size = min(2 * self.size, self._size_max)
                 return self.ready.pop(index)
         return None
 

@@ -18,7 +18,8 @@ from engine.storage.entries import CONFIG, Append, HardState, LogEnd, SnapshotMa
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.log_format import STATE_BYTES, segment_of
 from engine.storage.log_index import GroupIndex, encoded_size
-from engine.storage.wal import DiskFull, WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import DiskFull, WriteAheadLog
 
 
 def opened(folder: MemoryDirectory, settings: WalConfig = TINY, seed: int = 1) -> WriteAheadLog:
@@ -616,3 +617,23 @@ def test_log_without_spare_segments_removes_unused_ones() -> None:
     while log.maintain():
         pass
     assert sum(name.startswith("spare-") for name in folder.names()) == 1
+
+
+def test_segments_start_small_and_grow_to_their_limit():
+    folder = MemoryDirectory()
+    log = opened(folder, WalConfig(segment_bytes=16 << 20, step_bytes=1 << 20))
+
+    def megabytes():
+        while log.maintain():
+            pass
+        return [round(folder.open(name).size() / (1 << 20)) for name in folder.names()]
+
+    assert megabytes() == [1, 4]
+    for index in range(1, 60):
+        log.append([Append(1, index, (entry(1, bytes(1 << 19)),))])
+        log.mark_synced(log.sync())
+        sizes = megabytes()
+    assert sizes == [1, 4, 8, 16, 16, 16]
+    log = opened(folder, WalConfig(segment_bytes=16 << 20, step_bytes=1 << 20))
+    assert megabytes()[-2:] == [1, 4]
+    assert len(log.recovered[1].terms) == 59

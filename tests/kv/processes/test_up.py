@@ -342,7 +342,7 @@ def open_copy(folder: Path) -> Iterator[None]:
         sockets.remove()
 
 
-@pytest.mark.parametrize(("variable", "size"), [("", 64 << 20), ("65536", 65536)])
+@pytest.mark.parametrize(("variable", "size"), [("", 4 << 20), ("65536", 65536)])
 def test_replicas_take_the_segment_size_from_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variable: str, size: int
 ) -> None:
