@@ -53,6 +53,8 @@ FETCHES_MAX = 4
 """Number of shards that are copied at the same time."""
 PART_BYTES = 1 << 17
 """Size from which on a part of a copy is sent. Each part becomes a log entry of the new owner."""
+LOADS_MAX = 4
+"""Number of parts of a shard that may be on their way to the log while the next one is fetched."""
 OVERRUNS_MAX = 8
 """Number of times that the writes to a shard may outrun its copy. Then the shard is frozen,
 since its copy would never be complete."""
@@ -68,11 +70,12 @@ class ShardFetch:
 
     __slots__ = (
         "address",
+        "ahead",
         "candidate",
         "failures",
         "group",
         "leader",
-        "loading",
+        "loads",
         "next_at",
         "number",
         "server",
@@ -87,8 +90,15 @@ class ShardFetch:
         """Number of requests in a row that `group` could not answer."""
         self.address = self.leader = ""
         self.next_at: Nanos = 0
-        self.loading = False
-        """Set while a part that has arrived is being appended to the log."""
+        self.loads = 0
+        """Number of parts that have arrived and are being appended to the log."""
+        self.ahead: tuple[int, int] | None = None
+        """Copy and position after those parts; None if the next one depends on their result."""
+
+    @property
+    def must_wait(self) -> bool:
+        """Return whether no part can be requested before another one is applied."""
+        return self.loads >= (1 if self.ahead is None else LOADS_MAX)
 
     def try_next_server(self) -> None:
         self.server, self.failures, self.leader = self.server + 1, self.failures + 1, ""
@@ -147,7 +157,7 @@ class ShardMover:
 
     def _schedule(self) -> None:
         active = [self._fetches[shard] for shard in self._active]
-        times = [self.follower.poll_at, *[fetch.next_at for fetch in active if not fetch.loading]]
+        times = [self.follower.poll_at, *[fetch.next_at for fetch in active if not fetch.must_wait]]
         if self._state.frozen:
             times.append(self._check_at)
         self.next_wakeup = earliest(*times)
@@ -167,10 +177,20 @@ class ShardMover:
     def on_refused(self, command: LogCommand) -> None:
         """Handle that a command was not appended; it is proposed again when it is due."""
         self._in_flight.discard(_command_key(command))
-        if isinstance(command, LoadShard) and command.shard in self._fetches:
-            fetch = self._fetches[command.shard]
-            fetch.loading, fetch.next_at = False, self._now + RETRY_INTERVAL
+        if isinstance(command, LoadShard):
+            self._end_load(command, RETRY_INTERVAL)
             self._wake_now()
+
+    def _end_load(self, command: LoadShard, pause: Nanos) -> None:
+        """Count a part that was applied or refused. Unless the copy has grown by it, the parts
+        after it are useless too, and the next request follows after the pause."""
+        fetch, arriving = self._fetches.get(command.shard), self._state.arriving.get(command.shard)
+        if fetch is None or fetch.since != command.since or not fetch.loads:
+            return
+        fetch.loads -= 1
+        end = command.copy, command.position + len(command.items)
+        if arriving is None or (arriving.copy, arriving.position) != end or not arriving.position:
+            fetch.ahead, fetch.number, fetch.next_at = None, 0, self._now + pause
 
     def on_applied(self, command: LogCommand) -> None:
         """Continue with the work that waited for a command."""
@@ -178,11 +198,7 @@ class ShardMover:
         if isinstance(command, AdoptConfiguration | RecordIdentities):
             self.follower.poll_at = 0
         elif isinstance(command, LoadShard):
-            fetch, arriving = self._fetches.get(command.shard), self._state.arriving
-            if fetch is not None:
-                has_progress = command.shard in arriving and arriving[command.shard].position > 0
-                fetch.next_at = self._now + (0 if has_progress else POLL_INTERVAL)
-                fetch.loading = False
+            self._end_load(command, POLL_INTERVAL)
         elif isinstance(command, FreezeShard):
             copy = self._copies.get(command.shard)
             if copy is not None and copy.waiting is not None:
@@ -244,7 +260,7 @@ class ShardMover:
             self._active.update(idle[: FETCHES_MAX - len(self._active)])
         for shard in sorted(self._active):
             fetch = self._fetches[shard]
-            if not fetch.loading and self._now >= fetch.next_at:
+            if not fetch.must_wait and self._now >= fetch.next_at:
                 self._request_part(shard, fetch)
 
     def _request_part(self, shard: int, fetch: ShardFetch) -> None:
@@ -265,8 +281,8 @@ class ShardMover:
         server = fetch.leader or (endpoints[fetch.server % len(endpoints)] if endpoints else "")
         self._number += 1
         fetch.number = self._number
-        digest = arriving.machine.digest if arriving.loader.complete else None
-        position = arriving.copy, arriving.position
+        digest = arriving.machine.digest if arriving.loader.complete and not fetch.loads else None
+        position = (fetch.loads and fetch.ahead) or (arriving.copy, arriving.position)
         request = FetchShard(fetch.number, state.group, shard, fetch.since, *position, digest)
         fetch.address = server
         if server:
@@ -289,9 +305,17 @@ class ShardMover:
             return  # it is requested again, like a lost one
         fetch.number, fetch.next_at = 0, self._now + RETRY_INTERVAL
         if part.status == PART:
-            fetch.loading, fetch.timeouts, fetch.failures = True, 0, 0
+            fetch.loads, fetch.next_at, fetch.timeouts, fetch.failures = (
+                fetch.loads + 1,
+                self._now,
+                0,
+                0,
+            )
+            end = part.copy, part.position + len(part.items)
+            fetch.ahead = end if part.digest is None else None
             content = part.copy, part.position, part.items, part.digest
-            self._propose(LoadShard(0, part.shard, fetch.since, *content))
+            self._commands.append(LoadShard(0, part.shard, fetch.since, *content))
+            self._wake_now()
             return
         if part.status == NOT_LEADER and part.leader not in ("", fetch.address):
             fetch.leader, fetch.next_at = part.leader, self._now

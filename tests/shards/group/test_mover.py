@@ -23,6 +23,7 @@ from engine.shards.group.mover import (
     COPY_TIMEOUT,
     DOUBLINGS_MAX,
     FETCHES_MAX,
+    LOADS_MAX,
     RESPONSE_TIMEOUT,
     RETRY_INTERVAL,
     ShardMover,
@@ -93,6 +94,37 @@ def test_shard_moves_with_the_writes_that_follow_its_snapshot() -> None:
     assert len([part for part in parts if part.items]) > 10
     assert {item[0] == SNAPSHOT_CHUNK for item in items} == {True, False}
     assert [part.digest is not None for part in parts] == [False] * (len(parts) - 1) + [True]
+
+
+def test_next_parts_are_fetched_while_earlier_ones_are_not_applied() -> None:
+    network = store_of_one_group(1, 2)
+    network.join(2)
+    network.change(assign_shard, 0, 2)
+    network.run_until(lambda: 0 in network.groups[2].state.arriving)
+    holder, owner = [network.groups[number].state for number in (1, 2)]
+    sent: list[Any] = []
+    movers = [
+        ShardMover(state, 9, lambda _, one: sent.append(one), 100) for state in (holder, owner)
+    ]
+    loads: list[Any] = []
+
+    def exchange() -> None:
+        for _ in range(20):
+            loads.extend([one for one in movers[1].step(SECOND) if type(one) is LoadShard])
+            while sent:
+                message = getattr(sent[0], "request", sent[0])
+                del sent[0]
+                if type(message) in (FetchShard, ShardPart):
+                    movers[type(message) is ShardPart].on_message(SECOND, peer("x"), message)
+
+    holder.configuration = owner.configuration
+    exchange()
+    assert len(loads) == LOADS_MAX
+    owner.apply_command(loads[0])
+    movers[1].on_applied(loads[0])
+    exchange()
+    assert len(loads) == LOADS_MAX + 1
+    assert all(a.position + len(a.items) == b.position for a, b in pairwise(loads))
 
 
 def test_shards_of_all_groups_move_at_once() -> None:
@@ -244,7 +276,7 @@ def test_frozen_shard_is_copied_in_parts() -> None:
 @pytest.mark.parametrize("mutant", ["resumed_while_copied", "shard_served_before_it_arrives"])
 def test_random_changes_find_planted_bugs(mutant: str) -> None:
     with apply_patches(MUTANTS[mutant]), pytest.raises(AssertionError, match="both serve"):
-        deque(map(run_random_changes, map(random.Random, range(50))), 0)
+        deque(map(run_random_changes, map(random.Random, range(1000))), 0)
 
 
 def test_refused_command_is_proposed_again() -> None:
