@@ -1,15 +1,34 @@
-"""Fast path for frames that contain only plain puts in existing sessions, and removal of old events
-and sessions (`ext/store/kv_put.pyx`)."""
+"""Fast path for frames that contain only plain puts in existing sessions, the records that writes
+replace, and removal of old events and sessions (`ext/store/kv_put.pyx`)."""
 
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
+from typing import TypeAlias
 
 from engine.kernels.key_table import OrderedHashTable
 
-class _Events(Protocol):
-    events: list[tuple[int, int, bytes, bytes]]
-    bytes: int
+_Bytes: TypeAlias = bytes
+
+class ReplacedRecords:
+    """Records that writes have overwritten or deleted, each as (revision of that write, key,
+    record), in the order of the revisions."""
+
+    compacted: int
+    """Revision up to which records are missing."""
+    @property
+    def bytes(self) -> int:
+        """Return the size of the keys and records."""
+    def __len__(self) -> int: ...
+    def add(self, revision: int, key: _Bytes, record: _Bytes) -> None:
+        """Append a record, whose revision is not before that of the last one."""
+    def compact(self, revision: int) -> None:
+        """Drop all records up to a revision."""
+    def trim(self, count_max: int, bytes_max: int) -> None:
+        """Drop the oldest revisions until the rest is within both limits."""
+    def after(self, revision: int) -> list[tuple[int, _Bytes, _Bytes]]:
+        """Return the records that were replaced after a revision."""
+    def first_after(self, revision: int, key: _Bytes) -> tuple[int, _Bytes, _Bytes] | None:
+        """Return the first of those that has this key."""
 
 def execute_puts(
     frames: list[bytes],
@@ -24,14 +43,14 @@ def execute_puts(
     time: int,
     horizon: int,
     bytes_left: int,
-    replaced: _Events | None = None,
+    replaced: ReplacedRecords,
 ) -> tuple[int, int, int, int]:
     """Execute write frames from index `first` on, up to one that contains anything but plain puts.
 
     `limits` begins with the maximum sizes of a key, a value and a frame. The table may grow by
     `bytes_left` bytes. `on_change`, if given, is called before each change with the key and its old
-    record. The responses are appended to `responses`. For each key that is overwritten, an event
-    with its old record is added to `replaced`.
+    record. The responses are appended to `responses`. The old record of each key that is
+    overwritten is added to `replaced`.
 
     Returns (index of the first frame that was not executed, new revision, growth of the event
     history in bytes, growth of the session rows in bytes).

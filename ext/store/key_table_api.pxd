@@ -26,6 +26,7 @@ cdef extern from "key_table.h":
     const uint8_t *table_key(const table_entry *entry) noexcept
     uint8_t *table_record(table_entry *entry) noexcept
     table_entry *table_slot_entry(uint64_t slot) noexcept
+    void table_prefetch(const table_places *places, uint64_t hash, size_t size)
     uint64_t *table_find(
         const table_places *places, uint64_t hash, const uint8_t *key, size_t size
     ) noexcept

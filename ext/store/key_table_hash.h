@@ -98,6 +98,19 @@ static inline void table_places_end(table_places *places) {
     places->segments = NULL;
 }
 
+/* Begin to fetch the first bytes of the entry that probably has this hash. Called for several keys
+ * before they are looked up, it lets their waits for memory overlap. */
+static inline void table_prefetch(const table_places *places, uint64_t hash, size_t size) {
+    const table_segment *segment = places->segments[table_segment_at(places, hash)];
+    size_t at = table_home(segment, hash);
+    for (uint64_t slot; (slot = segment->slots[at]); at = at + 1 == segment->capacity ? 0 : at + 1)
+        if ((slot & 0xffff) == (hash & 0xffff)) {
+            for (size_t offset = 0; offset < size + 64 && offset < 512; offset += 64)
+                __builtin_prefetch((const char *)table_slot_entry(slot) + offset);
+            return;
+        }
+}
+
 /* Return the slot of a key, or NULL. */
 static inline uint64_t *
 table_find(const table_places *places, uint64_t hash, const uint8_t *key, size_t size) {

@@ -4,18 +4,29 @@
 rows. Tests compare the resulting state with that of the Python state machine.
 """
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport (
+    PyBytes_AS_STRING, PyBytes_AsString, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+)
+from cpython.list cimport PyList_GET_ITEM
+from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.ref cimport PyObject
 from key_table_api cimport (
-    OrderedHashTable, key_table, table_entry, table_find, table_hashed, table_put, table_record,
-    table_slot_entry
+    OrderedHashTable, key_table, table_entry, table_find, table_hashed, table_prefetch, table_put,
+    table_record, table_slot_entry
 )
-from libc.stdint cimport int64_t, uint8_t, uint64_t
-from libc.string cimport memcpy
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcmp, memcpy
 from msgpack_buffer cimport array, binary, little, natural, put_array, put_integer, put_little
 
 cdef extern from "Python.h":
     PyObject *PyDict_GetItemWithError(object table, object key) except? NULL
+    void PyObject_GC_UnTrack(void *container)
+    PyObject *item_of "PyTuple_GET_ITEM" (PyObject *items, Py_ssize_t index)
+    bint is_tuple "PyTuple_CheckExact" (PyObject *value)
+    Py_ssize_t size_of "Py_SIZE" (PyObject *items)
+    void prefetch "__builtin_prefetch" (const void *address)
+
+include "replaced_records.pxi"
 
 cdef enum:
     HEAD = 24     # bytes of a record's header: create, mod, version
@@ -25,6 +36,7 @@ cdef enum:
     PUT_EVENT = 1
     ANSWER = 32   # maximum bytes of a packed response
     REQUESTS_MAX = 1024
+    AHEAD = 8     # events that are fetched from memory before they are dropped
 
 cdef struct Request:
     uint64_t sequence
@@ -110,6 +122,10 @@ cdef bint _can_execute(
     cdef int n
     del sessions[:]
     for n in range(count):
+        requests[n].hash = table_hashed(table, requests[n].key, requests[n].key_size)
+    for n in range(count):
+        table_prefetch(&table.places, requests[n].hash, HEAD + requests[n].value_size)
+    for n in range(count):
         request = &requests[n]
         session = PyBytes_FromStringAndSize(<char *> request.session, SESSION)
         found = PyDict_GetItemWithError(rows, session)
@@ -118,7 +134,6 @@ cdef bint _can_execute(
         at = <const uint8_t *> PyBytes_AS_STRING(<bytes> <object> found)
         if little(at, 8) >= request.sequence or little(at + 8, 8) < horizon:
             return False
-        request.hash = table_hashed(table, request.key, request.key_size)
         slot = table_find(&table.places, request.hash, request.key, request.key_size)
         growth = HEAD + request.value_size
         if slot == NULL:
@@ -137,7 +152,7 @@ cdef bint _can_execute(
 
 cdef bytes _put(
     key_table *table, Request *request, bytes key, uint64_t revision, uint64_t *version, on_change,
-    list replaced, int64_t *replaced_bytes
+    ReplacedRecords replaced
 ):
     """Write the key and return its new record. `on_change` is called before the change, and the
     old record is added to `replaced`."""
@@ -149,11 +164,11 @@ cdef bytes _put(
     if old != NULL:
         create = little(table_record(old), 8)
         version[0] = little(table_record(old) + 16, 8) + 1
-        old_record = PyBytes_FromStringAndSize(<char *> table_record(old), old.record_size)
-        replaced.append((revision, PUT_EVENT, key, old_record))
-        replaced_bytes[0] += <int64_t> request.key_size + PyBytes_GET_SIZE(old_record)
+        replaced._add(revision, request.key, request.key_size, table_record(old), old.record_size)
     record = _record(create, revision, version[0], request)
     if on_change is not None:
+        if old != NULL:
+            old_record = PyBytes_FromStringAndSize(<char *> table_record(old), old.record_size)
         on_change(key, old_record)
         # The callback may have changed the table, which invalidates addresses.
         slot = table_find(&table.places, request.hash, request.key, request.key_size)
@@ -178,15 +193,14 @@ def execute_puts(
     uint64_t time,
     uint64_t horizon,
     int64_t bytes_left,
-    replaced=None,
+    ReplacedRecords replaced not None,
 ):
-    cdef list replaced_events = [] if replaced is None else replaced.events
-    cdef int64_t replaced_bytes = 0
     cdef Request requests[REQUESTS_MAX]  # of the frame being executed
     cdef uint8_t answers[REQUESTS_MAX * ANSWER + ANSWER]
     cdef Request *request
     cdef bytes frame, session, key, record, row, new_row
     cdef list sessions = []
+    cdef tuple event
     cdef uint8_t packed[ANSWER]
     cdef uint64_t version = 0, used, number = 0
     cdef int64_t bytes_max = table.impl.bytes + bytes_left, event_bytes = 0, rows_grown = 0
@@ -211,11 +225,10 @@ def execute_puts(
             used = little(<const uint8_t *> PyBytes_AS_STRING(row) + 8, 8)
             revision += 1
             key = PyBytes_FromStringAndSize(<char *> request.key, request.key_size)
-            record = _put(
-                &table.impl, request, key, revision, &version, on_change, replaced_events,
-                &replaced_bytes
-            )
-            events.append((revision, PUT_EVENT, key, record))
+            record = _put(&table.impl, request, key, revision, &version, on_change, replaced)
+            event = revision, PUT_EVENT, key, record
+            PyObject_GC_UnTrack(<void *> event)  # the collector would find that it has no cycle
+            events.append(event)
             event_bytes += <int64_t> request.key_size + PyBytes_GET_SIZE(record)
             size = _answer(packed, revision, version)
             new_row = _row(request.sequence, used if used > time else time, packed, size)
@@ -226,17 +239,23 @@ def execute_puts(
         responses.append(PyBytes_FromStringAndSize(<char *> answers, length))
     else:
         position = len(frames)
-    if replaced_bytes and replaced is not None:
-        replaced.bytes += replaced_bytes
     return position, revision, event_bytes, rows_grown
 
 
 def discard_events(list events not None, Py_ssize_t first, Py_ssize_t end, tuple filler not None):
     cdef Py_ssize_t position, size = 0
     cdef tuple event
+    cdef PyObject *later
     if not 0 <= first <= end <= len(events):
         raise IndexError(f"events {first} to {end} of {len(events)}")
     for position in range(first, end):
+        if position + 2 * AHEAD < end:
+            prefetch(PyList_GET_ITEM(events, position + 2 * AHEAD))
+            later = PyList_GET_ITEM(events, position + AHEAD)
+            if is_tuple(later) and size_of(later) == 4:
+                prefetch(item_of(later, 0))
+                prefetch(item_of(later, 2))
+                prefetch(item_of(later, 3))
         event = events[position]
         size += PyBytes_GET_SIZE(<bytes> event[2]) + PyBytes_GET_SIZE(<bytes> event[3])
         events[position] = filler

@@ -17,7 +17,7 @@ from engine import mapreduce
 from engine.kernels.count_merge import merge_to_text
 from engine.kernels.key_table import OrderedHashTable
 from engine.kernels.kv_get import execute_gets
-from engine.kernels.kv_put import execute_puts
+from engine.kernels.kv_put import ReplacedRecords, execute_puts
 from engine.kernels.record_sort import RecordTable
 from engine.kernels.words import WordTable
 from engine.kv.commands import GET, new_session, pack_frame, put, request
@@ -90,7 +90,7 @@ def test_puts_of_separate_tables_keep_their_requests():
         table, rows, responses = OrderedHashTable(), dict.fromkeys(sessions, bytes(16)), []
         execute_puts(
             [pack_frame(number, *puts)], 0, responses, table, rows, [], lambda *_: barrier.wait(),
-            (10, 10, 1 << 20), 10 * number, 0, 0, 1 << 20,
+            (10, 10, 1 << 20), 10 * number, 0, 0, 1 << 20, ReplacedRecords(),
         )  # fmt: skip
         assert table.keys() == keys
         expected = (number, *[(0, 10 * number + n, 1) for n in (1, 2, 3)])

@@ -10,10 +10,8 @@ write. So replicas may differ in the revisions that they refuse, but never in a 
 
 from __future__ import annotations
 
-from contextlib import suppress
-from operator import indexOf, itemgetter
-
-from engine.kv.state.event_history import DELETE, Compacted, HistoryEvent, matches
+from engine.kernels.kv_put import ReplacedRecords
+from engine.kv.state.event_history import DELETE, Compacted, matches
 from engine.kv.state.key_table import HEAD, unpack_head
 from engine.kv.state.store_state import StoreState
 
@@ -22,6 +20,8 @@ EVENTS_MAX = 1 << 16
 replica."""
 UNKNOWN = b""
 """Replaced record that was written before the history of the snapshot that was restored."""
+
+FirstReplaced = dict[bytes, tuple[int, bytes, bytes] | None]
 
 
 def changed_records(
@@ -39,51 +39,40 @@ def changed_records(
         changed = _first_replaced_of_key(state, since, start)
     else:
         changed = _first_replaced_of_range(state, since, start, end)
-    lost = [event[0] for event in changed.values() if event and event[3] == UNKNOWN]
+    lost = [row[0] for row in changed.values() if row and row[2] == UNKNOWN]
     if lost or revision < oldest:
         raise Compacted(max(lost, default=oldest))
     return {
-        key: event[3] if event and HEAD.unpack_from(event[3])[1] <= revision else None
-        for key, event in changed.items()
+        key: row[2] if row and HEAD.unpack_from(row[2])[1] <= revision else None
+        for key, row in changed.items()
     }
 
 
-def _first_replaced_of_key(
-    state: StoreState, revision: int, key: bytes
-) -> dict[bytes, HistoryEvent | None]:
+def _first_replaced_of_key(state: StoreState, revision: int, key: bytes) -> FirstReplaced:
     """Do the same as `_first_replaced_of_range` for one key, without a loop in Python."""
     modified = state.key_table.head(key).mod
-    if 0 < modified <= revision:
-        return {}
-    later = state.replaced.events[state.replaced.position_after(revision) :]
-    with suppress(ValueError):
-        return {key: later[indexOf(map(itemgetter(2), later), key)]}
-    return {key: None}
+    return {} if 0 < modified <= revision else {key: state.replaced.first_after(revision, key)}
 
 
 def _first_replaced_of_range(
     state: StoreState, revision: int, start: bytes, end: bytes
-) -> dict[bytes, HistoryEvent | None]:
+) -> FirstReplaced:
     """Return the keys that have changed after a revision, each with the first of its records that
     was replaced since, or None if it was only created."""
-    history, replaced = state.history, state.replaced
-    events = history.events[history.position_after(revision) :]
-    first: dict[bytes, HistoryEvent | None] = {
-        event[2]: None for event in events if matches(event[2], start, end)
-    }
-    for event in reversed(replaced.events[replaced.position_after(revision) :]):
-        if event[2] in first:
-            first[event[2]] = event
+    events = state.history.events[state.history.position_after(revision) :]
+    first: FirstReplaced = {event[2]: None for event in events if matches(event[2], start, end)}
+    for row in reversed(state.replaced.after(revision)):
+        if row[1] in first:
+            first[row[1]] = row
     return first
 
 
 def rebuild_replaced(state: StoreState) -> None:
     """Derive the replaced records from the events of a snapshot."""
     latest: dict[bytes, bytes] = {}
-    replaced: list[HistoryEvent] = []
+    replaced = state.replaced = ReplacedRecords()
     for revision, kind, key, record in state.history.events[state.history.head :]:
         if kind == DELETE or unpack_head(record).version > 1:
-            replaced.append((revision, kind, key, latest.get(key, UNKNOWN)))
+            replaced.add(revision, key, latest.get(key, UNKNOWN))
         latest[key] = record
-    state.replaced.restore(replaced)
-    state.replaced.compacted = state.history.compacted
+    replaced.compacted = state.history.compacted

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from engine.kernels.kv_put import ReplacedRecords
 from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.state.event_history import DELETE, PUT, EventHistory
 from engine.kv.state.key_table import HEAD_BYTES, HEAD_BYTES_MAX, KeyTable, pack_record
@@ -30,9 +31,6 @@ Arguments = tuple[Any, ...]
 EXPIRE_KEYS_MAX = 250
 """Maximum number of keys that expiring leases delete for one entry, which takes about a
 millisecond; a lease without keys counts as one."""
-REPLACED_SLACK = 256
-"""Number of compacted revisions whose replaced records are dropped together, which is cheaper than
-dropping them with every entry."""
 
 
 class StateInfo(Record):
@@ -70,9 +68,8 @@ class StoreState:
         self.leases = LeaseTable()
         self.sessions = SessionTable()
         self.history = EventHistory()
-        self.replaced = EventHistory()
-        """Events of the history that overwrote or deleted a key, each with the old record instead
-        of the new one: see `old_revisions`."""
+        self.replaced = ReplacedRecords()
+        """Records that the events of the history overwrote or deleted: see `old_revisions`."""
 
     def __repr__(self) -> str:
         return f"<revision {self.revision}, digest {self.digest:08x}>"
@@ -93,7 +90,7 @@ class StoreState:
                 self.leases.attach(lease, key)
         record = pack_record(head.create or revision, revision, version, lease, value)
         if head.version:
-            self.replaced.add(revision, PUT, key, self.key_table.records[key])
+            self.replaced.add(revision, key, self.key_table.records[key])
         self.key_table.write(key, record)
         self.history.add(revision, PUT, key, record)
         self.revision = revision
@@ -106,7 +103,7 @@ class StoreState:
             return False
         if head.lease:
             self.leases.detach(head.lease, key)
-        self.replaced.add(revision, DELETE, key, self.key_table.records[key])
+        self.replaced.add(revision, key, self.key_table.records[key])
         self.key_table.remove(key)
         self.history.add(revision, DELETE, key, b"")
         self.revision = revision
@@ -157,17 +154,14 @@ class StoreState:
         """Remove the oldest events until the history is within its limits."""
         limits, history, replaced = self.limits, self.history, self.replaced
         history.trim(limits.history_events, limits.history_bytes)
-        is_due = history.compacted >= min(replaced.compacted + REPLACED_SLACK, self.revision)
-        if is_due or replaced.bytes > limits.history_bytes:
-            replaced.compact(history.compacted)
-            replaced.trim(limits.history_events, limits.history_bytes)
+        replaced.compact(history.compacted)
+        replaced.trim(limits.history_events, limits.history_bytes)
 
     def check(self) -> None:
         """Assert the invariants."""
         records, history = self.key_table.records, self.history
         self.sessions.check()
         history.check(self.revision)
-        self.replaced.check(self.revision)
         latest = {key: record for _, _, key, record in history.events[history.head :]}
         for key, record in latest.items():
             assert (records.get(key) or b"") == record, f"the last event of {key!r} is stale"

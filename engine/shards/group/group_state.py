@@ -449,8 +449,8 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
         machine.replaced.compacted = store.replaced.compacted
     for event in store.history.events[store.history.head :]:
         machines[shard_of(event[2], command.shard_count)].history.add(*event)
-    for event in store.replaced.events[store.replaced.head :]:
-        machines[shard_of(event[2], command.shard_count)].replaced.add(*event)
+    for row in store.replaced.after(0):
+        machines[shard_of(row[1], command.shard_count)].replaced.add(*row)
     _split_leases(store, machines)
     for shard, machine in enumerate(machines):
         machine.trim_history()

@@ -14,7 +14,7 @@ import pytest
 from support import ci_or_full
 
 from engine.kernels.key_table import OrderedHashTable
-from engine.kernels.kv_put import discard_events, execute_puts
+from engine.kernels.kv_put import ReplacedRecords, discard_events, execute_puts
 from engine.kv.commands import (
     append,
     delete,
@@ -103,7 +103,7 @@ def _damaged(frame: bytes, rng: random.Random) -> bytes:
 
 
 def _full_state(machine: KvStateMachine) -> tuple[Any, ...]:
-    replaced = machine.replaced.events[machine.replaced.head :], machine.replaced.bytes
+    replaced = machine.replaced.after(0), machine.replaced.bytes
     return machine.digest, machine.info(), b"".join(machine.snapshot_chunks()), replaced
 
 
@@ -143,8 +143,9 @@ def test_most_puts_take_the_fast_path() -> None:
     answers: list[bytes] = []
     rows = {session: bytes(16)}
     done = execute_puts(
-        frames, 0, answers, OrderedHashTable(), rows, [], None, (10, 10, 100), 5, 0, 0, 1 << 20
-    )
+        frames, 0, answers, OrderedHashTable(), rows, [], None, (10, 10, 100), 5, 0, 0, 1 << 20,
+        ReplacedRecords(),
+    )  # fmt: skip
     assert done[:2] == (298, 303)
     assert len(answers) == 298
 
@@ -157,9 +158,8 @@ def test_frame_may_hold_many_puts(count: int) -> None:
     )
     answers: list[bytes] = []
     rows = {one: bytes(16) for one in sessions}
-    done = execute_puts(
-        [frame], 0, answers, OrderedHashTable(), rows, [], None, (10, 10, 1 << 20), 5, 0, 0, 1 << 20
-    )
+    rest = (OrderedHashTable(), rows, [], None, (10, 10, 1 << 20), 5, 0, 0, 1 << 20)
+    done = execute_puts([frame], 0, answers, *rest, ReplacedRecords())
     if count > 1024:
         assert (done[0], answers) == (0, [])
         return
@@ -182,7 +182,12 @@ def test_frame_is_executed_completely_or_not_at_all() -> None:
     ):
         rest = (table, rows, [], None, (10, 10, 1000), 0, 0, 0, 1 << 20)
         answers: list[bytes] = []
-        assert execute_puts([pack_frame(1, good, bad)], 0, answers, *rest) == (0, 0, 0, 0)
+        assert execute_puts([pack_frame(1, good, bad)], 0, answers, *rest, ReplacedRecords()) == (
+            0,
+            0,
+            0,
+            0,
+        )
         assert (answers, dict(table), rows) == ([], {}, {one: bytes(16), other: bytes(16)})
 
 
@@ -192,10 +197,10 @@ def test_execution_stops_at_the_first_other_frame() -> None:
     other = pack_frame(1, request(session, 3, delete(b"key")))
     answers: list[bytes] = []
     rest = (OrderedHashTable(), {session: bytes(16)}, [], None, (10, 10, 100), 0, 0, 0, 1 << 20)
-    assert execute_puts([*good, other, *good], 0, answers, *rest)[:2] == (2, 2)
+    assert execute_puts([*good, other, *good], 0, answers, *rest, ReplacedRecords())[:2] == (2, 2)
     assert len(answers) == 2
-    assert execute_puts([other], 0, answers, *rest)[0] == 0
-    assert execute_puts([b"", b"\x92"], 1, answers, *rest)[0] == 1
+    assert execute_puts([other], 0, answers, *rest, ReplacedRecords())[0] == 0
+    assert execute_puts([b"", b"\x92"], 1, answers, *rest, ReplacedRecords())[0] == 1
 
 
 def test_discarded_events_are_counted_and_cleared() -> None:
@@ -214,3 +219,31 @@ def test_discarded_events_are_counted_and_cleared() -> None:
         assert events == left
     with pytest.raises(IndexError, match="events 0 to 2 of 1"):
         discard_events([filler], 0, 2, filler)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_replaced_records_equal_a_list(seed):
+    rng, records, rows, revision, compacted = random.Random(seed), ReplacedRecords(), [], 0, 0
+    for _ in range(1500):
+        wanted, choice = rng.randrange(revision + 2), rng.random()
+        if choice < 0.9:
+            revision = max(revision + rng.randrange(2), compacted + 1)
+            key, record = b"k" * rng.randrange(4), rng.randbytes(rng.choice((0, 1, 50, 3000)))
+            rows.append((revision, key, record))
+            records.add(*rows[-1])
+        elif choice < 0.92:
+            records.compact(wanted)
+            rows, compacted = [row for row in rows if row[0] > wanted], max(compacted, wanted)
+        else:
+            count, size = rng.randrange(400), rng.randrange(400_000)
+            records.trim(count, size)
+            while len(rows) > count or sum(len(row[1] + row[2]) for row in rows) > size:
+                compacted = rows[0][0]
+                rows = [row for row in rows if row[0] > compacted]
+        later = [row for row in rows if row[0] > wanted]
+        assert (records.after(wanted), len(records)) == (later, len(rows))
+        assert records.first_after(wanted, b"k") == next((r for r in later if r[1] == b"k"), None)
+        assert records.compacted == compacted
+    assert records.bytes == sum(len(row[1] + row[2]) for row in rows)
+    with pytest.raises(TypeError):
+        records.add(revision, "text", b"")

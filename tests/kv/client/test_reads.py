@@ -23,7 +23,6 @@ from engine.kv.state import old_revisions
 from engine.kv.state.event_history import Compacted
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.state_machine import KvStateMachine
-from engine.kv.state.store_state import REPLACED_SLACK
 from engine.shards.group.group_state import split_store
 from engine.shards.group.log_commands import EnableSharding
 
@@ -178,7 +177,7 @@ def test_replaced_records_are_dropped_with_the_history() -> None:
     machine.limits = machine.limits._replace(history_events=10, history_bytes=100_000)
     for _ in range(1000):
         write(machine, c.put(b"k", b"v"))
-    assert len(machine.replaced) <= 10 + REPLACED_SLACK
+    assert len(machine.replaced) <= 10
     write(machine, c.put(b"a", bytes(60_000)), c.put(b"b", bytes(60_000)), c.compact(1002))
     assert not machine.replaced
     write(machine, c.delete(b"a"), c.delete(b"b"))

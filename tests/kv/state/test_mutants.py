@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from kv.random_requests import run_random_requests, small_limits
 
+from engine.kernels.kv_put import ReplacedRecords
 from engine.kv.state import old_revisions, snapshot_codec, state_machine
 from engine.kv.state import sessions as kv_sessions
 from engine.kv.state import txn as kv_txn
@@ -223,7 +224,7 @@ def snapshot_forgets_that_records_were_replaced(original: Any) -> Any:
 
 @mutant(state_machine, "execute_puts")
 def fast_put_keeps_no_replaced_record(original: Any) -> Any:
-    return lambda *arguments: original(*arguments[:-1])
+    return lambda *arguments: original(*arguments[:-1], ReplacedRecords())
 
 
 @mutant(old_revisions, "_first_replaced_of_range")
