@@ -20,13 +20,14 @@ from engine.kv.client.connection_aio import LoopConnections
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
+from engine.kv.client.pipeline import AsyncPipeline, Batches, Pairs, put_requests
 from engine.kv.client.reads import RangeOptions
 from engine.kv.client.store import resolve_store
 from engine.kv.client.watches.watch_aio import AsyncWatchStream
 from engine.runtime.forks import process_identity
 from engine.sansio import to_nanos
 
-__all__ = ["AsyncLease", "AsyncStore", "AsyncWatchStream"]
+__all__ = ["AsyncLease", "AsyncPipeline", "AsyncStore", "AsyncWatchStream"]
 
 
 class AsyncStore:
@@ -100,6 +101,18 @@ class AsyncStore:
             with suppress(EngineError):  # then the lease ends with its ttl
                 await self.run(operations.in_shard_of(key, operations.lease_revoke(lease)))
             raise
+
+    async def put_many(self, pairs: Pairs, *, lease: int = 0) -> int:
+        """Write many keys together, and return their number: see `Store.put_many`."""
+        batches = Batches(put_requests(pairs, lease))
+        with batches.reporting_progress():
+            for batch in batches:
+                batches.decode(await self.run_all(batch))
+        return batches.written
+
+    def pipeline(self) -> AsyncPipeline:
+        """Return a pipeline, which sends many requests together: see `Store.pipeline`."""
+        return AsyncPipeline(self.run_all)
 
     async def append(self, key: Text, value: Text) -> int:
         """Append to the value of a key, which is created if missing, and return the new

@@ -5,10 +5,10 @@ share a `Store`, with the sockets of `connection.py` and the thread of `connecti
 `connection_aio.py` is their counterpart for `engine.kv.aio`.
 
 `operations.py` builds each request and its decoder,
-`response_errors.py` converts result codes to errors; `reads.py` and `deletes.py` take several
-requests. `core.py` is the I/O-free core: batching, retries, leader redirects and sessions against
-duplicate requests; `pending_requests.py` has its records. `watches` has the watches.
-`txn_json.py` reads the transactions of the command line.
+`response_errors.py` converts result codes to errors; `reads.py`, `deletes.py` and `pipeline.py`
+take several requests. `core.py` is the I/O-free core: batching, retries, leader redirects and
+sessions against duplicate requests; `pending_requests.py` has its records. `watches` has the
+watches. `txn_json.py` reads the transactions of the command line.
 
 `key_export.py` and `key_import.py` transfer keys in the format of `key_records.py`.
 `json_bytes.py` converts keys and values for JSON.
@@ -25,6 +25,7 @@ from engine.deprecation import keep_old_names
 
 if TYPE_CHECKING:
     from engine.kv.client.operations import CompareFailed, Info, KeyValue, LeaseInfo, Page, Txn
+    from engine.kv.client.pipeline import Pipeline
     from engine.kv.client.store import Lease, Store, VersionUnknown, WatchStream
     from engine.kv.client.watches.watch import Event
     from engine.kv.state.event_history import Compacted
@@ -38,6 +39,7 @@ __all__ = [
     "Lease",
     "LeaseInfo",
     "Page",
+    "Pipeline",
     "Store",
     "Txn",
     "VersionUnknown",

@@ -26,6 +26,7 @@ from engine.kv.client.operations import (
     Txn,
     VersionUnknown,
 )
+from engine.kv.client.pipeline import Batches, Pairs, Pipeline, put_requests
 from engine.kv.client.process_connections import ProcessConnections
 from engine.kv.client.reads import RangeOptions
 from engine.kv.client.watches.watch import Event
@@ -41,6 +42,7 @@ __all__ = [
     "Event",
     "KeyValue",
     "Lease",
+    "Pipeline",
     "Store",
     "VersionUnknown",
     "WatchStream",
@@ -129,6 +131,26 @@ class Store(Closeable):
             with suppress(EngineError):  # then the lease ends with its ttl
                 self.run(operations.in_shard_of(key, operations.lease_revoke(lease)))
             raise
+
+    def put_many(self, pairs: Pairs, *, lease: int = 0) -> int:
+        """Write the keys of a dict, or of any iterable of (key, value), and return their number.
+
+        Hundreds are sent together, which is many times as fast as a loop of `put`. It is no
+        transaction: after OutcomeUnknown some of them are written, and the call can be repeated.
+        """
+        batches = Batches(put_requests(pairs, lease))
+        with batches.reporting_progress():
+            for batch in batches:
+                batches.decode(self.run_all(batch))
+        return batches.written
+
+    def pipeline(self) -> Pipeline:
+        """Return a pipeline: it collects requests about single keys, and sends them together.
+
+        Requests about the same key are carried out in their order, others in any order. It is no
+        transaction: see `txn`.
+        """
+        return Pipeline(self.run_all)
 
     def append(self, key: Text, value: Text) -> int:
         """Append to the value of a key, which is created if missing, and return the new

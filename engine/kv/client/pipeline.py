@@ -1,0 +1,203 @@
+"""Many requests that are sent together: the I/O-free logic of `put_many` and of pipelines."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Self
+
+from engine.errors import EngineError, OutcomeUnknown, UsageError
+from engine.kv.client import operations
+from engine.kv.client.operations import PreparedRequest, Text
+from engine.kv.messages import WRITE
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
+BATCH_REQUESTS = 512
+BATCH_BYTES = 1 << 20
+"""Limits of the requests in flight. Each write among them takes a session of the store."""
+
+Pairs = Mapping[Any, Any] | Iterable[tuple[Text, Text]]
+"""Keys with their values."""
+
+
+def put_requests(pairs: Pairs, lease: int) -> Iterator[PreparedRequest]:
+    """Yield a put for each key and value. Raises UsageError."""
+    for pair in pairs.items() if isinstance(pairs, Mapping) else pairs:
+        if not isinstance(pair, tuple | list) or len(pair) != 2:
+            raise UsageError(f"put_many takes a dict or (key, value) pairs, not {pair!a:.60}.")
+        yield operations.put(pair[0], pair[1], lease)
+
+
+def _answer_and_attempts(answer: tuple[Any, ...], attempts: int) -> tuple[tuple[Any, ...], int]:
+    return answer, attempts
+
+
+class Batches:
+    """Requests about single keys, in batches. The store carries out a batch in any order, so a
+    batch ends before a key appears in it again, unless both requests only read it.
+
+    Inside `reporting_progress`, run each batch of the iterator and pass its results to `decode`.
+    """
+
+    def __init__(self, requests: Iterable[PreparedRequest]) -> None:
+        self._requests = requests
+        self._batch: list[PreparedRequest] = []
+        self.written = 0
+        """Number of writes that the store has carried out."""
+        self.results: list[Any] = []
+        """Result or error of each request of the last batch."""
+
+    def __iter__(self) -> Iterator[list[PreparedRequest]]:
+        is_written: dict[bytes, bool] = {}
+        batch: list[PreparedRequest] = []
+        size = 0
+        for request in self._requests:
+            key, writes = request.command[1], request.mode == WRITE
+            is_full = len(batch) >= BATCH_REQUESTS or size >= BATCH_BYTES
+            if is_full or (key in is_written and (writes or is_written[key])):
+                yield self._begin(batch)
+                is_written, batch, size = {}, [], 0
+            is_written[key] = writes
+            batch.append(request)
+            size += sum([len(part) for part in request.command if type(part) is bytes])
+        if batch:
+            yield self._begin(batch)
+
+    def _begin(self, batch: list[PreparedRequest]) -> list[PreparedRequest]:
+        self._batch = batch
+        return [
+            PreparedRequest(one.mode, one.command, one.deduplicate, _answer_and_attempts, None)
+            for one in batch
+        ]
+
+    def decode(self, answers: Sequence[Any]) -> None:
+        """Set `results`, and then raise the first error among them."""
+        self.results, first = [], None
+        for request, (answer, attempts) in zip(self._batch, answers, strict=True):
+            try:
+                self.results.append(request.decode(answer, attempts))
+                self.written += request.mode == WRITE
+            except EngineError as error:
+                self.results.append(error)
+                key = request.command[1][:40].decode("utf-8", "backslashreplace")
+                error.add_note(f"The key is {key!r}.")
+                first = first or error
+        if first is not None:
+            raise first
+
+    @contextmanager
+    def reporting_progress(self) -> Iterator[None]:
+        """Turn an error after the first write into OutcomeUnknown, with the number of writes."""
+        try:
+            yield
+        except EngineError as error:
+            if not self.written:
+                raise
+            cause = " ".join([str(error), *getattr(error, "__notes__", ())])
+            raise OutcomeUnknown(
+                f"Only {self.written:,} of the writes are known to be carried out, since another "
+                f"request failed: {cause}"
+            ) from error
+
+
+class _Requests:
+    """The requests that a pipeline has collected. Each method returns the pipeline."""
+
+    def __init__(self) -> None:
+        self._requests: list[PreparedRequest] = []
+        self.results: list[Any] = []
+        """Results of the last `execute`, in the order of the requests. After an error it has those
+        that the store has answered, with the error in the place of a refused one."""
+
+    def __len__(self) -> int:
+        return len(self._requests)
+
+    def get(self, key: Text, *, local: bool = False) -> Self:
+        """Add a `Store.get`."""
+        return self._add(operations.get(key, local=local))
+
+    def put(self, key: Text, value: Text, *, lease: int = 0) -> Self:
+        """Add a `Store.put`."""
+        return self._add(operations.put(key, value, lease))
+
+    def append(self, key: Text, value: Text) -> Self:
+        """Add a `Store.append`."""
+        return self._add(operations.append(key, value))
+
+    def delete(self, key: Text) -> Self:
+        """Add a `Store.delete`."""
+        request = operations.delete(key)
+        return self._add(request._replace(decode=lambda *answer: bool(request.decode(*answer))))
+
+    def cas(self, key: Text, expected: Text | None, value: Text, *, lease: int = 0) -> Self:
+        """Add a `Store.cas`."""
+        return self._add(operations.cas(key, expected, value, lease))
+
+    def cas_revision(self, key: Text, expected: int, value: Text, *, lease: int = 0) -> Self:
+        """Add a `Store.cas_revision`."""
+        return self._add(operations.cas_revision(key, expected, value, lease))
+
+    def _add(self, request: PreparedRequest) -> Self:
+        self._requests.append(request)
+        return self
+
+    def _take_batches(self) -> Batches:
+        requests, self._requests, self.results = self._requests, [], []
+        return Batches(requests)
+
+    def _record(self, batches: Batches, answers: Sequence[Any]) -> None:
+        try:
+            batches.decode(answers)
+        finally:
+            self.results += batches.results
+
+
+class Pipeline(_Requests):
+    """Requests that `execute` sends together, for one thread: see `Store.pipeline`. As a context
+    manager it executes what is left at the end of a block without an exception."""
+
+    def __init__(self, run_all: Callable[[Sequence[PreparedRequest]], list[Any]]) -> None:
+        super().__init__()
+        self._run_all = run_all
+
+    def execute(self) -> list[Any]:
+        """Send the collected requests, and return their results. The pipeline is then empty."""
+        batches = self._take_batches()
+        with batches.reporting_progress():
+            for batch in batches:
+                self._record(batches, self._run_all(batch))
+        return self.results
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error: object, *_: object) -> None:
+        if error is None and self._requests:
+            self.execute()
+
+
+class AsyncPipeline(_Requests):
+    """Asynchronous `Pipeline`."""
+
+    def __init__(
+        self, run_all: Callable[[Sequence[PreparedRequest]], Awaitable[list[Any]]]
+    ) -> None:
+        super().__init__()
+        self._run_all = run_all
+
+    async def execute(self) -> list[Any]:
+        """Send the collected requests, and return their results. The pipeline is then empty."""
+        batches = self._take_batches()
+        with batches.reporting_progress():
+            for batch in batches:
+                self._record(batches, await self._run_all(batch))
+        return self.results
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, error: object, *_: object) -> None:
+        if error is None and self._requests:
+            await self.execute()
