@@ -19,10 +19,10 @@ help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 18
 
 # What an installation is made of. When only kernels changed, only they are built again.
-$(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/*
+$(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/* $(shell cat ext/typed/modules.txt)
 	@$(PYTHON) .ci/prerequisites.py
 	@test -x $(PY) || $(PYTHON) -m venv $(VENV)
-	$(if $(filter-out ext/%,$?),$(INSTALL),$(PY) setup.py --quiet build_ext --inplace)
+	$(if $(filter-out ext/% engine/%,$?),$(INSTALL),$(PY) setup.py --quiet build_ext --inplace)
 	@touch $@
 
 # Extras of pyproject.toml, for the targets that need them: Spark, Arrow and an S3 server take a
@@ -42,7 +42,7 @@ $(OLD_SPARK): | $(VENV)/.ready
 	$(PY) -m pip install --quiet --no-compile --upgrade --target $@.new pyspark==3.5.10
 	mv $@.new $@
 
-kernels: $(VENV)/.ready  ## rebuild the compiled loops after editing ext/
+kernels: $(VENV)/.ready  ## rebuild the compiled loops after editing ext/ or a module of ext/typed/modules.txt
 
 wordcount: $(VENV)/.ready  ## fetch the books and count their words on every core
 	@$(PY) -m engine_cmd.main data fetch --out $(TEXTS) $(if $(MIRROR),--mirror $(MIRROR))
@@ -68,6 +68,7 @@ test-packaging:  ## the sdist and the wheel, and the commands of the README and 
 test-releases:  ## the API of the earlier releases, and upgrades from them; needs the history
 test-spark: $(VENV)/.extras $(OLD_SPARK)  ## jobs on a Spark cluster; needs Java
 test-redis:  ## Redis clients and libraries, beside a real Redis; needs Node.js
+test-processes test-redis test-releases: export ENGINE_TEST_COMPILED = 1
 $(SUITES): test-%: $(TOOLS)
 	$(PYTEST) --suite $* $(PYTEST_ARGS)
 
@@ -164,5 +165,5 @@ lab: $(TOOLS)  ## make lab LAB=mr N=5 IMPL=mine:make: one lab's tests, N times, 
 
 clean:  ## remove what the other targets made
 	rm -rf $(VENV) build dist *.egg-info out benchmarks/out .mypy_cache .pytest_cache .ruff_cache .hypothesis
-	find engine -name '*.so' -delete
+	find engine -name '*.so' -delete -o -name '*.pxd' -delete
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -2,6 +2,9 @@
 
 A kernel includes files of its own folder and of `ext/common`, and no others.
 
+The Python modules of `ext/typed/modules.txt` are compiled too, each to a file beside its source,
+with the static types of `ext/typed/declarations.py`.
+
 `ext/power_loss/power_loss.c` is not a kernel and is never imported:
 `engine.testing.chaos.power_loss` preloads it into programs under test. It needs Linux and glibc.
 Where it does not compile, for example with musl, the installation goes on without it.
@@ -12,8 +15,10 @@ With `CYTHON_CACHE_DIR`, builds in different folders share the C files that Cyth
 
 import multiprocessing
 import os
+import runpy
 import shlex
 import sys
+from functools import partial
 from pathlib import Path
 
 from Cython.Build import cythonize
@@ -26,8 +31,11 @@ if sys.platform == "win32":
 COMMON = Path("ext/common")
 SUPPORT = "engine.kernels.cython_support"
 """Module with the code that Cython would otherwise copy into each kernel: a third of their size."""
-# Debug information would be seven eighths of the wheel. The warning is slow on generated code.
-FLAGS = ["-O3", "-g0", "-fno-strict-aliasing", "-Wno-misleading-indentation"]
+# Debug information would be seven eighths of the wheel. Warnings are slow on generated code.
+FLAGS = ["-O3", "-g0", "-fno-strict-aliasing", "-Wno-all", "-Wno-sign-compare"]
+# Compiled Python mostly calls the interpreter's library, so optimizing it more only takes time.
+# The error catches a method that Cython has miscompiled as a value, which a lambda avoids.
+TYPED_FLAGS = ["-Og", "-fno-plt", "-fno-stack-protector", "-Werror=incompatible-pointer-types"]
 sources = sorted(Path("ext").glob("*/*.pyx"))
 if not sources:
     sys.exit("No ext/*/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
@@ -43,19 +51,32 @@ extensions = [
     )
     for path in sources
 ]
+typed = runpy.run_path("ext/typed/declarations.py")
+typed_flags = [*FLAGS, *TYPED_FLAGS, *shlex.split(os.environ.get("ENGINE_CFLAGS", ""))]
+typed_extensions = [
+    Extension(name, [typed["source_of"](name)], extra_compile_args=typed_flags)
+    for name in typed["MODULES"]
+]
 if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, and it takes a while
     # Processes that are not forked would run this file again, and a pool needs semaphores.
     can_fork = multiprocessing.get_start_method() == "fork" and os.access("/dev/shm", os.W_OK)
-    extensions = cythonize(
-        [*extensions, Extension(SUPPORT, ["cython_support.c"], extra_compile_args=flags)],
+    translate = partial(
+        cythonize,
         shared_utility_qualified_name=SUPPORT,
         build_dir="build/cython",
         cache=os.environ.get("CYTHON_CACHE_DIR"),
-        include_path=[str(COMMON)],
+        include_path=[".", str(COMMON)],
         nthreads=min(os.cpu_count() or 1, len(sources)) if can_fork else 0,
-        # engine/kernels/__init__.py has the rules that make a kernel safe without the GIL.
-        compiler_directives={"language_level": "3", "freethreading_compatible": True},
     )
+    # engine/kernels/__init__.py has the rules that make a kernel safe without the GIL.
+    directives = {"language_level": "3", "freethreading_compatible": True}
+    extensions.append(Extension(SUPPORT, ["cython_support.c"], extra_compile_args=flags))
+    extensions = translate(extensions, compiler_directives=directives)
+    typed["write_declarations"]()
+    # The same behavior as interpreted: exceptions instead of wrong numbers or crashes.
+    directives |= {"annotation_typing": False, "nonecheck": True, "overflowcheck": True}
+    directives |= {"infer_types": True, "auto_pickle": False, "binding": False}
+    typed_extensions = translate(typed_extensions, compiler_directives=directives)
 
 if sys.platform == "linux":
     preloaded = Extension(
@@ -84,7 +105,7 @@ for name, folder in (("engine", "engine"), ("engine_cmd", "cmd")):
 
 setup(
     packages=packages,
-    ext_modules=extensions,
+    ext_modules=[*extensions, *typed_extensions],
     cmdclass={"build_py": BuildCurrentModules},
     options={"build_ext": {"parallel": os.cpu_count()}},
 )

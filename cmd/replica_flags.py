@@ -66,7 +66,7 @@ def replica_config(
     """
     from engine.raft.config import LAB_TIMEOUTS, LAN_TIMEOUTS
     from engine.replica.config import ReplicaConfig, parse_members
-    from engine.storage.wal import WalConfig
+    from engine.storage.segments import WalConfig
 
     endpoints = (flags.listen, flags.clients, flags.admin)
     segment_bytes = default_segment_bytes() if flags.segment_bytes is None else flags.segment_bytes

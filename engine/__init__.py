@@ -5,8 +5,10 @@ on real sockets and disks and in a simulator. The packages, lowest layer first; 
 imports run downwards only:
 
 0. `errors`; `record`: named tuples; `static_typing`; `json_text`; `closed_streams`;
-   `kernels`: compiled loops, from `ext/`; `old_names` and `deprecation`: names of earlier releases
-1. `sansio`: core, environment and server loop; `wire.codec`, `wire.envelope`: encoding of messages
+   `kernels`: compiled loops, from `ext/`; `interpreted`: the source of compiled modules;
+   `old_names` and `deprecation`: names of earlier releases
+1. `sansio`: core and environment; `sansio_server`: their loop; `wire.codec`, `wire.envelope`:
+   encoding of messages
 2. `rpc`: client calls with retries; `storage`: write-ahead log, snapshots, files; `wire`: ZeroMQ
    sockets; `verify`: linearizability and trace checkers
 3. `runtime`: event loop, processes and threads
@@ -23,6 +25,7 @@ imports run downwards only:
 PYTEST_DONT_REWRITE: without this word, pytest warns if a program has imported engine before it.
 """
 
+import os
 import sys
 
 __version__ = "0.3.0"
@@ -31,6 +34,11 @@ if None in (sys.stdin, sys.stdout, sys.stderr):  # before any file of the engine
     from engine.closed_streams import replace_closed_streams
 
     replace_closed_streams()
+
+if os.environ.get("ENGINE_INTERPRETED") == "1":
+    from engine.interpreted import use_source
+
+    use_source()
 
 
 class _OldModuleFinder:

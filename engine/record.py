@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 else:
     from _collections import _tuplegetter
 
+    from engine.kernels.records import construct_natively
+
     class Record(tuple):
         """Base class with the behavior of NamedTuple. Subclasses annotate fields, those with
         defaults last."""
@@ -30,16 +32,10 @@ else:
             cls._field_defaults = {n: cls.__dict__[n] for n in names if n in cls.__dict__}
             for index, name in enumerate(names):
                 setattr(cls, name, _tuplegetter(index, ""))
-            size, new = len(names), tuple.__new__
+            construct_natively(cls)  # some loops would spend half their time creating records
 
-            # One function per class, since some loops spend half their time creating records: it
-            # finds the number of fields in its closure instead of the class.
-            def make(cls: Any, *values: Any, **named: Any) -> "Record":
-                if not named and len(values) == size:
-                    return new(cls, values)
-                return new(cls, cls._complete(values, named))
-
-            cls.__new__ = staticmethod(make)
+        def __new__(cls, /, *values: Any, **named: Any) -> "Record":
+            return tuple.__new__(cls, cls._complete(values, named))
 
         @classmethod
         def _complete(cls, values: tuple[Any, ...], named: dict[str, Any]) -> list[Any]:

@@ -2,10 +2,10 @@
 
 A *core* is the protocol logic. Events go in through `step`, and `ready` returns, as plain data, the
 actions to carry out. A core has no clock, socket, file, thread or global random generator, so tests
-can drive it through millions of orderings. A *server* owns a core and an *environment*; `run_once`
-polls all events that have arrived, steps the core once and carries out its actions. The environment
-is real (`engine.runtime`) or simulated (`engine.testing.simulator`). Both run the same loop, and
-only the waiting between two iterations differs::
+can drive it through millions of orderings. A *server* (`engine.sansio_server`) owns a core and
+an *environment*; `run_once` polls all events that have arrived, steps the core once and carries out
+its actions. The environment is real (`engine.runtime`) or simulated (`engine.testing.simulator`).
+Both run the same loop, and only the waiting between two iterations differs::
 
     while core.outcome is None:
         environment.wait(server.run_once())
@@ -24,9 +24,8 @@ Rules
 * A client works the same way: `engine.rpc.RetryingCall` is a core that runs until it has an
   outcome, in the same loop and in the same environments.
 
-The types are tuples with names (`engine.record`): creating one takes 0.4 µs against 0.2 µs for a
-dataclass with slots, but a program with sixty of them starts 27 ms sooner, which matters for a
-small job.
+The types are tuples with names (`engine.record`): a program with sixty of them starts 27 ms sooner
+than with dataclasses, which matters for a small job.
 """
 
 from __future__ import annotations
@@ -39,6 +38,9 @@ from engine.static_typing import Protocol
 
 Nanos = int
 """Monotonic nanoseconds; never wall time, never float."""
+
+Int64 = int
+"""An integer that is known to fit into 64 bits, which a compiled module keeps as one of C."""
 
 SECOND: Nanos = 1_000_000_000
 NEVER: Nanos = 1 << 62
@@ -56,9 +58,6 @@ POLL_FRAMES_MAX = 4096
 """Maximum number of frames per loop iteration: enough to batch, few enough to take less than 10
 ms."""
 POLL_BYTES_MAX = 16 << 20
-STALL_MIN: Nanos = SECOND // 100
-"""Delays of the loop below this are ignored: timers are imprecise, and other processes need the
-CPU."""
 
 
 def earliest(*times: Nanos | None) -> Nanos | None:
@@ -262,67 +261,3 @@ class Environment(Protocol):
 
         `Server.iterate` names `drained`, `stepped`, `written`, `sent` and `turned`, in this order.
         """
-
-
-class Server:
-    """Event loop body of a service: one core and its environment. Subclasses add what their service
-    needs."""
-
-    def __init__(self, core: Core, environment: Environment) -> None:
-        self.core = core
-        self.environment = environment
-        self._written_ticket = self._synced_ticket = 0
-        self._wake_at: Nanos | None = None
-        self._held_sends: list[tuple[int, tuple[Send, ...]]] = []
-
-    def run_once(self) -> Nanos | None:
-        """Poll events and handle them. Return when to run again if no event arrives before."""
-        return self.iterate(self.environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
-
-    def iterate(self, events: list[Event]) -> Nanos | None:
-        """Step the core with these events and carry out its actions; return as `run_once` does."""
-        environment = self.environment
-        events = self.filter_events(events)
-        environment.crash_point("drained")
-        now = environment.now()
-        if self._wake_at is not None and now - self._wake_at > STALL_MIN:
-            events = [LoopStalled(now - self._wake_at), *events]
-        self.core.step(now, events)
-        environment.crash_point("stepped")
-        ready = self.core.ready()
-        if ready.writes:
-            self._written_ticket = environment.write(ready.writes)
-            environment.crash_point("written")
-        environment.send(self.attach_payloads(ready.sends))
-        environment.crash_point("sent")
-        if ready.sends_after_sync:
-            self._held_sends.append((self._written_ticket, ready.sends_after_sync))
-        for event in events:
-            if type(event) is Synced and event.ticket > self._synced_ticket:
-                self._synced_ticket = event.ticket
-        if self._held_sends:
-            self._release_sends(self._synced_ticket)
-        for job in ready.jobs:
-            environment.start(job)
-        self.apply_ready(ready)
-        environment.crash_point("turned")
-        self._wake_at = ready.wake_at
-        return ready.wake_at
-
-    def _release_sends(self, ticket: int) -> None:
-        """Send the messages that have waited for the writes up to this ticket."""
-        while self._held_sends and self._held_sends[0][0] <= ticket:
-            self.environment.send(self._held_sends.pop(0)[1])
-
-    # Hooks for subclasses.
-
-    def filter_events(self, events: list[Event]) -> list[Event]:
-        """Return the events that the core should handle."""
-        return events
-
-    def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
-        """Return the messages as they are sent, with payloads that the core only refers to."""
-        return sends
-
-    def apply_ready(self, ready: Ready) -> None:
-        """Apply committed entries, execute reads and answer clients."""

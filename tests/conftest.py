@@ -24,6 +24,7 @@ import _pytest.runner
 import hypothesis
 import psutil
 import pytest
+from compiled_code import stale_sources
 from forking import forked_processes
 from suites import SUITES, suite_of
 from support import REPORT_LINES, power_or_skip, scaled_timeout
@@ -111,6 +112,8 @@ def pytest_runtest_call() -> Generator[None, object, object]:
 def pytest_configure(config: pytest.Config) -> None:
     """Create a temporary folder for this run. Its path is short, because socket paths are limited
     to 107 bytes."""
+    if stale := stale_sources():
+        raise pytest.UsageError(f"{stale[0]} is newer than its compiled form: run `make kernels`.")
     os.environ[RUN_VARIABLE] = uuid.uuid4().hex
     # `nohup`, or a shell that starts the tests in the background, makes them ignore these signals,
     # and their children would inherit that.

@@ -11,7 +11,8 @@ from support import ci_or_full
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
 from engine.rpc import Outcome, RetryingCall
-from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Received, Server, peer
+from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Received, peer
+from engine.sansio_server import Server
 
 A, B = "ipc:///a", "ipc:///b"
 RETRY = RetryingCall.retry_interval

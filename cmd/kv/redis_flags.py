@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from engine.kv.cluster_config import ReplicaInfo
     from engine.redis.net.tls import Certificate
     from engine.redis.users import UserList
-    from engine.replica.process import Gateway
+    from engine.replica.replica_process import Gateway
 
 GROUP_PORTS = 100
 """Difference between the first ports of two groups."""

@@ -16,6 +16,7 @@ all kernels import.
   batches of requests, `resp` parses the Redis protocol
 * sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `plain_messages` encodes and
   decodes them, `accept` limits connections, `process` sets titles and the parent-death signal
+* everywhere: `records` creates the tuples of `engine.record`
 * benchmarks: `load` runs the clients of the load generator, and encodes their requests
 * checkers: `linearizability` searches for a legal order of a history, `history_parser` parses
   its lines, `histories` converts its operations for the search

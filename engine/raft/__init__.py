@@ -42,8 +42,8 @@ the node (`read_probes`).
 written one, and on a follower that is too far behind when its leader sends one.
 
 **Durability.** The node lists the records to write and the messages that must wait for the sync;
-the server loop (`engine.sansio.Server`) holds those messages back. A log that was damaged on disk
-still knows where it ended (`engine.storage`). Its member votes again once its log is that long
+the server loop (`engine.sansio_server.Server`) holds those messages back. A log that was damaged on
+disk still knows where it ended (`engine.storage`). Its member votes again once its log is that long
 again.
 
 `node` combines all of this without I/O: events in, required actions out, no clock and no sockets.

@@ -26,7 +26,7 @@ class Candidate(Role):
         self.is_pre_vote, self.is_transfer = pre_vote, transfer
         self.votes: dict[int, bool] = {}
         self.election_deadline = raft.now + raft.random_election_timeout()
-        self._retry_at = raft.now + raft.config.timeouts.heartbeat
+        self._retry_at = raft.now + raft.heartbeat
 
     def begin(self) -> None:
         raft = self.raft
@@ -112,7 +112,7 @@ class Candidate(Role):
             else:
                 raft.become_follower(raft.term, 0)
         elif raft.now >= self._retry_at:
-            self._retry_at = raft.now + raft.config.timeouts.heartbeat
+            self._retry_at = raft.now + raft.heartbeat
             if self._is_synced():
                 self._request_votes()
 

@@ -12,7 +12,7 @@ class Timeouts(Record):
     """Heartbeat interval and election timeout. An election takes one round trip and two fsyncs."""
 
     heartbeat: Nanos
-    """Interval at which an idle leader sends heartbeats."""
+    """Interval at which a leader without new entries sends heartbeats."""
     election_min: Nanos
     election_max: Nanos
     """Range of the random election timeout."""
@@ -51,5 +51,8 @@ class RaftConfig(Record):
     snapshots_kept: int = 2
     """Number of snapshots to keep. The log is compacted to the oldest of them: with two, a damaged
     one does no harm; one takes half the space."""
+    idle_heartbeat: Nanos = 0
+    """Interval between heartbeats to a follower that finds its group idle, see `follower`; 0 for
+    the same interval as always."""
     backoff_max: int = 5
     """Maximal number of times that failed campaigns double the election timeout."""

@@ -3,6 +3,11 @@
 Implements the receiver of AppendEntries (figure 2). Entries that the log already has are kept: only
 a conflict truncates the log, since a delayed or duplicated message may contain fewer entries. The
 commit index never moves beyond the entries that the same message has verified.
+
+A group without new entries is *idle*. Its followers say so in their replies and allow for a long
+pause, after which the leader sends the next heartbeat. A client or a candidate that turns to a
+follower may have lost the leader: the follower then withdraws its word, which a live leader answers
+at once. None of this bears on safety, since no read or vote depends on a timeout.
 """
 
 from __future__ import annotations
@@ -11,9 +16,17 @@ from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from engine.raft.config import MILLISECOND
-from engine.raft.messages import AppendEntries, InstallSnapshot, Message, TimeoutNow
+from engine.raft.messages import (
+    IDLE,
+    AppendEntries,
+    AppendReply,
+    InstallSnapshot,
+    Message,
+    Request,
+    TimeoutNow,
+)
 from engine.raft.role import Role
-from engine.sansio import Link, Nanos
+from engine.sansio import Int64, Link, Nanos, Send
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
@@ -23,6 +36,12 @@ CAMPAIGN_STAGGER: Nanos = 15 * MILLISECOND
 """Delay between the campaigns of two members after the connection to the leader broke. All members
 notice this at the same time; simultaneous candidates would split the vote, which costs an election
 timeout."""
+IDLE_AFTER = 2
+"""Time without entries, clients and candidates after which a group is idle, in its pauses."""
+
+
+def _is_empty(entry: Entry) -> bool:
+    return not entry.body
 
 
 class Follower(Role):
@@ -30,12 +49,15 @@ class Follower(Role):
 
     def __init__(self, raft: Raft) -> None:
         super().__init__(raft)
-        self.election_deadline = raft.now + raft.random_election_timeout()
+        self.election_deadline: Nanos = raft.now + raft.random_election_timeout()
         self._timeout: Nanos = 0
         self._redraw_at: Nanos = 0
         """Election timeout after a message of the leader, and the time until which it is used."""
         self.leader_commit: int | None = None
         """Commit index in the leader's last message, which shows how far this member lags."""
+        self._active_at: Nanos = raft.now
+        self._idle_reply: Send | None = None
+        """Last reply, as it would have been in a busy group, if it said that the group is idle."""
 
     def receive(self, link: Link, message: Message) -> None:
         if type(message) is AppendEntries:
@@ -52,13 +74,28 @@ class Follower(Role):
         """Reset the election timer. Messages in quick succession share one random timeout."""
         raft = self.raft
         raft.on_leader_contact(leader)
+        self._idle_reply = None
         if raft.now >= self._redraw_at:
             self._timeout = raft.random_election_timeout()
-            self._redraw_at = raft.now + raft.config.timeouts.heartbeat // 2
+            self._redraw_at = raft.now + raft.heartbeat // 2
         self.election_deadline = raft.now + self._timeout
 
     def _reset_election_timer(self) -> None:
-        self.election_deadline = self.raft.now + self.raft.random_election_timeout()
+        raft = self.raft
+        self.election_deadline = max(raft.now, raft.quiet_until) + raft.random_election_timeout()
+
+    def handle_request(self, request: Request) -> None:
+        self.on_leader_missed()
+        Role.handle_request(self, request)
+
+    def on_leader_missed(self) -> None:
+        """Ask the leader of an idle group for a heartbeat, and wait no longer for it than usual."""
+        raft, withdrawal = self.raft, self._idle_reply
+        self._active_at, self._idle_reply = raft.now, None
+        if withdrawal is not None:
+            raft.send_now(withdrawal.link, withdrawal.message)  # type: ignore[arg-type]
+            raft.quiet_until = min(raft.quiet_until, raft.now - raft.heartbeat)
+            self.election_deadline = min(self.election_deadline, raft.quiet_until + self._timeout)
 
     def on_vote_granted(self) -> None:
         """Reset the election timer after granting a vote, to give the candidate time (figure 2)."""
@@ -86,15 +123,17 @@ class Follower(Role):
         if request.previous < raft.log.base:
             request = self._skip_compacted(request)
         if not self._log_matches(request):
+            self._active_at = raft.now
             raft.send_when_state_is_synced(link, raft.append_reply(request, False, 0))
             return
-        verified, new = request.previous, request.entries
+        verified: Int64 = request.previous
+        new = request.entries
         if new and verified < raft.log.last:
             matching = self._matching_count(verified, new)
             verified, new = verified + matching, new[matching:]
         if new and raft.disk_full:
             # A full disk still accepts the empty entry of a new leader, so that reads continue.
-            new = tuple(takewhile(lambda entry: not entry.body, new))
+            new = tuple(takewhile(_is_empty, new))
         if new:
             if verified < raft.log.last:
                 raft.truncate(verified + 1)
@@ -103,13 +142,23 @@ class Follower(Role):
         if request.commit > raft.commit_index:
             raft.commit_to(self._new_commit_index(request, verified))
         if new:
+            self._active_at = raft.now
             raft.send_after_sync(link, raft.append_reply(request, True, verified))
         else:
             # A heartbeat reply does not wait for the disk. Entries in a snapshot are committed.
             match = raft.synced_index
             if verified < match:
                 match = min(max(verified, raft.log.base), match)
-            raft.send_when_state_is_synced(link, raft.append_reply(request, True, match))
+            self._reply_to_heartbeat(link, raft.append_reply(request, True, match))
+
+    def _reply_to_heartbeat(self, link: Link, reply: AppendReply) -> None:
+        raft = self.raft
+        pause: Nanos = raft.config.idle_heartbeat
+        if pause and raft.now - self._active_at >= IDLE_AFTER * pause and raft.may_rest():
+            self._idle_reply, reply = Send(link, reply), reply._replace(hint=IDLE)
+            raft.quiet_until = raft.now + pause
+            self.election_deadline += pause
+        raft.send_when_state_is_synced(link, reply)
 
     def _skip_compacted(self, request: AppendEntries) -> AppendEntries:
         """Skip entries that are covered by a snapshot: they are committed, so they match the
@@ -129,7 +178,7 @@ class Follower(Role):
         up to it."""
         return self.raft.log.term(request.previous) == request.previous_term
 
-    def _matching_count(self, previous: int, entries: tuple[Entry, ...]) -> int:
+    def _matching_count(self, previous: Int64, entries: tuple[Entry, ...]) -> Int64:
         """Return the number of leading entries that the log already has."""
         log = self.raft.log
         for count, entry in enumerate(entries):
@@ -137,7 +186,7 @@ class Follower(Role):
                 return count
         return len(entries)
 
-    def _new_commit_index(self, request: AppendEntries, verified: int) -> int:
+    def _new_commit_index(self, request: AppendEntries, verified: Int64) -> Int64:
         return min(request.commit, verified)
 
     # --- time ------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from engine.raft import membership
 from engine.raft.deferred_replication import DeferredReplication
 from engine.raft.membership_change import MembershipChange
 from engine.raft.messages import (
+    IDLE,
     Appended,
     AppendEntries,
     AppendReply,
@@ -36,7 +37,7 @@ from engine.raft.messages import (
 from engine.raft.progress import PROBE, SNAPSHOT, STREAM, Progress
 from engine.raft.read_index import ReadIndexQueue
 from engine.raft.role import Role
-from engine.sansio import NEVER, Link, Nanos
+from engine.sansio import NEVER, Int64, Link, Nanos
 from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ class Leader(Role):
     def __init__(self, raft: Raft) -> None:
         super().__init__(raft)
         self.progress: dict[int, Progress] = {}
-        self.term_start_index = raft.log.last + 1
+        self.term_start_index: Int64 = raft.log.last + 1
         """Index of the first entry of this term. Until it is committed, the leader does not know
         which earlier entries are."""
         self.reads, self.deferred = ReadIndexQueue(self), DeferredReplication(self)
@@ -71,10 +72,11 @@ class Leader(Role):
         target."""
         self._saw_full_disk = False
         """True if any follower has reported a full disk in this term."""
-        self._offered_index = 0
+        self._offered_index: Int64 = 0
         """End of the log when entries were last offered to the followers."""
-        self._wake_at = self._elected_at = raft.now
-        self._quorum_check_at = raft.now + raft.config.timeouts.election_max
+        self._wake_at: Nanos = raft.now
+        self._elected_at: Nanos = raft.now
+        self._quorum_check_at: Nanos = raft.now + raft.config.timeouts.election_max
 
     def begin(self) -> None:
         self._update_progress_table()
@@ -111,7 +113,7 @@ class Leader(Role):
             raft.refuse(request.context, reason)
             return
         first = raft.log.last + 1
-        raft.append(tuple([Entry(raft.term, COMMAND, *command) for command in request.commands]))
+        raft.append(tuple([Entry(raft.term, COMMAND, crc, body) for crc, body in request.commands]))
         raft.add_result(Appended(request.context, first, raft.term))
 
     def refusal_reason(self) -> str:
@@ -195,24 +197,11 @@ class Leader(Role):
     # --- replies ---------------------------------------------------------------------------------
 
     def receive(self, link: Link, message: Message) -> None:
-        progress = self.progress.get(message.sender)
+        progress: Progress | None = self.progress.get(message.sender)
         if progress is None:
             return
         if type(message) is AppendReply:
-            now = self.raft.now
-            if now - progress.last_response_at > self.raft.config.timeouts.heartbeat:
-                # Before it was connected, it may have been down.
-                silent_since = max(progress.last_response_at, progress.connected_at)
-                self.raft.adaptive_timeout.record_silence(now - silent_since, now)
-            progress.last_response_at, progress.chunk_retries = now, 0
-            if progress.read_round_acked < message.round <= progress.read_round_sent:
-                progress.read_round_acked = message.round
-            progress.disk_full = message.full
-            self._saw_full_disk |= message.full
-            if message.accepted:
-                self._on_append_accepted(progress, message)
-            else:
-                self._on_append_rejected(progress, message)
+            self._on_append_reply(progress, message)
         elif type(message) is SnapshotReply:
             progress.last_response_at = self.raft.now
             ours = progress.state == SNAPSHOT and message.last == progress.snapshot
@@ -220,6 +209,30 @@ class Leader(Role):
             # retry interval. Otherwise duplicated messages would multiply the chunks.
             if ours and message.offset != progress.offset:
                 progress.offset, progress.paused = message.offset, False
+
+    def _on_append_reply(self, progress: Progress, reply: AppendReply) -> None:
+        raft, now = self.raft, self.raft.now
+        if (silence := progress.silence(now)) > raft.heartbeat:
+            # Before it was connected, it may have been down.
+            raft.adaptive_timeout.record_silence(min(silence, now - progress.connected_at), now)
+        progress.last_response_at, progress.quiet_until, progress.chunk_retries = now, now, 0
+        if reply.hint == IDLE and reply.accepted and reply.match == raft.log.last:
+            self._rest(progress)
+        read_round: Int64 = reply.round
+        if progress.read_round_acked < read_round <= progress.read_round_sent:
+            progress.read_round_acked = read_round
+        progress.disk_full = reply.full
+        self._saw_full_disk = self._saw_full_disk or progress.disk_full
+        if reply.accepted:
+            self._on_append_accepted(progress, reply)
+        else:
+            self._on_append_rejected(progress, reply)
+
+    def _rest(self, progress: Progress) -> None:
+        """Pause the heartbeats to an idle follower; all pauses end together, in one wakeup."""
+        pause: Nanos = self.raft.config.idle_heartbeat
+        if pause and self.raft.may_rest():
+            progress.quiet_until = (self.raft.now // pause + 1) * pause
 
     def _on_append_accepted(self, progress: Progress, reply: AppendReply) -> None:
         self._commit_may_advance = True
@@ -257,8 +270,9 @@ class Leader(Role):
         member = self.raft.membership.member_at(link)
         if up and member in self.progress:
             progress = self.progress[member]
-            progress.last_sent_at -= self.raft.config.timeouts.heartbeat
+            progress.last_sent_at -= self.raft.heartbeat
             progress.connected_at = self.raft.now
+            progress.quiet_until = min(progress.quiet_until, self.raft.now)
 
     # --- commit ----------------------------------------------------------------------------------
 
@@ -266,13 +280,13 @@ class Leader(Role):
         """Return the last index up to which this voter is known to have the log on its disk."""
         if member == self.raft.node_id:
             return self.raft.synced_index
-        progress = self.progress.get(member)
+        progress: Progress | None = self.progress.get(member)
         return 0 if progress is None else progress.match
 
     def _advance_commit(self) -> None:
         """Advance the commit index to the last entry of this term that a quorum has on disk."""
         raft = self.raft
-        index = raft.membership.quorum_index(self.match_index)
+        index: Int64 = raft.membership.quorum_index(self.match_index)
         if index > raft.commit_index and raft.log.term(index) == raft.term:
             raft.commit_to(index)
 
@@ -283,9 +297,9 @@ class Leader(Role):
             return True
         progress = self.progress.get(member)
         timeout = self.raft.extended_timeout(self.raft.config.timeouts.election_max)
-        return progress is not None and self.raft.now - progress.last_response_at < timeout
+        return progress is not None and progress.silence(self.raft.now) < timeout
 
-    def has_quorum_contact(self) -> bool:
+    def has_live_leader(self) -> bool:
         """Return whether a quorum has replied recently, so that it would not elect another
         leader."""
         return self.raft.membership.has_quorum(self.is_alive)
@@ -294,7 +308,7 @@ class Leader(Role):
         raft = self.raft
         if raft.now >= self._quorum_check_at:
             self._quorum_check_at = raft.now + raft.config.timeouts.election_min // 2
-            if not self.has_quorum_contact():
+            if not self.has_live_leader():
                 raft.become_follower(raft.term, 0)
                 return
         if (self.transfer_target or raft.disk_full) and raft.now >= self._transfer_deadline:
@@ -306,7 +320,7 @@ class Leader(Role):
     def send_pending(self) -> None:
         """Commit, confirm reads and send messages; called once per iteration of the event loop."""
         raft, reads, change = self.raft, self.reads, self.membership_change
-        wake_at = self._quorum_check_at
+        wake_at: Nanos = max(self._quorum_check_at, self._quiet_until())
         if change.requested is not None:
             change.advance()
             wake_at = min(wake_at, change.deadline)
@@ -323,7 +337,7 @@ class Leader(Role):
             if reads.ask_all_at < wake_at:
                 wake_at = reads.ask_all_at
         if self.transfer_target or raft.disk_full:
-            retry_at = raft.now + raft.config.timeouts.heartbeat
+            retry_at = raft.now + raft.heartbeat
             wake_at = min(wake_at, max(self._transfer_deadline, retry_at))
         self._wake_at = self._send_to_followers(wake_at)
         target = self.transfer_target
@@ -331,18 +345,29 @@ class Leader(Role):
             self._send_timeout_now(target)
             self._timeout_now_sent = True
 
+    def _quiet_until(self) -> Nanos:
+        """Return the time until which no follower can be missed."""
+        until: Nanos = self.raft.config.idle_heartbeat
+        until += self.raft.now
+        progress: Progress
+        for progress in self.progress.values():
+            until = min(until, progress.quiet_until)
+        return until
+
     def _send_to_followers(self, wake_at: Nanos) -> Nanos:
         """Send all messages that are due. Return when the next one is, or `wake_at` if that is
         earlier."""
         raft = self.raft
-        now, last, heartbeat = raft.now, raft.log.last, raft.config.timeouts.heartbeat
+        now, last, heartbeat = raft.now, raft.log.last, raft.heartbeat
+        due_at: Nanos
+        progress: Progress
         has_grown, self._offered_index = last != self._offered_index, last
         for member, progress in self.progress.items():
             if progress.state != STREAM or progress.next <= raft.log.base:
                 wake_at = min(wake_at, self._catch_up(member, progress))
             elif progress.next <= last and (has_grown or now >= progress.deferred_until):
                 self._stream(member, progress)
-            due_at = progress.last_sent_at + heartbeat
+            due_at = max(progress.last_sent_at + heartbeat, progress.quiet_until)
             if now < progress.deferred_until:  # these entries will carry the commit index
                 if progress.deferred_until < wake_at:
                     wake_at = progress.deferred_until
@@ -358,7 +383,7 @@ class Leader(Role):
     def _catch_up(self, member: int, progress: Progress) -> Nanos:
         """Send a probe or a snapshot chunk if one is due; return when a chunk is sent again."""
         raft = self.raft
-        heartbeat = raft.config.timeouts.heartbeat
+        heartbeat = raft.heartbeat
         if progress.state != SNAPSHOT and progress.next <= raft.log.base:
             progress.begin_snapshot(raft.snapshots.retained[0].last)
         if progress.state == PROBE:
@@ -399,13 +424,13 @@ class Leader(Role):
     def _send_heartbeat(self, member: int) -> None:
         """Send a heartbeat: an empty message. It refers to the last entry sent, so that the reply
         shows whether that entry was lost."""
-        progress = self.progress[member]
+        progress: Progress = self.progress[member]
         previous = progress.next - 1
         if progress.state == SNAPSHOT or previous < self.raft.log.base:
             previous = 0  # every log contains index 0
         self._send_append(member, progress, previous, previous)
 
-    def _send_append(self, member: int, progress: Progress, previous: int, last: int) -> None:
+    def _send_append(self, member: int, progress: Progress, previous: Int64, last: Int64) -> None:
         raft = self.raft
         term, commit, read_round = raft.log.term(previous), raft.commit_index, self.reads.round
         assert term >= 0, (raft, previous)
@@ -413,6 +438,7 @@ class Leader(Role):
             raft.term, raft.node_id, member, previous, term, commit, read_round, ()
         )
         progress.last_sent_at, progress.read_round_sent = raft.now, read_round
+        progress.quiet_until = min(progress.quiet_until, raft.now)  # a reply is due
         progress.commit_sent = commit if commit < last else last
         link = raft.membership.links[member]
         raft.send_now(link, WithEntries(message, last) if last > previous else message)

@@ -13,6 +13,8 @@ from engine.sansio import Event
 from engine.storage.entries import Entry
 from engine.wire.codec import register_message
 
+NOT_LEADER = "this member is not the leader"
+IDLE = 1
 NO_QUORUM = "too few for a quorum"
 """Text in the reason for refusing a membership change whose voters do not respond."""
 
@@ -70,7 +72,8 @@ class AppendReply(Record):
     If accepted, the sender has the leader's log up to `match` on its disk. This may be less than
     was sent, since replies to heartbeats do not wait for the disk. If rejected, the entry before
     the first one is missing; `hint` is the last entry that may match the leader's log, with its
-    term `hint_term`.
+    term `hint_term`. An accepted heartbeat has the `hint` `IDLE` if the next one may come late;
+    releases before 0.3 ignore it.
     """
 
     term: int
@@ -205,7 +208,11 @@ class DiskSpace(Record):
     available: bool
 
 
-RaftEvent = Event | Request | SnapshotSaved | DiskSpace
+class LeaderMissed(Record):
+    """Event: a request that this member has forwarded to the leader got no response in time."""
+
+
+RaftEvent = Event | Request | SnapshotSaved | DiskSpace | LeaderMissed
 
 
 # --- results: from the node to its server --------------------------------------------------------

@@ -17,11 +17,10 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
+from engine.raft import candidate, follower, vote_requests
+from engine.raft import leader as leader_role
 from engine.raft.adaptive_timeout import AdaptiveTimeout
-from engine.raft.candidate import Candidate
 from engine.raft.config import RaftConfig
-from engine.raft.follower import Follower
-from engine.raft.leader import Leader
 from engine.raft.log import LogView
 from engine.raft.membership import Membership, decode_configuration
 from engine.raft.messages import (
@@ -31,7 +30,9 @@ from engine.raft.messages import (
     DiskSpace,
     FinishSnapshot,
     InstallSnapshot,
+    LeaderMissed,
     Message,
+    Propose,
     RaftEvent,
     Request,
     RequestRefused,
@@ -43,10 +44,13 @@ from engine.raft.messages import (
     WithChunk,
     WithEntries,
 )
+from engine.raft.role import Role
 from engine.raft.snapshots import SnapshotMetadata, SnapshotTracker
-from engine.raft.vote_requests import VoteRequestHandler
+
+# Modules, not classes: compiled roles import this module, so they may be incomplete by now.
 from engine.sansio import (
     ApplyRange,
+    Int64,
     Job,
     JobFinished,
     Link,
@@ -99,6 +103,7 @@ class Raft:
     ) -> None:
         """Start from the recovered log and the verified snapshots, newest first."""
         self.config, self.node_id, self.rng = config, config.node_id, rng
+        self.heartbeat: Nanos = config.timeouts.heartbeat
         self.now: Nanos = 0
         self.term, self.vote = recovered.term, recovered.vote
         base = recovered.base
@@ -106,8 +111,9 @@ class Raft:
         self.membership = Membership(self.node_id, decode_configuration(base.config))
         for index, body in recovered.configs:
             self.membership.append(index, decode_configuration(body))
-        self.commit_index = self.applied_index = base.last
-        self.synced_index = self.log.last
+        self.commit_index: Int64 = base.last
+        self.applied_index: Int64 = base.last
+        self.synced_index: Int64 = self.log.last
         """Index up to which the log is synced to disk."""
         self.missing_until: LogEnd | None = recovered.missing_until
         """End of the log before a part of it was damaged on disk; None if nothing is missing."""
@@ -115,11 +121,14 @@ class Raft:
         self.leader = NO_NODE
         self.leader_seen_at: Nanos = LONG_AGO
         """Time of the last message from the leader."""
+        self.quiet_until: Nanos = LONG_AGO
+        """Time until which the leader of an idle group need not send anything."""
         self.failed_campaigns = 0
         """Number of failed campaigns since the last contact with a leader."""
-        self.write_ticket = self.synced_ticket = 0
+        self.write_ticket: Int64 = 0
+        self.synced_ticket: Int64 = 0
         """Tickets of the last submitted and the last synced group of writes."""
-        self.state_ticket = 0
+        self.state_ticket: Int64 = 0
         """Ticket of the group of writes with the current term and vote."""
         self.sync_time: Nanos = 0
         """Smoothed duration of a disk sync."""
@@ -135,8 +144,8 @@ class Raft:
         self._reads: tuple[ReadState, ...] = ()
         self._results: tuple[Appended | RequestRefused, ...] = ()
         self._job = 0
-        self.vote_requests = VoteRequestHandler(self)
-        self.role: Follower | Candidate | Leader = Follower(self)
+        self.vote_requests = vote_requests.VoteRequestHandler(self)
+        self.role: Role = follower.Follower(self)
         self.snapshots = SnapshotTracker(self, snapshots)
 
     # --- input -----------------------------------------------------------------------------------
@@ -152,7 +161,7 @@ class Raft:
                 self._receive(event.link, message)
             elif type(event) is Synced:
                 self._on_synced(event.ticket)
-            elif isinstance(event, Request):
+            elif type(event) is Propose or isinstance(event, Request):
                 self.role.handle_request(event)
             elif type(event) is JobFinished:
                 self.snapshots.on_job_finished(event)
@@ -164,6 +173,8 @@ class Raft:
                 self.disk_full = not event.available
                 self.role.on_disk_space_changed()
                 self.snapshots.on_disk_space_changed()
+            elif type(event) is LeaderMissed:
+                self.role.on_leader_missed()
             elif type(event) is LoopStalled:
                 self.role.on_loop_stalled()
         self.role.on_timer()
@@ -173,7 +184,8 @@ class Raft:
         reply with the current one."""
         if message.to != self.node_id or message.sender == self.node_id:
             return
-        if message.term > self.term:
+        term = message.term
+        if term > self.term:
             if type(message) is VoteRequest and (
                 message.pre or not self.vote_requests.may_consider(message)
             ):
@@ -183,7 +195,7 @@ class Raft:
             else:
                 leads = type(message) is AppendEntries or type(message) is InstallSnapshot
                 self.become_follower(message.term, message.sender if leads else NO_NODE)
-        elif message.term < self.term:
+        elif term < self.term:
             self._reply_to_stale_term(link, message)
             return
         if type(message) is VoteRequest:
@@ -222,7 +234,7 @@ class Raft:
         """Become a follower, of the given leader if it is known."""
         if term > self.term:
             self.set_state(term, NO_NODE)
-        previous, self.role = self.role, Follower(self)
+        previous, self.role = self.role, follower.Follower(self)
         previous.on_exit()
         self.leader = NO_NODE
         if leader != NO_NODE:
@@ -231,24 +243,30 @@ class Raft:
     def on_leader_contact(self, leader: int) -> None:
         """Record contact with the leader of the current term."""
         assert self.leader in (NO_NODE, leader), (self.term, self.leader, leader)
-        silence = self.now - self.leader_seen_at
-        if silence > self.config.timeouts.heartbeat and self.leader == leader:
+        silence = self.leader_silence()
+        if silence > self.heartbeat and self.leader == leader:
             self.adaptive_timeout.record_silence(silence, self.now)
         self.leader, self.leader_seen_at, self.failed_campaigns = leader, self.now, 0
+        self.quiet_until = LONG_AGO
+
+    def leader_silence(self) -> Nanos:
+        """Return for how long the leader has been silent although it should not."""
+        return self.now - max(self.leader_seen_at, self.quiet_until)
 
     def campaign(self, *, pre_vote: bool, transfer: bool = False) -> None:
         """Start a campaign: request votes, or pre-votes."""
         self.leader = NO_NODE
-        previous, self.role = self.role, Candidate(self, pre_vote=pre_vote, transfer=transfer)
+        role = candidate.Candidate(self, pre_vote=pre_vote, transfer=transfer)
+        previous, self.role = self.role, role
         previous.on_exit()
-        self.role.begin()
+        role.begin()
 
     def become_leader(self) -> None:
         """Become leader after a quorum has granted its votes."""
         self.leader = self.node_id
         self.failed_campaigns = 0
-        self.role = Leader(self)
-        self.role.begin()
+        self.role = role = leader_role.Leader(self)
+        role.begin()
 
     def random_election_timeout(self) -> Nanos:
         """Return a random election timeout; it is longer after failed campaigns, for slow disks."""
@@ -262,6 +280,11 @@ class Raft:
         """Return the timeout, extended by the measured delays of this computer and its network."""
         return self.adaptive_timeout.extend(timeout, self.now, self.sync_time)
 
+    def may_rest(self) -> bool:
+        """Return whether this member waits for nothing: its log is committed and on its disk."""
+        is_complete = self.commit_index == self.synced_index == self.log.last
+        return is_complete and self.state_is_synced() and not self.disk_full
+
     def promotable(self) -> bool:
         """Return whether this member may become a candidate."""
         return self.membership.may_campaign(self.commit_index) and self.missing_until is None
@@ -272,12 +295,13 @@ class Raft:
         """Append entries to the end of the log."""
         first = self.log.last + 1
         self.log.append(entries)
-        for index, entry in enumerate(entries, first):
+        entry: Entry
+        for offset, entry in enumerate(entries):
             if entry.kind == CONFIG:
-                self.membership.append(index, decode_configuration(entry.body))
+                self.membership.append(first + offset, decode_configuration(entry.body))
         self._writes.append(Append(self.config.group, first, entries))
 
-    def truncate(self, first: int) -> None:
+    def truncate(self, first: Int64) -> None:
         """Remove the entries from this index on, which conflict with the leader's log (5.3)."""
         assert first > self.commit_index, f"truncating {first}, committed {self.commit_index}"
         self.log.truncate(first)
@@ -287,7 +311,7 @@ class Raft:
         for pending in self._unsynced_writes:
             pending[1] = min(pending[1], first - 1)
 
-    def reset_log(self, index: int, term: int, configuration: bytes) -> None:
+    def reset_log(self, index: Int64, term: int, configuration: bytes) -> None:
         """Discard the whole log, and continue after a snapshot."""
         assert index > self.commit_index, (index, self.commit_index)
         self.log.reset(index, term)
@@ -297,10 +321,10 @@ class Raft:
             pending[1] = 0
         self.write_base(index, term, configuration)
 
-    def write_base(self, index: int, term: int, configuration: bytes) -> None:
+    def write_base(self, index: Int64, term: int, configuration: bytes) -> None:
         self._writes.append(SnapshotMarker(self.config.group, index, term, configuration))
 
-    def restore_snapshot(self, index: int) -> None:
+    def restore_snapshot(self, index: Int64) -> None:
         """Restore the state machine from the snapshot that ends with this entry."""
         self.commit_index = self.applied_index = max(self.commit_index, index)
         self._applies = (ApplyRange(index, index, True),)
@@ -310,18 +334,20 @@ class Raft:
         spans, self._applies = self._applies, ()
         return spans[0] if spans else None
 
-    def commit_to(self, index: int) -> None:
+    def commit_to(self, index: Int64) -> None:
         """Advance the commit index to this entry (5.3, 5.4.2)."""
         if index > self.commit_index:
             assert index <= self.log.last, (index, self.log.last)
             self.commit_index = index
 
-    def _on_synced(self, ticket: int) -> None:
+    def _on_synced(self, ticket: Int64) -> None:
         """Record that all groups of writes up to this ticket are synced."""
         if ticket > self.synced_ticket:
             self.synced_ticket = ticket
         unsynced = self._unsynced_writes
         while unsynced and unsynced[0][0] <= ticket:
+            last: Int64
+            submitted_at: Nanos
             _, last, submitted_at = unsynced.popleft()
             if last > self.synced_index:
                 self.synced_index = last
@@ -353,7 +379,7 @@ class Raft:
         """Return the link to another member; None if its address is unknown."""
         return self.membership.links.get(member)
 
-    def append_reply(self, request: AppendEntries, accepted: bool, match: int) -> AppendReply:
+    def append_reply(self, request: AppendEntries, accepted: bool, match: Int64) -> AppendReply:
         hint = hint_term = 0
         if not accepted:
             hint = self.log.find_conflict_by_term(request.previous, request.previous_term)
@@ -377,7 +403,7 @@ class Raft:
         self._jobs += (Job(self._job, work),)
         return self._job
 
-    def confirm_read(self, context: int, index: int) -> None:
+    def confirm_read(self, context: int, index: Int64) -> None:
         self._reads += (ReadState(context, index),)
 
     def add_result(self, answer: Appended) -> None:
@@ -408,7 +434,7 @@ class Raft:
         self._applies = self._reads = self._results = ()
         return ready
 
-    def _last_applicable(self) -> int:
+    def _last_applicable(self) -> Int64:
         """Return the last index that may be applied: the commit index."""
         return self.commit_index
 
@@ -420,7 +446,7 @@ class Raft:
             self._writes.insert(0, HardState(self.config.group, self.term, self.vote))
             self._dirty, self.state_ticket = False, self.write_ticket
         self._unsynced_writes.append([self.write_ticket, self.log.last, self.now])
-        writes = tuple(map(Write, self._writes))
+        writes = tuple([Write(record) for record in self._writes])
         self._writes = []
         return writes
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from engine.sansio import Nanos
+from engine.sansio import Int64, Nanos
 
 PROBE, STREAM, SNAPSHOT = "probe", "stream", "snapshot"
 CHUNK_BACKOFF_MAX = 4
@@ -26,29 +26,31 @@ class Progress:
 
     def __init__(self, last: int, now: Nanos) -> None:
         self.state = PROBE
-        self.match = 0
+        self.match: Int64 = 0
         """Last index up to which the follower has the leader's log on its disk."""
-        self.next = last + 1
+        self.next: Int64 = last + 1
         """Index of the next entry to send."""
-        self.commit_sent = 0
+        self.commit_sent: Int64 = 0
         """Last commit index sent to the follower."""
-        self.read_round_acked = 0
+        self.read_round_acked: Int64 = 0
         """Last round of reads that the follower has acknowledged."""
-        self.read_round_sent = 0
+        self.read_round_sent: Int64 = 0
         """Last round of reads sent to the follower."""
-        self.read_round_due = 0
+        self.read_round_due: Int64 = 0
         """Round of reads to send to the follower at once; heartbeats repeat it later."""
         self.last_response_at = now
         """Time of the last response from the follower."""
+        self.quiet_until: Nanos = now
+        """Time until which an idle follower needs no heartbeat, and sends nothing."""
         self.connected_at = now
         """Time when the follower was last connected."""
-        self.last_sent_at = now - (1 << 40)
+        self.last_sent_at: Nanos = now - (1 << 40)
         """Time when any message was last sent to the follower."""
         self.deferred_until: Nanos = 0
         """Time at which deferred entries are sent; 0 if none are deferred."""
         self.paused = False
         """True if a probe or a snapshot chunk is unanswered."""
-        self.chunk_sent_at = self.last_sent_at
+        self.chunk_sent_at: Nanos = self.last_sent_at
         """Time when a snapshot chunk was last sent."""
         self.chunk_retries = 0
         """Number of retries of the current chunk; any response resets it to 0."""
@@ -62,9 +64,10 @@ class Progress:
         self.disk_full = False
         """True if the follower's disk is full; it is probed from time to time."""
 
-    def advance_match(self, index: int, now: Nanos) -> None:
+    def advance_match(self, index: Int64, now: Nanos) -> None:
         """Record that the follower has all entries up to this index."""
         while self.in_flight and self.in_flight[0][0] <= index:
+            sent: Nanos
             _, sent = self.in_flight.popleft()
             self.round_trip += (now - sent - self.round_trip) // 4
         if index > self.match:
@@ -72,11 +75,15 @@ class Progress:
         if index >= self.next:
             self.next = index + 1
 
+    def silence(self, now: Nanos) -> Nanos:
+        """Return for how long the follower has been silent although it should not."""
+        return now - max(self.last_response_at, self.quiet_until)
+
     def awaits_commit(self) -> bool:
         """Return whether the follower was sent entries beyond the commit index that it knows."""
         return self.commit_sent < self.next - 1 and self.state == STREAM
 
-    def probe(self, first: int) -> None:
+    def probe(self, first: Int64) -> None:
         """Return to probing: whether entries from `first` on match is unknown."""
         self.state = PROBE
         self.next = max(self.match + 1, first)

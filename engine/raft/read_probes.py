@@ -34,7 +34,7 @@ class ReadProbes:
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
-        self.deadline = NEVER
+        self.deadline: Nanos = NEVER
         """Time at which the current round expires."""
         self._round = FIRST_ROUND
         self._term = 0
@@ -108,9 +108,9 @@ class ReadProbes:
     def reply_to(self, probe: AppendEntries) -> AppendReply | None:
         """Return the reply to a probe of the known leader; None if the node has to handle it."""
         raft = self._raft
-        term, sender, to, _, _, _, number, _ = probe
-        if (term, sender, to) != (raft.term, raft.leader, raft.node_id):
+        term, sender, to = probe.term, probe.sender, probe.to
+        if term != raft.term or sender != raft.leader or to != raft.node_id:
             return None
         if not raft.state_is_synced():
             return None
-        return AppendReply(term, to, sender, 0, number, True, 0, 0, 0, False, False)
+        return AppendReply(term, to, sender, 0, probe.round, True, 0, 0, 0, False, False)

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from engine.raft.messages import Message, Request
+from engine.raft.messages import NOT_LEADER, Message, Request
 from engine.sansio import Link, Nanos
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
-
-NOT_LEADER = "this member is not the leader"
 
 
 class Role:
@@ -25,6 +23,15 @@ class Role:
     def handle_request(self, request: Request) -> None:
         """Refuse a request that only a leader can handle."""
         self.raft.refuse(request.context, NOT_LEADER)
+
+    def has_live_leader(self) -> bool:
+        """Return whether this member has recently been in contact with a leader."""
+        raft = self.raft
+        timeout = raft.extended_timeout(raft.config.timeouts.election_min)
+        return raft.leader != 0 and raft.leader_silence() < timeout
+
+    def on_leader_missed(self) -> None:
+        """Handle a sign that a client or a candidate does not reach the leader."""
 
     def on_link_change(self, link: Link, up: bool) -> None:
         """Handle a connection that was opened or closed; this is only a hint."""

@@ -8,14 +8,18 @@ batch.
 
 from __future__ import annotations
 
-from typing import TypeGuard
+import random
+from collections.abc import Sequence
+from typing import Any, TypeGuard
 
 from engine.kernels.checksum import crc32c
+from engine.raft.config import RaftConfig
 from engine.raft.membership import decode_configuration
-from engine.raft.messages import AppendEntries, AppendReply, InstallSnapshot, Message
+from engine.raft.messages import MESSAGES, AppendEntries, AppendReply, InstallSnapshot, Message
 from engine.raft.node import Raft
+from engine.raft.snapshots import SnapshotMetadata
 from engine.sansio import Link
-from engine.storage.entries import COMMAND, CONFIG, NOOP
+from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry, RecoveredLog
 from engine.wire.codec import DecodeError
 
 __all__ = ["NUMBER_MAX", "ValidatingRaft", "is_valid"]
@@ -27,8 +31,16 @@ PLAIN_KINDS = (COMMAND, NOOP)
 class ValidatingRaft(Raft):
     """Raft node that drops invalid messages before it handles them."""
 
-    malformed = 0
-    """Number of dropped messages."""
+    def __init__(
+        self,
+        config: RaftConfig,
+        recovered: RecoveredLog,
+        snapshots: Sequence[SnapshotMetadata],
+        rng: random.Random,
+    ) -> None:
+        super().__init__(config, recovered, snapshots, rng)
+        self.malformed = 0
+        """Number of dropped messages."""
 
     def _receive(self, link: Link, message: object) -> None:
         if is_valid(message, self):
@@ -39,44 +51,54 @@ class ValidatingRaft(Raft):
 
 def is_valid(message: object, raft: Raft) -> TypeGuard[Message]:
     """Return whether the node can handle this message safely."""
+    if type(message) not in MESSAGES:
+        return False
+    checked: Any = message
+    for value in checked:
+        if type(value) is int and not 0 <= value < NUMBER_MAX:
+            return False
     if type(message) is AppendReply:
-        if min(message) < 0 or max(message) >= NUMBER_MAX:
-            return False
-        # A follower cannot match entries beyond the leader's last index.
-        return message.match <= raft.log.last or message.term != raft.term
+        return _reply_is_valid(raft, message)
     if type(message) is AppendEntries:
-        numbers = message[:-1]
-        if min(numbers) < 0 or max(numbers) >= NUMBER_MAX or message.previous_term > message.term:
-            return False
-        if message.entries and not _entries_are_valid(raft, message):
-            return False
-        return _sender_may_lead(raft, message)
-    if not isinstance(message, Message):
-        return False
-    if any(type(value) is int and not 0 <= value < NUMBER_MAX for value in message):
-        return False
+        return _request_is_valid(raft, message)
     if type(message) is InstallSnapshot:
         if not message.last or message.offset + len(message.data) > message.size:
             return False
-        return message.last_term <= message.term and _sender_may_lead(raft, message)
+        return message.last_term <= message.term and _sender_may_lead(
+            raft, message.term, message.sender
+        )
     return True
 
 
-def _sender_may_lead(raft: Raft, message: AppendEntries | InstallSnapshot) -> bool:
+def _reply_is_valid(raft: Raft, reply: AppendReply) -> bool:
+    """Return whether a follower matches no entries beyond the leader's last index."""
+    return reply.match <= raft.log.last or reply.term != raft.term
+
+
+def _request_is_valid(raft: Raft, request: AppendEntries) -> bool:
+    if request.previous_term > request.term:
+        return False
+    if request.entries and not _entries_are_valid(raft, request):
+        return False
+    return _sender_may_lead(raft, request.term, request.sender)
+
+
+def _sender_may_lead(raft: Raft, term: int, sender: int) -> bool:
     """Return whether the sender may be the leader: a term has only one."""
-    return message.term != raft.term or raft.leader in (0, message.sender)
+    return term != raft.term or raft.leader in (0, sender)
 
 
 def _entries_are_valid(raft: Raft, request: AppendEntries) -> bool:
     """Return whether terms do not decrease, checksums match, and no committed entry would
     change."""
     term = request.previous_term
-    for entry_term, kind, crc, body in request.entries:
-        if not term <= entry_term <= request.term or crc32c(body) != crc:
+    entry: Entry
+    for entry in request.entries:
+        if not term <= entry.term <= request.term or crc32c(entry.body) != entry.crc:
             return False
-        if kind not in PLAIN_KINDS and not (kind == CONFIG and _configuration_is_valid(body)):
+        kind, term = entry.kind, entry.term
+        if kind not in PLAIN_KINDS and not (kind == CONFIG and _configuration_is_valid(entry.body)):
             return False
-        term = entry_term
     if request.previous >= raft.commit_index:
         return True
     decided = request.entries[: raft.commit_index - request.previous]

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from engine.raft.leader import Leader
 from engine.raft.messages import VoteReply, VoteRequest
 from engine.sansio import Link
 from engine.storage.entries import LogEnd
@@ -27,7 +26,10 @@ class VoteRequestHandler:
     def handle(self, link: Link, request: VoteRequest) -> None:
         """Reply to a vote request of the current term, or to a pre-vote request of a later one."""
         raft = self.raft
-        if not self.may_consider(request) or not self.may_vote():
+        if not self.may_consider(request):
+            raft.role.on_leader_missed()
+            return
+        if not self.may_vote():
             return
         term = raft.term
         if request.pre:
@@ -44,14 +46,7 @@ class VoteRequestHandler:
     def may_consider(self, request: VoteRequest) -> bool:
         """Return whether to consider the request. Members in contact with a leader ignore
         candidates, unless the leader itself started the election."""
-        return request.transfer or not self.has_live_leader()
-
-    def has_live_leader(self) -> bool:
-        raft = self.raft
-        if type(raft.role) is Leader:
-            return raft.role.has_quorum_contact()
-        timeout = raft.extended_timeout(raft.config.timeouts.election_min)
-        return raft.leader != 0 and raft.now - raft.leader_seen_at < timeout
+        return request.transfer or not self.raft.role.has_live_leader()
 
     def may_vote(self) -> bool:
         """Return whether this member may vote at all.

@@ -17,7 +17,7 @@ from engine.sansio import SECOND, Nanos
 from engine.shards.messages import GetRedisAddress, RedisAddress
 
 if TYPE_CHECKING:
-    from engine.replica.process import ReplicaProcess
+    from engine.replica.replica_process import ReplicaProcess
     from engine.shards.group.request_handler import ShardRequestHandler
 
 REFRESH_INTERVAL: Nanos = SECOND

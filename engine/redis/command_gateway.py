@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from engine.redis.net.networking import Client, RespListener
     from engine.redis.store.store_access import StoreAccess
     from engine.redis.store.store_part import StorePart
-    from engine.replica.process import ReplicaProcess
+    from engine.replica.replica_process import ReplicaProcess
 
 
 class CommandGateway(Protocol):

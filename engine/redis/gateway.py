@@ -45,7 +45,7 @@ from engine.sansio import SECOND, Event, Link, Nanos, RequestBatch, earliest
 
 if TYPE_CHECKING:
     from engine.kv.server.request_handler import KvRequestHandler
-    from engine.replica.process import ReplicaProcess
+    from engine.replica.replica_process import ReplicaProcess
 
 ROLE = "redis"
 LINK = Link(ROLE)

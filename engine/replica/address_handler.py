@@ -11,7 +11,7 @@ from engine.raft.messages import Appended, ChangeMembers, RaftEvent, RequestRefu
 from engine.replica.address_messages import FindMember, GroupReplaced, MemberFound
 from engine.replica.address_tracker import AddressSettings, AddressTracker
 from engine.replica.bootstrap import is_wildcard
-from engine.replica.request_handler import CLIENT_ROLES
+from engine.replica.client_messages import CLIENT_ROLES
 from engine.runtime.stderr_log import ThrottledLog, log_info, log_warning
 from engine.sansio import PEER, Link, LinkChanged, Nanos, Received, Send
 
@@ -49,7 +49,7 @@ class AddressHandler:
         for event in events:
             if type(event) is Received and event.link.role not in CLIENT_ROLES:
                 if self._former_member and getattr(event.message, "to", 0) == self._former_member:
-                    self._turn_away(*event)
+                    self._turn_away(event.link, event.message)
                     continue
                 if type(event.message) in _MESSAGES:
                     self._on_message(event.link, event.message, now)

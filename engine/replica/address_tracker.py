@@ -275,7 +275,7 @@ class AddressTracker:
         """Return whether this log has the sender's configuration, and so it or a later one."""
         log = self._raft.log
         index = reply.recorded_index
-        return index < log.base or log.term(index) == reply.recorded_term
+        return index < log.base or (index <= log.last and log.term(index) == reply.recorded_term)
 
     def _reject(self, member: int, reason: str) -> str:
         if self._warnings.get(member) != reason:

@@ -18,8 +18,9 @@ from engine.replica.config import GROUP, ReplicaConfig
 from engine.storage.entries import HardState, LogEnd, RecoveredLog, SnapshotMarker
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.member_dir import MemberDirectory
+from engine.storage.segments import WalConfig
 from engine.storage.snapshots import SnapshotStore
-from engine.storage.wal import DiskFull, WalConfig, WriteAheadLog
+from engine.storage.wal import DiskFull, WriteAheadLog
 
 
 def draw_salt() -> int:

@@ -8,6 +8,7 @@ from engine.record import Record
 from engine.wire.codec import register_message
 
 SUBMIT, SUBMITTED = 144, 145
+CLIENT_ROLES = ("client", "admin")
 COMMAND_BYTES_MAX = 1 << 20
 
 

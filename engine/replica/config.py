@@ -8,7 +8,7 @@ from engine.errors import UsageError
 from engine.raft.config import LAN_TIMEOUTS, Timeouts
 from engine.record import Record
 from engine.sansio import Nanos
-from engine.storage.wal import WalConfig
+from engine.storage.segments import WalConfig
 
 GROUP = 1
 

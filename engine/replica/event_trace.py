@@ -152,19 +152,19 @@ def attach_trace(server: RaftServer, trace: Trace) -> None:
     recorder.note_start()
     environment: Any = _TracedEnvironment(server.environment, recorder)
     state: Any = _TracedStateMachine(server.state, trace)
-    server.environment = environment
+    server.environment, server.marks_crash_points = environment, True
     server.state = server.applier.state = state
-    server.core.step = recorder.step  # type: ignore[method-assign]
-    server.core.ready = recorder.ready  # type: ignore[method-assign]
-    server.core.become_leader = recorder.become_leader  # type: ignore[method-assign]
-    server.core.initial_restore = recorder.initial_restore  # type: ignore[method-assign]
+    server.raft.step = recorder.step  # type: ignore[method-assign]
+    server.raft.ready = recorder.ready  # type: ignore[method-assign]
+    server.raft.become_leader = recorder.become_leader  # type: ignore[method-assign]
+    server.raft.initial_restore = recorder.initial_restore  # type: ignore[method-assign]
 
 
 class _Recorder:
     """Compares the node's state with the last recorded one, and records the changes."""
 
     def __init__(self, server: RaftServer, trace: Trace) -> None:
-        self.server, self.raft, self.trace = server, server.core, trace
+        self.server, self.raft, self.trace = server, server.raft, trace
         self._step, self._ready = self.raft.step, self.raft.ready
         self._become_leader = self.raft.become_leader
         self._initial_restore = self.raft.initial_restore

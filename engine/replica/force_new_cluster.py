@@ -35,8 +35,9 @@ from engine.runtime.stderr_log import log_info, log_warning
 from engine.sansio import POLL_BYTES_MAX, POLL_FRAMES_MAX, SECOND, Nanos, Received, Send, peer
 from engine.storage.entries import COMMAND, Entry, LogEnd
 from engine.storage.member_dir import FORCED, MemberDirectory, draw_member_id
+from engine.storage.segments import WalConfig
 from engine.storage.snapshots import SnapshotStore
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.wal import WriteAheadLog
 
 REPLY_TIMEOUT: Nanos = 2 * SECOND
 """Time after which the other members count as lost."""

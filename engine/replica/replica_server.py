@@ -11,14 +11,14 @@ skips the Raft node and all timers. There are two kinds:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from engine.raft.leader import Leader
 from engine.raft.messages import AppendEntries, AppendReply, RaftEvent
 from engine.raft.read_probes import FIRST_ROUND, ReadProbes
+from engine.replica.client_messages import CLIENT_ROLES
 from engine.replica.config import ServerLimits
-from engine.replica.request_handler import CLIENT_ROLES
 from engine.replica.server import RaftServer
 from engine.sansio import (
     NEVER,
@@ -27,6 +27,7 @@ from engine.sansio import (
     SECOND,
     Environment,
     Event,
+    Int64,
     Link,
     Nanos,
     Ready,
@@ -34,11 +35,11 @@ from engine.sansio import (
     RequestBatch,
     Send,
     Synced,
-    earliest,
 )
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
+    from engine.raft.progress import Progress
     from engine.replica.client_messages import Status
     from engine.replica.request_handler import RequestHandler
     from engine.storage.snapshots import SnapshotStore
@@ -64,10 +65,10 @@ class ReplicaServer(RaftServer):
         limits: ServerLimits,
     ) -> None:
         super().__init__(raft, environment, log, snapshots, request_handler, limits)
-        self.raft, self.request_handler = raft, request_handler
+        self.request_handler = request_handler
         request_handler.replica = self
         self.probes = ReadProbes(raft)
-        self.short_iterations = 0
+        self.short_iterations: Int64 = 0
         self.reserved_level = 1
         """Format level that the data directory demands of a release: see `reserve_level`."""
         self._idle_until: Nanos = 0
@@ -76,8 +77,8 @@ class ReplicaServer(RaftServer):
 
     def run_once(self) -> Nanos | None:
         environment, handler, probes = self.environment, self.request_handler, self.probes
-        events = environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX)
-        now = environment.now()
+        events: list[Event] = environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX)
+        now: Nanos = environment.now()
         if (
             len(events) == 1
             and type(events[0]) is Synced
@@ -85,7 +86,8 @@ class ReplicaServer(RaftServer):
             and self._can_postpone_synced()
         ):
             return self._postpone_synced(events[0], now)
-        others, only_requests = self._handle_probes(events, now)
+        others: list[RaftEvent] = []
+        only_requests = self._handle_probes(events, others, now)
         if now >= probes.deadline:
             others.append(probes.expire(now))
         elif events and only_requests and now < self._idle_until:
@@ -101,9 +103,16 @@ class ReplicaServer(RaftServer):
         wake_at = self.iterate(others)
         if handler.has_work(environment.now()):  # the next entry can start
             wake_at = self.iterate([])
-        wake_at = earliest(wake_at, handler.next_wakeup)
         self._idle_until = NEVER if wake_at is None else wake_at
-        return wake_at if probes.deadline == NEVER else min(self._idle_until, probes.deadline)
+        if (wake_at := handler.next_wakeup) is not None and wake_at < self._idle_until:
+            self._idle_until = wake_at
+        due_at = min(self._idle_until, probes.deadline)
+        return None if due_at == NEVER else due_at
+
+    def post(self, event: RaftEvent) -> None:
+        """Pass an event to the node with the next full iteration, which is then due."""
+        self._postponed.append(event)
+        self._idle_until = 0
 
     def _can_postpone_synced(self) -> bool:
         """Return whether the node would have nothing to do after a sync."""
@@ -111,6 +120,7 @@ class ReplicaServer(RaftServer):
         if not raft.state_is_synced():
             return False
         if type(role) is Leader:
+            progress: Progress
             for progress in role.progress.values():
                 if progress.match > raft.commit_index:
                     return False
@@ -126,17 +136,18 @@ class ReplicaServer(RaftServer):
         self._idle_until = min(self._idle_until, now + SYNCED_DELAY_MAX)
         return min(self._idle_until, self.probes.deadline)
 
-    def _handle_probes(self, events: list[Event], now: Nanos) -> tuple[list[RaftEvent], bool]:
-        """Handle probes and their replies. Return the other events, and whether all of those are
-        batches of requests."""
-        others: list[RaftEvent] = []
+    def _handle_probes(self, events: list[Event], others: list[RaftEvent], now: Nanos) -> bool:
+        """Handle probes and their replies, and add all other events to `others`. Return whether
+        all of those are batches of requests."""
         only_requests = True
         for event in events:
             if type(event) is RequestBatch:
                 others.append(event)
                 continue
             if type(event) is Received:
-                link, message = event
+                received: Received = event
+                link: Link = received.link
+                message = received.message
                 if (
                     (type(message) is AppendEntries or type(message) is AppendReply)
                     and message.round >= FIRST_ROUND
@@ -148,7 +159,7 @@ class ReplicaServer(RaftServer):
                         event = Received(link, message._replace(round=0))
             others.append(event)
             only_requests = False
-        return others, only_requests
+        return only_requests
 
     def _handle_probe(self, link: Link, message: AppendEntries | AppendReply, now: Nanos) -> bool:
         """Handle a probe or its reply; return False if the node has to handle it."""
@@ -177,12 +188,12 @@ class ReplicaServer(RaftServer):
             handler.on_reads_probed(read, now)
         return None if handler.has_responses else min(self._idle_until, probes.deadline)
 
-    def filter_events(self, events: Sequence[RaftEvent]) -> list[RaftEvent]:  # type: ignore[override]
+    def filter_events(self, events: list[RaftEvent]) -> list[RaftEvent]:  # type: ignore[override]
         now = self.environment.now()
-        return super().filter_events(self.request_handler.translate_events(events, now))
+        return RaftServer.filter_events(self, self.request_handler.translate_events(events, now))
 
     def apply_ready(self, ready: Ready) -> None:
-        super().apply_ready(ready)
+        RaftServer.apply_ready(self, ready)
         sends = self.request_handler.take_sends()
         if sends:
             self.environment.send(sends)

@@ -23,6 +23,7 @@ from engine.raft.messages import (
 from engine.record import Record
 from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import (
+    CLIENT_ROLES,
     AdminReply,
     GetCount,
     GetStatus,
@@ -30,8 +31,17 @@ from engine.replica.client_messages import (
     Rejected,
     RequestTransfer,
 )
-from engine.replica.state_machine import StateMachine
-from engine.sansio import NEVER, Link, LinkChanged, Nanos, ReadState, Received, RequestBatch, Send
+from engine.sansio import (
+    NEVER,
+    Int64,
+    Link,
+    LinkChanged,
+    Nanos,
+    ReadState,
+    Received,
+    RequestBatch,
+    Send,
+)
 from engine.wire.read_only import READ_ONLY_KEY, FromReader
 
 if TYPE_CHECKING:
@@ -45,7 +55,6 @@ if TYPE_CHECKING:
 INFLIGHT_ENTRIES_MAX = 1
 """Maximal number of entries with client commands in flight."""
 ENTRY_BYTES_MAX = 4 << 20
-CLIENT_ROLES = ("client", "admin")
 LEADERSHIP_LOST = "this member is no longer the leader"
 
 Origin = tuple[Link, int]
@@ -81,8 +90,8 @@ class Replica(Protocol):
     def reserve_level(self, level: int) -> None: ...
 
 
-class RequestHandler(StateMachine):
-    """Base class of request handlers, which are state machines.
+class RequestHandler:
+    """Base class of request handlers, which implement `StateMachine`.
 
     Subclasses define how requests become entries (`build_proposals`), how an entry is applied
     (`apply_entry`), and how clients are answered (`reply_applied`, `reply_rejected`). Their
@@ -92,18 +101,18 @@ class RequestHandler(StateMachine):
     replica: Replica
     bulk_kind = 0
     """Kind number of the messages that clients send in bulk."""
-    peer_message_classes: frozenset[type] = frozenset()
+    peer_message_classes = frozenset[type]()
     """Classes of the messages that request handlers of different replicas exchange."""
-    reader_message_classes: frozenset[type] = frozenset({GetCount})
+    reader_message_classes = frozenset[type]({GetCount})
     """Classes of the requests that change nothing, which readers may send too."""
 
     def __init__(self) -> None:
         self.malformed = 0
         self.outcomes = {"submitted": 0, "rejected": 0, "unknown": 0}
         self.batching = AdaptiveBatching()
-        self.last_write_batch = 0
+        self.last_write_batch: Int64 = 0
         """Number of requests in the last entry."""
-        self.last_batch = 0
+        self.last_batch: Int64 = 0
         """Number of requests in the last entry or round of reads."""
         self._sends: list[Send] = []
         self._context = 0
@@ -173,6 +182,15 @@ class RequestHandler(StateMachine):
         """Return the status for administrators."""
         raise NotImplementedError
 
+    def snapshot_chunks(self) -> Iterator[bytes]:
+        raise NotImplementedError
+
+    def read_snapshot(self, chunks: Iterator[bytes]) -> object:
+        raise NotImplementedError
+
+    def restore(self, state: Any) -> None:
+        raise NotImplementedError
+
     # --- requests --------------------------------------------------------------------------------
 
     def translate_events(self, events: Sequence[RaftEvent], now: Nanos) -> list[RaftEvent]:
@@ -186,8 +204,10 @@ class RequestHandler(StateMachine):
             elif type(event) is Received and type(event.message) in self.peer_message_classes:
                 self.on_peer_message(event.link, event.message)
             else:
-                if type(event) is LinkChanged:
-                    (self.on_connect if event.up else self.on_disconnect)(event.link)
+                if type(event) is LinkChanged and event.up:
+                    self.on_connect(event.link)
+                elif type(event) is LinkChanged:
+                    self.on_disconnect(event.link)
                 translated.append(event)
         if self._queued_requests and self.batch_ready(now):
             batch, self._queued_requests = self._queued_requests, []
@@ -312,6 +332,7 @@ class RequestHandler(StateMachine):
 
     def apply(self, first: int, entries: tuple[Entry, ...]) -> None:
         pending = self._pending_proposals
+        entry: Entry
         for index, entry in enumerate(entries, first):
             answers = self.apply_entry(index, entry)
             while pending and pending[0].entry_index <= index:
@@ -331,7 +352,7 @@ class RequestHandler(StateMachine):
 
     def take_sends(self) -> list[Send]:
         """Return the replies of this iteration."""
-        raft = self.replica.raft
+        raft: Raft = self.replica.raft
         if self._pending_proposals and not (
             raft.leader == raft.node_id and raft.term == self._pending_proposals[-1].term
         ):

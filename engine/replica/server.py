@@ -7,7 +7,7 @@ thread: never on the event loop, and never on the thread that syncs the log.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from engine.errors import DamagedData
 from engine.kernels.wal_records import record_size
@@ -45,9 +45,9 @@ from engine.sansio import (
     Ready,
     Received,
     Send,
-    Server,
     earliest,
 )
+from engine.sansio_server import Server
 from engine.storage.entries import Entry, LogEnd, RecoveredLog, SnapshotMarker
 from engine.storage.files import is_disk_full
 from engine.storage.log_format import STATE_BYTES, record_bytes
@@ -60,7 +60,11 @@ Work = Maintain | ReadSnapshot | Release | WriteChunk | CloseSnapshot
 
 def _entry_bytes(entries: tuple[Entry, ...]) -> int:
     """Return the log space to reserve for entries; those without data fit even on a full disk."""
-    return record_size(entries) if entries[0].body or any(e.body for e in entries) else 0
+    entry: Entry
+    for entry in entries:
+        if entry.body:
+            return record_size(entries)
+    return 0
 
 
 def recover(
@@ -87,8 +91,6 @@ def recover(
 class RaftServer(Server):
     """Server of one member of one group."""
 
-    core: Raft
-
     def __init__(
         self,
         raft: Raft,
@@ -99,6 +101,7 @@ class RaftServer(Server):
         limits: ServerLimits,
     ) -> None:
         super().__init__(raft, environment)
+        self.raft = raft
         self.group = raft.config.group
         self.log, self.snapshots, self.state, self.limits = log, snapshots, state, limits
         self.applier = Applier(self.group, log, snapshots, state)
@@ -119,9 +122,9 @@ class RaftServer(Server):
         """Return whether committed entries remain to be applied."""
         return self.applier.has_backlog
 
-    def iterate(self, events: Sequence[RaftEvent]) -> Nanos | None:
+    def iterate(self, events: list[RaftEvent]) -> Nanos | None:  # type: ignore[override]
         """Run one iteration; return the current time while there are entries to apply."""
-        wake_at = super().iterate(events)  # type: ignore[arg-type]  # `Raft` has more events
+        wake_at = Server.iterate(self, events)  # type: ignore[arg-type]  # `Raft` has more events
         if self.applier.has_backlog and not self.applier.awaits_snapshot:
             return self.environment.now()
         chunk_due_at = self.taker.chunk_due_at
@@ -129,7 +132,7 @@ class RaftServer(Server):
 
     # --- input -----------------------------------------------------------------------------------
 
-    def filter_events(self, events: Sequence[RaftEvent]) -> list[RaftEvent]:  # type: ignore[override]
+    def filter_events(self, events: list[RaftEvent]) -> list[RaftEvent]:  # type: ignore[override]
         passed: list[RaftEvent] = []
         need = 0  # the maximal number of bytes that the events add to the log
         for event in events:
@@ -174,21 +177,29 @@ class RaftServer(Server):
 
     def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
         self.log.write_watermark()  # must precede messages that depend on the last sync
-        if self.core.membership.has_learners:
+        if not sends:
+            return sends
+        if self.raft.membership.has_learners:
             sends = self.filter_learner_sends(sends)
         attached = []
+        send: Send
         for send in sends:
-            link, message = send
+            link, message = send.link, send.message
             if type(message) is WithEntries:
-                request, last = message
-                entries = self.log_entries(request.previous + 1, last)
-                send = Send(link, AppendEntries(*request[:-1], entries))
+                send = Send(link, self._with_entries(message.message, message.last))
             elif type(message) is WithChunk:
                 chunk, size = message
                 data = self.read_snapshot_chunk(chunk.last, chunk.offset, size)
                 send = Send(link, chunk._replace(data=data))
             attached.append(send)
         return attached
+
+    def _with_entries(self, request: AppendEntries, last: int) -> AppendEntries:
+        entries = self.log_entries(request.previous + 1, last)
+        return AppendEntries(
+            request.term, request.sender, request.to, request.previous, request.previous_term,
+            request.commit, request.round, entries,
+        )  # fmt: skip
 
     def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
         """Return the messages that may be sent while the group has learners."""
@@ -207,7 +218,7 @@ class RaftServer(Server):
     # --- committed entries -----------------------------------------------------------------------
 
     def apply_ready(self, ready: Ready) -> None:
-        applier, space, taker, now = self.applier, self.space, self.taker, self.core.now
+        applier, space, taker, now = self.applier, self.space, self.taker, self.raft.now
         if ready.applies and (work := applier.add(ready.applies)) is not None:
             self._start_job(work)
         if applier.has_backlog and not applier.awaits_snapshot:
@@ -237,7 +248,7 @@ class RaftServer(Server):
 
         `state` is the result of the state machine's `read_snapshot`, if it was called before.
         """
-        apply_range = self.core.initial_restore()
+        apply_range = self.raft.initial_restore()
         if apply_range is not None and (work := self.applier.add((apply_range,))) is not None:
             self._restore(work, self.applier.read_snapshot(work) if state is None else state)
 

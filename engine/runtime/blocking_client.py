@@ -11,7 +11,8 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.forks import process_identity
-from engine.sansio import Core, Nanos, Server, earliest, to_nanos
+from engine.sansio import Core, Nanos, earliest, to_nanos
+from engine.sansio_server import Server
 from engine.static_typing import Protocol
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, cast
+from typing import Any
 
 from engine.kernels.fsync_thread import FsyncThread
 from engine.kernels.zmq_frames import FrameSocket
@@ -17,7 +17,7 @@ from engine.runtime.background_thread import BackgroundThread
 from engine.runtime.environment import ClientListener, SocketEnvironment
 from engine.runtime.histogram import DurationHistogram
 from engine.sansio import Event, Job, Nanos, Send, Synced, Write
-from engine.storage.filesystem import LocalDirectory, LocalFile
+from engine.storage.filesystem import LocalDirectory
 from engine.storage.wal import WriteAheadLog
 
 
@@ -54,9 +54,9 @@ class DurableEnvironment(SocketEnvironment):
         (self._fsync_signal,) = self._fsync_thread.pollables()
         (self._job_signal,) = self._background_thread.pollables()
 
-    def _poll_threads(self, ready: set[FrameSocket | int] | None, events: list[Event]) -> None:
+    def _poll_threads(self, ready: list[FrameSocket | int], events: list[Event]) -> None:
         """Add `Synced` and the results of jobs. They come first: most other work waits for them."""
-        if ready is None or self._fsync_signal in ready:
+        if self._fsync_signal in ready:
             durable = self._fsync_thread.durable()
             if durable > self._synced_ticket:
                 self._synced_ticket, mark = durable, 0
@@ -65,7 +65,7 @@ class DurableEnvironment(SocketEnvironment):
                 self.log.mark_synced(mark, write_watermark=False)
                 events.append(Synced(durable))
                 self._count_fsync()
-        if ready is None or self._job_signal in ready:
+        if self._job_signal in ready:
             events += self._background_thread.results()
 
     def _count_fsync(self) -> Nanos:
@@ -80,7 +80,10 @@ class DurableEnvironment(SocketEnvironment):
     def write(self, writes: Sequence[Write]) -> int:
         """Append one batch to the log. The file write and the sync start after messages that do not
         depend on them were sent, so that both happen in parallel."""
-        records: list[Any] = [write.record for write in writes]  # each is a `LogWrite`
+        write: Write
+        records: list[Any] = []  # each is a `LogWrite`
+        for write in writes:
+            records.append(write.record)
         self.log.append(records, deferred=True)
         self._written_ticket += 1
         self._sync_started = False
@@ -103,7 +106,7 @@ class DurableEnvironment(SocketEnvironment):
         self._sync_started = True
         mark, files, names = self.log.begin_sync()
         self._marks.append((self._written_ticket, mark))
-        fds = tuple([cast(LocalFile, file).fileno() for file in files])
+        fds = tuple([file.fileno() for file in files])  # type: ignore[attr-defined]  # all are local
         self._fsync_thread.submit(self._written_ticket, fds, self._folder.fileno() if names else -1)
 
     def defer_wakeup(self, *, peers: bool = True) -> None:
@@ -111,7 +114,7 @@ class DurableEnvironment(SocketEnvironment):
         set."""
         self._deferred += self._fsync_thread.pollables()
         if peers:
-            super().defer_wakeup()
+            SocketEnvironment.defer_wakeup(self)
 
     def take_fsync_durations(self) -> tuple[Nanos, Nanos]:
         """Return the duration of the longest sync since the last call, and the age of the one in
@@ -134,4 +137,4 @@ class DurableEnvironment(SocketEnvironment):
         self._fsync_thread.close()
         self.log.close()
         self._folder.close()
-        super().close(linger_ms)
+        SocketEnvironment.close(self, linger_ms)

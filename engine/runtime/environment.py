@@ -17,8 +17,9 @@ import zmq
 
 from engine.errors import EngineError
 from engine.kernels.zmq_frames import FrameSocket, Poller
-from engine.sansio import PEER, SECOND, Event, Job, Link, LinkChanged, Nanos, Send, Write, earliest
-from engine.wire.endpoint import Listener, ReconnectingDialer
+from engine.sansio import PEER, SECOND, Event, Job, Link, LinkChanged, Nanos, Send, Write
+from engine.wire.listener import Listener
+from engine.wire.reconnecting_dialer import ReconnectingDialer
 
 WAIT_MS_MAX = 200
 """Longest wait: bounds the delay until a termination signal is noticed."""
@@ -83,10 +84,12 @@ class SocketEnvironment:
         self._always_connected: frozenset[str] = frozenset()
         self._events: list[Event] = []
         self._poller = Poller(spin)
-        self._ready: set[FrameSocket | int] | None = None
+        self._sources: dict[FrameSocket | int, Pollable] = {}
+        self._ready: list[FrameSocket | int] | None = None
         """Sources that were readable in the last `wait` or `has_events`; None if unknown."""
         self._deferred: list[FrameSocket | int] = []
         self._next_check: Nanos = 0
+        self.wait_max: Nanos = WAIT_MS_MAX * 1_000_000
         for listener in listeners:
             self.watch(listener)
 
@@ -96,15 +99,16 @@ class SocketEnvironment:
         """Return events of clients, listener by listener, then those of peers."""
         events, self._events = self._events, []
         ready, self._ready = self._ready, None
-        self._poll_threads(ready, events)
         if ready is None:
-            ready = set(self._poller.poll(0))
-        is_quiet = ready.isdisjoint
+            ready = self._poller.poll(0)
+        self._poll_threads(ready, events)
+        readable = [self._sources.get(pollable) for pollable in ready]
         for listener in self.listeners:
-            if not is_quiet(listener.pollables()) or listener.needs_polling:
+            if listener in readable or listener.needs_polling:
                 events += listener.poll(frames, size)
+        dialer: ReconnectingDialer
         for address, dialer in self._peers.items():
-            if not is_quiet(dialer.pollables()) or (
+            if dialer in readable or (
                 dialer.wake_at is not None and dialer.wake_at <= monotonic_ns()
             ):
                 events += dialer.poll(frames)
@@ -114,17 +118,18 @@ class SocketEnvironment:
                     self.connection_errors.pop(address, None)
         return events
 
-    def _poll_threads(self, ready: set[FrameSocket | int] | None, events: list[Event]) -> None:
-        """Add the events of the sources that a subclass watches; `ready` is None if unknown."""
+    def _poll_threads(self, ready: list[FrameSocket | int], events: list[Event]) -> None:
+        """Add the events of the sources that a subclass watches."""
 
     def send(self, sends: Iterable[Send]) -> None:
         """Send messages. They are lost unless the peer is connected and its queue has space."""
-        for link, message in sends:
+        send: Send
+        for send in sends:
+            link: Link = send.link
             if link.role != PEER:
-                assert link.role in self._role_listeners, link
-                self._role_listeners[link.role].send(link, message)
+                self._role_listeners[link.role].send(link, send.message)
             elif (dialer := self._dialer_of(link.principal)) is not None:
-                dialer.send(message)
+                dialer.send(send.message)
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
         """Send encoded messages to clients that sent batched requests."""
@@ -145,14 +150,16 @@ class SocketEnvironment:
         """Do nothing: crash points are for tests, which replace this method."""
 
     def wait(self, deadline: Nanos | None) -> None:
-        """Block until input arrives or `deadline` passes, at most `WAIT_MS_MAX`."""
-        now = monotonic_ns()
+        """Block until input arrives or `deadline` passes, at most `wait_max`."""
+        now: Nanos = monotonic_ns()
+        until: Nanos = now + self.wait_max
+        if deadline is not None and deadline < until:
+            until = deadline
+        dialer: ReconnectingDialer
         for dialer in self._peers.values():
-            if dialer.wake_at is not None:
-                deadline = earliest(deadline, dialer.wake_at)
-        timeout = WAIT_MS_MAX
-        if deadline is not None and deadline - now < WAIT_MS_MAX * 1_000_000:
-            timeout = -((now - deadline) // 1_000_000) if deadline > now else 0
+            if dialer.wake_at is not None and dialer.wake_at < until:
+                until = dialer.wake_at
+        timeout = -((now - until) // 1_000_000) if until > now else 0
         if self._deferred:
             deferred, self._deferred = self._deferred, []
             self._poller.poll(min(timeout, DEFERRED_WAIT_MS), deferred)
@@ -160,7 +167,7 @@ class SocketEnvironment:
         else:
             ready = self._poller.poll(timeout)
             # Reading from an empty socket costs more than receiving a message.
-            self._ready = set(ready) if ready else None
+            self._ready = ready or None
         if now >= self._next_check:
             self._next_check = now + CHECK_INTERVAL
             self._close_idle(now)
@@ -180,7 +187,7 @@ class SocketEnvironment:
     def has_events(self) -> bool:
         """Return whether input has arrived; for callers that wait elsewhere, by `descriptors`."""
         ready = self._poller.poll(0)
-        self._ready = set(ready) if ready else None
+        self._ready = ready or None
         return bool(ready)
 
     def descriptors(self) -> set[int]:
@@ -236,8 +243,10 @@ class SocketEnvironment:
         """Also wait for this source, which a listener, a peer or a subclass reads."""
         for pollable in source.pollables():
             self._poller.add(pollable)
+            self._sources[pollable] = source
 
     def unwatch(self, source: Pollable) -> None:
         """Stop waiting for this source, which is about to be closed."""
         for pollable in source.pollables():
             self._poller.remove(pollable)
+            del self._sources[pollable]

@@ -13,7 +13,8 @@ from time import monotonic_ns
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.self_restart import RestartRequested
 from engine.runtime.stderr_log import log_line
-from engine.sansio import Environment, Nanos, Server
+from engine.sansio import Environment, Nanos
+from engine.sansio_server import Server
 from engine.static_typing import Protocol
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
@@ -104,12 +105,7 @@ def run(
             log_line(f"{name} at {address}")
         if on_started is not None:
             on_started()
-        with GcControl() as collections:
-            while not ended:
-                wake_at = server.run_once()
-                if collections.due:
-                    collections.collect()
-                environment.wait(wake_at)
+        iterate_until(ended, server, environment)
     except RestartRequested as restart:
         if not ended:  # a signal to stop takes precedence
             restart.addresses = details
@@ -117,3 +113,13 @@ def run(
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
+
+
+def iterate_until(signals: list[int], server: Server, environment: WaitableEnvironment) -> None:
+    """Run the event loop until there is a signal in this list."""
+    with GcControl() as collections:
+        while not signals:
+            wake_at = server.run_once()
+            if collections.due:
+                collections.collect()
+            environment.wait(wake_at)

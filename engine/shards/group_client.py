@@ -12,7 +12,7 @@ from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.admin.endpoints import ClusterEndpoints
 from engine.kv.messages import Configuration, GetConfiguration
 from engine.kv.sharding import ShardConfiguration
-from engine.raft.role import NOT_LEADER
+from engine.raft.messages import NOT_LEADER
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import AdminReply
 from engine.rpc import RetryingCall

@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Self
 
 from engine.kernels.wal_records import RecordBatch, record_size
+from engine.sansio import Int64
 from engine.storage.entries import (
     COMMAND,
     Append,
@@ -58,7 +59,7 @@ from engine.storage.segments import (
     opening_segment_size,
 )
 
-__all__ = ["DiskFull", "WalConfig", "WriteAheadLog"]
+__all__ = ["DiskFull", "WriteAheadLog"]
 
 RESERVE_MAX = 64 << 10  # bytes kept for hard states and bases when appends are refused
 
@@ -83,16 +84,17 @@ class WriteAheadLog:
         """Problems that recovery found, for messages and counters."""
         self._segments = {segment.number: segment for segment in recovery.segments}
         self._pool = SegmentPool(directory, settings)
-        self._end, self._chain = recovery.durable_end()
-        self._durable = self._end
-        self._written_watermark = 0
+        end, self._chain = recovery.durable_end()
+        self._end: Int64 = end
+        self._durable: Int64 = end
+        self._written_watermark: Int64 = 0
         """Watermark of the last record."""
         self._last_groups: tuple[int, ...] = ()
         """Groups that the last batch wrote to."""
         self._state_groups: tuple[int, ...] = ()
         """Groups of the last batch and of the one before; it ends with their hard states."""
-        self._reserve = min(RESERVE_MAX, settings.segment_bytes // 4)
-        self._reserved_bytes = 0
+        self._reserve: Int64 = min(RESERVE_MAX, settings.segment_bytes // 4)
+        self._reserved_bytes: Int64 = 0
         """Size that the last call of `reserve` granted; the next append uses it."""
         self._cache = EntryCache(settings.cache_bytes)
         self._lock = threading.Lock()
@@ -121,7 +123,9 @@ class WriteAheadLog:
         try:
             recovery = Recovery(segments)
             log = cls(directory, settings, salts, recovery)
-            log._write_opening_segment(max([0, segment_of(recovery.end), *log._segments]) + 1)
+            log._write_opening_segment(
+                max(segment_of(recovery.end), max(log._segments, default=0)) + 1
+            )
         except BaseException:
             close_all(segments) if log is None else log.close()
             raise
@@ -167,7 +171,7 @@ class WriteAheadLog:
 
     # --- appending -------------------------------------------------------------------------------
 
-    def append(self, writes: Sequence[LogWrite], *, deferred: bool = False) -> int:
+    def append(self, writes: Sequence[LogWrite], deferred: bool = False) -> int:
         """Write one batch and return its mark; it is durable once `mark_synced` was called with
         that mark. `deferred`: it is written to the file by `flush`, or by the next operation on the
         log.
@@ -186,12 +190,14 @@ class WriteAheadLog:
         the last batches wrote to, with space in the active segment. Return False in any other."""
         if type(write) is not Append or self._deferred_write or self._failed:
             return False
-        number, first, entries = write
-        size = record_size(entries)
+        append: Append = write
+        number, first, entries = append.group, append.first, append.entries
+        size: Int64 = record_size(entries)
         fits = self._end + size + STATE_BYTES + self._reserve <= self._active.limit
         if not (fits and self._last_groups == self._state_groups == (number,)):
             return False
-        group, self._reserved_bytes = self._groups[number], 0
+        group: GroupIndex = self._groups[number]
+        self._reserved_bytes = 0
         seed = self._active.seed
         batch = RecordBatch(size + STATE_BYTES, seed, self._end, self._chain, self._durable)
         group.write_entries(batch, first, entries)
@@ -307,10 +313,10 @@ class WriteAheadLog:
         active = self._active
         return RecordBatch(size, active.seed, self._end, self._chain, self._durable)
 
-    def reserve(self, size: int) -> bool:
+    def reserve(self, size: Int64) -> bool:
         """Return whether there is space for `size` bytes in the next append, and keep it until
         then; a spare segment is created if necessary. Raises OSError."""
-        rest = self._active.limit - self._end - size
+        rest: Int64 = self._active.limit - self._end - size
         with self._lock:
             self._reserved_bytes = 0
             try:
@@ -328,7 +334,8 @@ class WriteAheadLog:
         if rest < 0:
             spare = self._pool.take(self._head_bytes() + size)
             assert spare is not None, "one of that size was made"
-            self._rotate(*spare, self._head_bytes())
+            name, file, total = spare
+            self._rotate(name, file, total, self._head_bytes())
 
     def _rotate(self, name: str, file: File, size: int, head: int) -> None:
         """Make a spare the active segment; its beginning is written together with its first batch.
@@ -384,7 +391,7 @@ class WriteAheadLog:
             self._failed = error
             raise
 
-    def mark_synced(self, mark: int, *, write_watermark: bool = True) -> None:
+    def mark_synced(self, mark: Int64, write_watermark: bool = True) -> None:
         """Record that everything up to `mark` is durable, after a finished sync. Raises OSError.
 
         If the caller is about to append, that batch can have the new watermark instead:
@@ -409,19 +416,21 @@ class WriteAheadLog:
         with self._lock:
             if self._deferred_write is not None:
                 self.flush()
-            size = STATE_BYTES * len(self._state_groups)
-            rest, reserve = self._active.limit - self._end - size, self._reserve
+            size: Int64 = STATE_BYTES * len(self._state_groups)
+            rest: Int64 = self._active.limit - self._end - size
+            reserve = self._reserve
             if rest < reserve and (rest < 0 or self._free_with_reserve() - size < reserve):
                 return
             batch = RecordBatch(size, self._active.seed, self._end, self._chain, self._durable)
             for number in self._state_groups:
-                self._groups[number].write_state(batch)
+                group: GroupIndex = self._groups[number]
+                group.write_state(batch)
             self._add_records(batch)
             self.flush()
 
     # --- reading ---------------------------------------------------------------------------------
 
-    def entries(self, group: int, first: int, last: int, limit: int) -> tuple[Entry, ...]:
+    def entries(self, group: int, first: Int64, last: Int64, limit: Int64) -> tuple[Entry, ...]:
         """Return entries from `first` on: at least one, then while they fit `limit` bytes of
         bodies.
 
@@ -430,8 +439,9 @@ class WriteAheadLog:
         """
         if first > last:
             return ()
-        index = self._groups[group]
-        start, stop = first - index.known_after.last - 1, last - index.known_after.last
+        index: GroupIndex = self._groups[group]
+        known_after: Int64 = index.known_after.last
+        start, stop = first - known_after - 1, last - known_after
         if start < 0 or stop > len(index.terms):
             known = f"a log from {index.first} to {index.last}"
             raise ValueError(f"entries {first} to {last} of {known}")

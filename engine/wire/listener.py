@@ -5,11 +5,10 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 import zmq
 
-from engine.closeable import Closeable
 from engine.kernels.zmq_frames import FrameSocket
 from engine.record import Record
 from engine.sansio import Event, Link, LinkChanged, Received, RequestBatch
@@ -46,7 +45,7 @@ class _Peer(Record):
     up: bool
 
 
-class Listener(Closeable):
+class Listener:
     """Server endpoint at `address`; maps each authenticated client to a `Link`.
 
     `ipc://*` creates a private directory, removed by `close`; `address` is then the real address.
@@ -77,7 +76,9 @@ class Listener(Closeable):
 
         addresses.check_listen(address, token)
         self.cluster = cluster or _random_number()
-        self._counts = dict.fromkeys(("received", "sent", "lost", "refused", "malformed"), 0)
+        self._counts: dict[str, int] = dict.fromkeys(
+            ("received", "sent", "lost", "refused", "malformed"), 0
+        )
         self._token: str | None = None
         self._curve: CurveServer | None = None
         self.roles = frozenset(roles)
@@ -97,7 +98,7 @@ class Listener(Closeable):
         self._next_node = ASSIGNED_NODE_FIRST
         self._events: list[Event] = []
         self._keepalives_left = 0
-        self._monitored = self._create_socket(address)
+        self._monitored: MonitoredSocket = self._create_socket(address)
         self._socket, self._frames = self._monitored.socket, self._monitored.frames
         self._pollables: tuple[FrameSocket | int, ...] = self._monitored.pollables
         try:
@@ -233,6 +234,12 @@ class Listener(Closeable):
         """Stop listening; messages already sent get `linger_ms` to leave."""
         self._listening_socket.close()  # the file first: later another server may own it
         self._close_zmq_socket(linger_ms)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
 
     def _close_zmq_socket(self, linger_ms: int) -> None:
         self._monitored.close(linger_ms)

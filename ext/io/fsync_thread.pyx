@@ -115,6 +115,7 @@ cdef extern from *:
         uint64_t done = s->done;
         *error = s->error;
         pthread_mutex_unlock(&s->lock);
+        if (*error && write(s->bell[1], "!", 1) < 0) {} /* every later poll reports it too */
         return done;
     }
 

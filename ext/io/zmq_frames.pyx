@@ -314,6 +314,7 @@ cdef class Poller:
         cdef list ready = []
         cdef long long since = frames_now(), until = since + milliseconds * MILLISECOND
         cdef bint spin
+        PyErr_CheckSignals()  # a compiled caller may loop without ever running Python code
         self._exclude(excluded)
         try:
             spin = self._busy and self.may_spin and since >= self._spin_allowed_at

@@ -12,20 +12,19 @@ from code_rules import Found, Source, called, imports, parsed_sources, python_fi
 
 LAYERS = (
     ("engine.static_typing", "engine.old_names", "engine.closed_streams"),
-    ("engine.deprecation",),
+    ("engine.deprecation", "engine.interpreted", "engine.kernels"),
     (
         "engine",
         "engine.closeable",
         "engine.errors",
         "engine.extras",
         "engine.json_text",
-        "engine.kernels",
         "engine.record",
         "engine.static_files",
     ),
     ("engine.bounded_input",),
     ("engine.sansio", "engine.wire.codec", "engine.wire.schema"),
-    ("engine.wire.envelope",),
+    ("engine.sansio_server", "engine.wire.envelope"),
     ("engine.rpc", "engine.wire", "engine.storage", "engine.verify"),
     ("engine.runtime",),
     ("engine.raft",),

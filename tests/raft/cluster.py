@@ -197,7 +197,7 @@ class Cluster:
         return [self.members[n] for n in chosen if self.members[n].raft is not None]
 
     def run_once(self, member: ScriptedMember, *events: Any) -> list[str]:
-        """Run one iteration as `engine.sansio.Server` does, then the pending disk syncs and
+        """Run one iteration as `engine.sansio_server.Server` does, then the pending disk syncs and
         jobs."""
         raft = member.raft
         assert raft is not None, f"{member.number} is down"

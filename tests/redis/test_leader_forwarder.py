@@ -15,6 +15,7 @@ from engine.kernels.resp import RequestBuffer, RespStream
 from engine.kv.commands import pack_entry
 from engine.kv.messages import READ, WRITE, ClientResponse
 from engine.kv.state.state_machine import KvStateMachine
+from engine.raft.messages import LeaderMissed
 from engine.raft.node import NO_NODE
 from engine.redis.net.networking import MAX_CLIENTS_ERROR, Client, RespListener
 from engine.redis.replies import CLUSTER_DOWN, UNKNOWN_OUTCOME, encode_store_error
@@ -37,7 +38,8 @@ class ForwarderHarness:
             encode_store_error, chance.randbytes, 100, 1 << 19, 600.0
         )
         self.forwarder = LeaderForwarder(self.request_buffer, dict, None, self._on_frame_done)
-        replica: Any = SimpleNamespace(raft=self.raft)
+        self.posted: list[object] = []
+        replica: Any = SimpleNamespace(raft=self.raft, post=self.posted.append)
         self.forwarder.replica = replica
         self.stream = RespStream("me", 1 << 20)
 
@@ -95,6 +97,7 @@ def test_resent_write_is_identical_and_applied_once(harness: ForwarderHarness) -
     sent += [one for _, one in harness.send_due(NO_LEADER_BACKOFF)]
     sent += [one for _, one in harness.send_due(RETRY_AFTER)]
     assert sent == [frame] * 4
+    assert harness.posted == [LeaderMissed()] * 3
     for resent in sent:
         (answer,) = machine.apply(pack_entry(1, 0, [(0, resent)]))
     harness.deliver(ClientResponse(NODE_ID, (answer,)))

@@ -23,7 +23,7 @@ from engine.replica.force_new_cluster import SurvivorLog, force_new_cluster, reb
 from engine.shards.group.log_commands import EnableSharding, encode_command
 from engine.storage.entries import COMMAND, Append, Entry, HardState, LogEnd
 from engine.storage.member_dir import MemberDirectory, create_member_dir
-from engine.storage.wal import WalConfig
+from engine.storage.segments import WalConfig
 
 COMMANDS = [encode_commands([b"command %d" % number]) for number in range(3)]
 

@@ -18,7 +18,8 @@ from engine.runtime.environment import SocketEnvironment
 from engine.sansio import Event, Job, JobFinished, Link, Send, Synced, Write
 from engine.storage.entries import COMMAND, Append, Entry, HardState, SnapshotMarker
 from engine.storage.filesystem import LocalDirectory, LocalFile
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import WriteAheadLog
 
 
 def open_environment(path: Path) -> tuple[WriteAheadLog, LocalDirectory]:

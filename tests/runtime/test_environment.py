@@ -150,7 +150,7 @@ def test_message_to_closed_link_is_lost(scene: Endpoints) -> None:
 
 
 def test_send_to_client_without_listener_fails(scene: Endpoints) -> None:
-    with pytest.raises(AssertionError):
+    with pytest.raises(KeyError, match="client"):
         scene.environment().send([Send(Link("client", 1), Stop(""))])
 
 

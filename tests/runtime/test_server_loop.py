@@ -27,12 +27,14 @@ from engine.runtime.server_loop import (
     new_incarnation,
     run,
 )
-from engine.sansio import Event, Nanos, Ready, Server
+from engine.sansio import Event, Nanos, Ready
+from engine.sansio_server import Server
 from engine.wire.endpoint import Dialer
 
 PROGRAM = """
 import os, signal, sys
-from engine.sansio import Ready, Server
+from engine.sansio import Ready
+from engine.sansio_server import Server
 from engine.runtime.server_loop import run
 from engine.runtime.environment import SocketEnvironment
 from engine.wire.endpoint import Listener

@@ -19,7 +19,6 @@ from engine.rpc import RetryingCall
 from engine.sansio import (
     PEER,
     SECOND,
-    STALL_MIN,
     Core,
     Event,
     Link,
@@ -31,6 +30,7 @@ from engine.sansio import (
     Send,
     peer,
 )
+from engine.sansio_server import STALL_MIN
 from engine.wire.codec import encode
 
 # --- scripts -------------------------------------------------------------------------------------
@@ -77,7 +77,7 @@ def find_command(runner: Runner, name: str) -> Callable[..., Any]:
 
 
 def stall_events(now: Nanos, wake_at: Nanos | None) -> list[Event]:
-    """Return the events that `engine.sansio.Server` adds after a stall."""
+    """Return the events that `engine.sansio_server.Server` adds after a stall."""
     if wake_at is None or now - wake_at <= STALL_MIN:
         return []
     return [LoopStalled(now - wake_at)]

@@ -35,7 +35,10 @@ SUITES = {
         wire/test_codec
     """,
     "labs": "labs/",
-    "instruments": "bench/ benchmarks/ cli/test_chaos project/test_process_leaks testing/",
+    "instruments": """
+        bench/ benchmarks/ cli/test_chaos project/test_compiled_modules project/test_process_leaks
+        testing/
+    """,
     # These need the extra `test-extras`, a browser, web servers, LibreOffice or cross compilers.
     "extras": """
         fuzz/test_fields_sanitized kernels/words/test_instruction_sets

@@ -17,7 +17,8 @@ from engine.storage.entries import (
     RecoveredLog,
     SnapshotMarker,
 )
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import WriteAheadLog
 
 TINY = WalConfig(segment_bytes=2048, spare_segments=1, cache_bytes=512, step_bytes=1024)
 

@@ -34,6 +34,9 @@ def test_importing_entries_loads_no_io_modules() -> None:
     assert ran.stdout.strip() == str(
         [
             "engine",
+            "engine.kernels",
+            "engine.kernels.cython_support",
+            "engine.kernels.records",
             "engine.record",
             "engine.static_typing",
             "engine.storage",

@@ -22,7 +22,8 @@ from support import ci_or_full
 from engine.errors import DamagedData, RefusedError
 from engine.storage.entries import CONFIG, Append, HardState, LogEnd, SnapshotMarker
 from engine.storage.log_format import HEADER_BYTES, SegmentHeader, offset_of, pack_header
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import WriteAheadLog
 
 SMALL = WalConfig(segment_bytes=4096, spare_segments=0, cache_bytes=0)
 

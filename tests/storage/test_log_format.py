@@ -31,8 +31,9 @@ from engine.storage.log_format import (
     segment_name,
     segment_of,
 )
+from engine.storage.segments import WalConfig
 from engine.storage.snapshots import SnapshotStore
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.wal import WriteAheadLog
 
 GOLDEN = Path(__file__).parent / "golden"
 SETTINGS = WalConfig(segment_bytes=1024, spare_segments=0)

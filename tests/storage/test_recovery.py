@@ -24,7 +24,8 @@ from support import ci_or_full
 
 from engine.storage.entries import CONFIG, Append, HardState, SnapshotMarker
 from engine.storage.log_format import offset_of
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import WriteAheadLog
 
 
 def reopened(folder: MemoryDirectory, settings: WalConfig = TINY, seed: int = 2) -> WriteAheadLog:

@@ -49,8 +49,8 @@ from engine.replica.config import GROUP
 from engine.storage.entries import SnapshotMarker
 from engine.storage.files import sync_directory, sync_file, unlink_if_exists, write_atomically
 from engine.storage.filesystem import LocalDirectory, LocalFile
+from engine.storage.segments import WalConfig
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks, read_header
-from engine.storage.wal import WalConfig
 
 ATTEMPTS = 5
 POLL_MS = 20

@@ -38,7 +38,7 @@ from engine.runtime.stderr_log import log_info, log_warning
 from engine.storage.entries import COMMAND, Entry, LogEnd
 from engine.storage.files import is_disk_full
 from engine.storage.member_dir import MemberDirectory
-from engine.storage.wal import WalConfig
+from engine.storage.segments import WalConfig
 
 
 def force_new_store(config: ReplicaConfig) -> int:

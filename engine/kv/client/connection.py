@@ -8,9 +8,10 @@ import signal
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib import import_module
+from time import monotonic_ns
 from typing import TypeVar
 
-from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
@@ -20,13 +21,17 @@ from engine.kv.sharding import ShardConfiguration
 from engine.record import Record
 from engine.runtime.blocking_client import connection_error, with_connection_error
 from engine.runtime.environment import SocketEnvironment
-from engine.sansio import Nanos, Server
+from engine.runtime.forks import process_identity
+from engine.sansio import POLL_BYTES_MAX, POLL_FRAMES_MAX, SECOND, Event, Nanos
 from engine.wire.addresses import host_name_in
 from engine.wire.token_auth import is_keyring_path
 
 T = TypeVar("T")
 
 CLOSED = "The store's connection was closed."
+FORKED = "The process forked during this call, which continues in the parent: make a new call."
+CURRENT_FOR: Nanos = SECOND // 2000
+"""Time after a step for which a connection is taken to be as it was."""
 
 Task = Generator[Nanos | None, None, T]
 """Work on a connection, which is resumed after each step until it returns. It yields the time at
@@ -65,6 +70,13 @@ def signals_blocked() -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, blocked_before)
 
 
+def _abandon(requests: list[PendingRequest]) -> None:
+    """Mark requests as done: one that was reported as failed must not be sent again."""
+    request: PendingRequest
+    for request in requests:
+        request.done = True
+
+
 class StoreConnection:
     """Sockets, sessions and protocol state, for one thread at a time.
 
@@ -79,7 +91,6 @@ class StoreConnection:
         if configuration is not None:
             self.core.adopt(configuration)
         self.environment = SocketEnvironment(token=settings.token, via=settings.via)
-        self.step = Server(self.core, self.environment).run_once
         self.failure = ""
         """Why the connection has ended, which any thread may set; every task then returns."""
 
@@ -88,31 +99,75 @@ class StoreConnection:
         with signals_blocked():  # pyzmq leaks the threads of a context if a signal interrupts this
             self.environment.close()
 
+    def step(self) -> Nanos | None:
+        """Handle what has arrived, and send what is due. Return the time of the next step."""
+        return self._handle(self.environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
+
+    def _handle(self, events: list[Event]) -> Nanos | None:
+        self.core.step(monotonic_ns(), events)
+        ready = self.core.ready()
+        self.environment.send(ready.sends)
+        return ready.wake_at
+
     def exchange(
         self, plans: Sequence[PreparedRequest], timeout: Nanos | None
     ) -> Task[list[PendingRequest] | EngineError]:
         """Send all requests at once, and return them with their answers, or the first error."""
-        core, environment = self.core, self.environment
-        now = environment.now()
         requests: list[PendingRequest] = []
         try:
-            for plan in plans:
-                once, key = plan.deduplicate, plan.key
-                requests.append(
-                    core.submit(plan.mode, plan.command, timeout, now, deduplicate=once, key=key)
-                )
-            for request in requests:
-                while not request.done:
-                    yield None
-                    may_fail = self.failure or environment.connection_errors
-                    if may_fail and not request.done and (error := self._error_of(requests)):
-                        return error
-                if request.error is not None:
-                    return with_connection_error(environment, core.contacted, request.error)
-            return requests
+            self._submit_all(plans, timeout, requests)
+            yield None  # the step may end a connection error of an earlier call
+            while (outcome := self._outcome(requests)) is None:
+                yield None
+            return outcome
         finally:
-            for request in requests:
-                request.done = True  # a request that was reported as failed must not be sent again
+            _abandon(requests)
+
+    def exchange_blocking(
+        self, plans: Sequence[PreparedRequest], timeout: Nanos | None, process: int
+    ) -> list[PendingRequest] | EngineError:
+        """Do the same as `exchange`, with the steps and waits, in the process of this identity."""
+        requests: list[PendingRequest] = []
+        try:
+            self._submit_all(plans, timeout, requests)
+            # Right after a response there is no news to look for before a request is sent.
+            is_current = monotonic_ns() - self.core.now < CURRENT_FOR
+            wake_at = self._handle([]) if is_current else self.step()
+            while (outcome := self._outcome(requests)) is None:
+                self.environment.wait(wake_at)
+                if process != process_identity():  # a signal handler has forked
+                    return UsageError(FORKED)
+                wake_at = self.step()
+            return outcome
+        finally:
+            _abandon(requests)
+
+    def submit_plan(
+        self, plan: PreparedRequest, timeout: Nanos | None, now: Nanos
+    ) -> PendingRequest:
+        """Send a request with the next step."""
+        return self.core.submit(plan.mode, plan.command, timeout, now, plan.deduplicate, plan.key)
+
+    def _submit_all(
+        self,
+        plans: Sequence[PreparedRequest],
+        timeout: Nanos | None,
+        requests: list[PendingRequest],
+    ) -> None:
+        now: Nanos = monotonic_ns()
+        for plan in plans:
+            requests.append(self.submit_plan(plan, timeout, now))
+
+    def _outcome(self, requests: list[PendingRequest]) -> list[PendingRequest] | EngineError | None:
+        """Return the requests once all have their answers, or the first error; None before."""
+        request: PendingRequest
+        for request in requests:
+            if not request.done:
+                may_fail = self.failure or self.environment.connection_errors
+                return self._error_of(requests) if may_fail else None
+            if request.error is not None:
+                return with_connection_error(self.environment, self.core.contacted, request.error)
+        return requests
 
     def _error_of(self, requests: list[PendingRequest]) -> EngineError | None:
         """Return the error that ends these requests before their deadline, if there is one."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from contextlib import suppress
+from time import monotonic_ns
 from typing import Protocol
 
 from engine.errors import ConnectionFailed
@@ -70,10 +71,7 @@ class LoopConnection(StoreConnection):
         error. Raises ConnectionFailed after `close`."""
         if self.failure:
             raise ConnectionFailed(self.failure)
-        now, once = self.environment.now(), plan.deduplicate
-        request = self.core.submit(
-            plan.mode, plan.command, timeout, now, deduplicate=once, key=plan.key
-        )
+        request = self.submit_plan(plan, timeout, monotonic_ns())
         self._requests.append((request, waiter))
         if not self._is_step_scheduled:
             self.schedule_step()

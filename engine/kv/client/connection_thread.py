@@ -15,15 +15,13 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from engine.errors import ConnectionFailed, UsageError
-from engine.kv.client.connection import CLOSED, StoreConnection, Task, signals_blocked
+from engine.kv.client.connection import CLOSED, FORKED, StoreConnection, Task, signals_blocked
 from engine.runtime.environment import WAIT_MS_MAX
 from engine.runtime.forks import fork_safe_threads, process_identity
 from engine.runtime.termination import is_main_thread
 from engine.sansio import Nanos, earliest
 
 T = TypeVar("T")
-
-FORKED = "The process forked during this call, which continues in the parent: make a new call."
 
 
 class _Call:

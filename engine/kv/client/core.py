@@ -18,7 +18,12 @@ import msgpack  # type: ignore[import-untyped]
 from engine.bounded_input import over_limit
 from engine.errors import EngineError, RefusedError
 from engine.kv import commands
-from engine.kv.client.pending_requests import InFlightFrame, PendingRequest
+from engine.kv.client.pending_requests import (
+    InFlightFrame,
+    PendingRequest,
+    all_done,
+    earliest_deadline,
+)
 from engine.kv.client.watches.watch_registry import WATCH_MESSAGES, WatchRegistry
 from engine.kv.messages import (
     FRAME_BYTES_MAX,
@@ -29,11 +34,12 @@ from engine.kv.messages import (
     GetTime,
     Time,
 )
-from engine.raft.role import NOT_LEADER
+from engine.raft.messages import NOT_LEADER
 from engine.replica.client import LeaderCache
 from engine.replica.client_messages import Rejected
 from engine.sansio import (
     NEVER,
+    PEER,
     SECOND,
     Event,
     Link,
@@ -42,8 +48,6 @@ from engine.sansio import (
     Ready,
     Received,
     Send,
-    only_sends,
-    peer,
 )
 
 RETRY_AFTER: Nanos = SECOND // 10
@@ -78,7 +82,7 @@ class ClientCore:
         self.leader_cache = LeaderCache(servers)
         self.now: Nanos = 0
         self.contacted: set[str] = set()
-        self._rng = rng
+        self._rng, self._packer = rng, msgpack.Packer(buf_size=LARGE_REQUEST_BYTES)
         self._replicated_time: Nanos | None = None
         """Last known replicated time; new session ids begin with it."""
         self.idle_sessions: list[list[Any]] = []
@@ -124,12 +128,11 @@ class ClientCore:
         command: tuple[Any, ...],
         timeout: Nanos | None,
         now: Nanos,
-        *,
         deduplicate: bool,
     ) -> PendingRequest:
         """Submit a command of `engine.kv.commands`. With `deduplicate` the store carries it out
         only once."""
-        request = PendingRequest(mode, command, now, timeout, deduplicate=deduplicate)
+        request = PendingRequest(mode, command, now, timeout, deduplicate)
         self.add_request(request)
         return request
 
@@ -177,10 +180,14 @@ class ClientCore:
             number, *answers = msgpack.unpackb(body, use_list=False)
         except (ValueError, TypeError):
             return  # an incompatible version sent this
-        frame = self._in_flight.pop(number, None) if type(number) is int else None
+        request: PendingRequest
+        frame: InFlightFrame | None = (
+            self._in_flight.pop(number, None) if type(number) is int else None
+        )
         if frame is not None and len(answers) == len(frame.requests):
             self.responded_at = self.now
-            for request, answer in zip(frame.requests, answers, strict=True):
+            for position, request in enumerate(frame.requests):
+                answer = answers[position]
                 if request.done:
                     continue
                 if answer == RESPONSE_FULL and not request.own_frame:
@@ -282,9 +289,12 @@ class ClientCore:
     def _check_timeouts(self, now: Nanos) -> None:
         if not self._in_flight and not self._unsent:
             return  # the usual case after a response
+        frame: InFlightFrame
+        request: PendingRequest
         for number, frame in list(self._in_flight.items()):
-            all_done = all(request.done for request in frame.requests)
-            if all_done or (frame.stale and now >= frame.sent_at + FORGET_RESPONSE_AFTER):
+            if all_done(frame.requests) or (
+                frame.stale and now >= frame.sent_at + FORGET_RESPONSE_AFTER
+            ):
                 del self._in_flight[number]
             elif not frame.stale and now >= frame.retry_at:
                 for request in frame.requests:
@@ -292,12 +302,21 @@ class ClientCore:
                 self._retry(frame, maybe_executed=True)
                 frame.stale = True
                 self._avoid(frame.address)
-        expired = [request for request in self._waiting_requests() if now >= request.deadline]
-        for request in expired:
-            request.error = self.timeout_error(request)
-            self._finish(request)
-        if expired:
+        if now >= self._earliest_deadline():
+            for request in self._waiting_requests():
+                if now >= request.deadline:
+                    request.error = self.timeout_error(request)
+                    self._finish(request)
             self._unsent = [request for request in self._unsent if not request.done]
+
+    def _earliest_deadline(self) -> Nanos:
+        """Return the first deadline of the requests that are not done."""
+        first = earliest_deadline(self._unsent, NEVER)
+        frame: InFlightFrame
+        for frame in self._in_flight.values():
+            if not frame.stale:
+                first = earliest_deadline(frame.requests, first)
+        return first
 
     def _waiting_requests(self) -> list[PendingRequest]:
         """Return the requests that are not done."""
@@ -324,7 +343,7 @@ class ClientCore:
         sends, self._sends = self._sends, []
         self._next_wakeup = self._next_deadline()
         wake_at = None if self._next_wakeup == NEVER else self._next_wakeup
-        return only_sends(tuple(sends), wake_at)
+        return Ready((), tuple(sends), (), (), wake_at, (), (), ())
 
     def _serve_watches(self) -> None:
         """Send the status checks and the watches that are due."""
@@ -339,7 +358,9 @@ class ClientCore:
         """Return the server for the next request, or "" if none is connected; then all are
         dialed."""
         cache = self.leader_cache
-        if cache.server not in cache.connected and self.now >= self._reconnect_at:
+        if (current := cache.server) in cache.connected:
+            return current
+        if self.now >= self._reconnect_at:
             self._reconnect_at = self.now + NO_LEADER_BACKOFF
             for server in cache.disconnected():
                 self._send(server, self._time_request)  # only dials: this message is dropped
@@ -347,23 +368,32 @@ class ClientCore:
 
     def _send(self, server: str, message: Any) -> None:
         self.contacted.add(server)
-        self._sends.append(Send(peer(server), message))
+        self._sends.append(Send(Link(PEER, 0, 0, server), message))
 
     def _flush(self) -> None:
         server = self._choose_server()
         if not server:
             return
-        requests = [request for request in self._unsent if not request.done]
-        if self._replicated_time is None and any(request.needs_session for request in requests):
-            if self._time_requested_at is None or self.now >= self._time_requested_at + RETRY_AFTER:
-                self._time_requested_at = self.now
-                self._send(server, self._time_request)
-            return
-        self._unsent.clear()
+        request: PendingRequest
+        if self._replicated_time is None:
+            for request in self._unsent:
+                if request.needs_session() and not request.done:
+                    self._request_time(server)
+                    return
+        requests, self._unsent = self._unsent, []
         if self._info_reads:
-            requests = self._hold_back_writes(requests)
-        for mode in dict.fromkeys([request.mode for request in requests]):
-            self._send_frames(server, [request for request in requests if request.mode == mode])
+            requests = self._hold_back_writes([one for one in requests if not one.done])
+        by_mode: dict[int, list[PendingRequest]] = {}
+        for request in requests:
+            if not request.done:
+                by_mode.setdefault(request.mode, []).append(request)
+        for requests in by_mode.values():
+            self._send_frames(server, requests)
+
+    def _request_time(self, server: str) -> None:
+        if self._time_requested_at is None or self.now >= self._time_requested_at + RETRY_AFTER:
+            self._time_requested_at = self.now
+            self._send(server, self._time_request)
 
     def _hold_back_writes(self, requests: list[PendingRequest]) -> list[PendingRequest]:
         """Return the requests to send, and keep the writes that wait for `_info_reads`."""
@@ -376,6 +406,7 @@ class ClientCore:
         packed: list[bytes] = []
         batch: list[PendingRequest] = []
         size = 0
+        request: PendingRequest
         for request in requests:
             body = self._pack_request(request)
             if len(body) > LARGE_REQUEST_BYTES and self._must_wait(server, size, len(body)):
@@ -421,15 +452,17 @@ class ClientCore:
         return self._retry_timeout(first) == self._retry_timeout(second)
 
     def _pack_request(self, request: PendingRequest) -> bytes:
-        if request.mode != WRITE:
-            return bytes(msgpack.packb(request.command))
-        if request.session_key is None:
-            return bytes(msgpack.packb((b"", 1, *request.command)))
-        if request.needs_session:
-            idle = self.idle_sessions
-            request.session_key = idle.pop() if idle else [self.new_session(), 0]
-            request.session_key[1] += 1
-        return bytes(msgpack.packb((*request.session_key, *request.command)))
+        command = request.command
+        if request.mode == WRITE and request.session_key is None:
+            command = (b"", 1) + command  # noqa: RUF005  # faster than unpacking
+        elif request.mode == WRITE and request.session_key is not None:
+            if request.needs_session():
+                idle = self.idle_sessions
+                request.session_key = idle.pop() if idle else [self.new_session(), 0]
+                request.session_key[1] += 1
+            command = tuple(request.session_key) + command
+        packed: bytes = self._packer.pack(command)
+        return packed
 
     def new_session(self) -> bytes:
         """Return the id of a new session; it is valid once a write has been answered."""
@@ -437,25 +470,31 @@ class ClientCore:
 
     def _send_frame(self, server: str, requests: list[PendingRequest], packed: list[bytes]) -> None:
         number = self.new_number()
-        head = msgpack.Packer().pack_array_header(1 + len(packed))
+        head = self._packer.pack_array_header(1 + len(packed))
+        request: PendingRequest
         for request in requests:
             request.send_count += 1
         timeout = self._retry_timeout(requests[0])
-        body = b"".join([head, msgpack.packb(number), *packed])
+        body = head + self._packer.pack(number) + b"".join(packed)
         self._in_flight[number] = InFlightFrame(server, self.now, timeout, requests, len(body))
         self._send(server, ClientRequest(requests[0].mode, body))
 
     def _retry_timeout(self, request: PendingRequest) -> Nanos:
         """Return the time after which a request without a response is sent again."""
+        if not request.timeouts:
+            return RETRY_AFTER
         return RETRY_AFTER << min(request.timeouts // len(self.leader_cache.servers), DOUBLINGS_MAX)
 
     def _next_deadline(self) -> Nanos:
-        times = [self.watch_registry.due_at]
-        times += [frame.retry_at for frame in self._in_flight.values() if not frame.stale]
-        times += [request.deadline for request in self._waiting_requests()]
-        if any(not request.done for request in self._unsent):
-            times.append(max(self._backoff_until, self.now + NO_LEADER_BACKOFF))
-        return min(times)
+        first: Nanos = self.watch_registry.due_at
+        first = min(first, self._earliest_deadline())
+        frame: InFlightFrame
+        for frame in self._in_flight.values():
+            if not frame.stale:
+                first = min(first, frame.retry_at)
+        if not all_done(self._unsent):
+            first = min(first, max(self._backoff_until, self.now + NO_LEADER_BACKOFF))
+        return first
 
     def check(self) -> None:
         """Check invariants, as every `Core` does: here there are none."""

@@ -9,7 +9,7 @@ from engine.kv import commands
 from engine.kv.commands import Answer, Command
 from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.messages import WRITE
-from engine.sansio import NEVER, SECOND, Nanos
+from engine.sansio import NEVER, SECOND, Int64, Nanos
 
 OWN_FRAME_OPS = {commands.RANGE, commands.LEASES, commands.TXN}
 OWN_FRAME_OPS |= {row.code for row in commands.OPERATIONS.values() if row.level > FIRST_LEVEL}
@@ -43,28 +43,26 @@ class PendingRequest:
         command: Command,
         now: Nanos,
         timeout: Nanos | None,
-        *,
         deduplicate: bool = False,
     ) -> None:
         self.mode, self.command, self.submitted_at = mode, command, now
-        self.deadline = NEVER if timeout is None else now + timeout
+        self.deadline: Nanos = NEVER if timeout is None else now + timeout
         self.session_key: list[Any] | None = [b"", 0] if deduplicate else None
         """[session, sequence] of a write that the store carries out only once."""
-        self.send_count = 0
+        self.send_count: Int64 = 0
         """Number of times that it was sent, without the rejected attempts."""
-        self.timeouts = 0
+        self.timeouts: Int64 = 0
         """Number of times that a server did not respond in time."""
         self.rejection = ""
         """Reason of the most recent rejection."""
         self.routing_key: bytes | None = None
         """Key that selects the shard of a command without a key, if the store is sharded."""
-        self.own_frame = command[0] in OWN_FRAME_OPS
+        self.own_frame: bool = command[0] in OWN_FRAME_OPS
         """Send it in its own frame, so that it cannot make other requests fail."""
         self.done = False
         self.answer: Answer = ()
         self.error: EngineError | None = None
 
-    @property
     def needs_session(self) -> bool:
         """Return whether it is a write that has to be given a session before it is sent."""
         return self.session_key is not None and not self.session_key[0]
@@ -81,6 +79,24 @@ class PendingRequest:
             outcome = "It may have been carried out, or may still be."
             return OutcomeUnknown(f"The write {waited}: {reachable}. {outcome}")
         return ConnectionFailed(reachable + NOTHING_DONE)
+
+
+def all_done(requests: list[PendingRequest]) -> bool:
+    request: PendingRequest
+    for request in requests:  # noqa: SIM110  # a generator would not be compiled
+        if not request.done:
+            return False
+    return True
+
+
+def earliest_deadline(requests: list[PendingRequest], latest: Nanos) -> Nanos:
+    """Return the first deadline of the requests that are not done, or `latest` if that is
+    earlier."""
+    request: PendingRequest
+    for request in requests:
+        if request.deadline < latest and not request.done:
+            latest = request.deadline
+    return latest
 
 
 class InFlightFrame:
@@ -101,5 +117,6 @@ class InFlightFrame:
         size: int,
     ) -> None:
         self.address, self.sent_at, self.requests = address, sent_at, requests
-        self.retry_at, self.size = sent_at + timeout, size
+        self.retry_at: Nanos = sent_at + timeout
+        self.size = size
         self.stale = False

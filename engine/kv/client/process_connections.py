@@ -12,9 +12,9 @@ import threading
 import weakref
 from collections.abc import Sequence
 
-from engine.errors import ConnectionFailed, EngineError, UsageError
+from engine.errors import ConnectionFailed, EngineError
 from engine.kv.client.connection import CLOSED, ConnectionSettings, StoreConnection
-from engine.kv.client.connection_thread import FORKED, ConnectionThread
+from engine.kv.client.connection_thread import ConnectionThread
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.sharding import ShardConfiguration
@@ -76,20 +76,9 @@ class ProcessConnections:
         if self._is_closed:
             return ConnectionFailed(CLOSED)
         self._is_interrupted = True
-        connection = self.direct
-        task = connection.exchange(plans, timeout)
-        try:
-            next(task)
-            while True:
-                wake_at = connection.step()
-                next(task)
-                connection.environment.wait(wake_at)
-                if self._process != process_identity():  # a signal handler has forked
-                    return UsageError(FORKED)
-        except StopIteration as stop:
-            self._is_interrupted = False
-            outcome: list[PendingRequest] | EngineError = stop.value
-            return outcome
+        outcome = self.direct.exchange_blocking(plans, timeout, self._process)
+        self._is_interrupted = False
+        return outcome
 
     def thread(self) -> ConnectionThread:
         """Return the thread of the shared connection. Raises ConnectionFailed after `close`."""

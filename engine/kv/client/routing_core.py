@@ -9,6 +9,10 @@ cannot keep them, so it waits until a response has shown whether the store is sh
 A group that does not hold a shard refuses its requests and names another group. The configuration
 is read again whenever a group follows a newer one, and while requests get no responses. Then all
 other groups are asked for the shard too: its last holder serves it while its owner is down.
+
+Many tasks that each wait for one request send a *wave* to all groups. If the tasks that the first
+group answers sent their next requests at once, every wave would break into smaller ones, each with
+a log entry in every group. So new requests wait a moment for the rest of a large wave.
 """
 
 from __future__ import annotations
@@ -52,7 +56,9 @@ from engine.kv.messages import (
 from engine.kv.sharding import ShardConfiguration, ShardedEndpoints, shard_in, shard_of
 from engine.replica.client_messages import Rejected
 from engine.sansio import (
+    SECOND,
     Event,
+    Int64,
     Link,
     LinkChanged,
     Nanos,
@@ -65,6 +71,10 @@ from engine.sansio import (
 
 BEFORE_SHARDING = "The write may have been carried out before the store was sharded."
 NOT_SHARDED = "This revision is that of a sharded store, which this one is not."
+WAVE_REQUESTS = 16
+"""Number of requests from which on a wave is kept together."""
+HOLD_MAX: Nanos = SECOND // 125
+"""Longest wait for the rest of a wave, which is otherwise as long as its first responses took."""
 
 
 def _combine_requests(sends: list[Send]) -> list[Send]:
@@ -72,11 +82,13 @@ def _combine_requests(sends: list[Send]) -> list[Send]:
     not become a log entry before the others arrive. Frames beyond `FRAME_BYTES` follow singly."""
     frames: dict[tuple[Link, int], list[bytes]] = {}
     combined, rest, size = [], [], 0
-    for link, message in sends:
+    send: Send
+    for send in sends:
+        link, message = send.link, send.message
         if type(message) is ClientRequest and (size := size + len(message.frame)) <= FRAME_BYTES:
             frames.setdefault((link, message.mode), []).append(message.frame)
         else:
-            rest.append(Send(link, message))
+            rest.append(send)
     for (link, mode), batch in frames.items():
         message = ClientRequests(mode, tuple(batch)) if batch[1:] else ClientRequest(mode, batch[0])
         combined.append(Send(link, message))
@@ -107,7 +119,10 @@ class WaitingCore(ClientCore):
         self.connected: set[str] = set()
 
     def _on_link_change(self, link: Link, connected: bool) -> None:
-        (self.connected.add if connected else self.connected.discard)(link.principal)
+        if connected:
+            self.connected.add(link.principal)
+        else:
+            self.connected.discard(link.principal)
 
     def timeout_error(self, request: PendingRequest) -> EngineError:
         reachable = f"{len(self.connected)} of {len(self.leader_cache.servers)} replicas reachable"
@@ -124,14 +139,46 @@ class FanOut:
         self.request, self.parts = request, parts
 
 
+class Wave:
+    """Requests that were sent together, and the shards that have not answered them yet."""
+
+    def __init__(self) -> None:
+        self.submitted: Int64 = 0
+        """Number of requests for the next wave."""
+        self.held: set[int] = set()
+        """Shards whose requests wait for this one."""
+        self.hold_until: Nanos = 0
+        self._awaited: set[int] = set()
+        self._sent_at: Nanos = 0
+
+    def begin(self, shards: list[int], now: Nanos) -> None:
+        """Record that the submitted requests were sent."""
+        if self.submitted >= WAVE_REQUESTS:
+            self._awaited, self._sent_at, self.hold_until = set(shards), now, 0
+        self.submitted = 0
+
+    def holds(self, answered: dict[int, list[Event]], now: Nanos) -> bool:
+        """Return whether new requests wait, in a step with news for these shards. That includes the
+        step with the last responses, whose tasks have not run yet."""
+        if not self._awaited:
+            return False
+        if not self.hold_until and not self._awaited.isdisjoint(answered):
+            self.hold_until = now + min(now - self._sent_at, HOLD_MAX)
+        self._awaited.difference_update(answered)
+        if 0 < self.hold_until <= now:
+            self._awaited.clear()
+        return now < self.hold_until
+
+
 class RoutingCore:
     """Client protocol logic with the interface of `ClientCore`."""
 
     def __init__(
         self, servers: Sequence[str], rng: Random, store: KnownStore | None = None
     ) -> None:
-        self.plain = (WaitingCore if isinstance(servers, ShardedEndpoints) else ClientCore)(
-            servers, rng
+        is_sharded = isinstance(servers, ShardedEndpoints)
+        self.plain: ClientCore = (
+            WaitingCore(servers, rng) if is_sharded else ClientCore(servers, rng)
         )
         """Core for a store that is not sharded."""
         self.configuration: ShardConfiguration | None = None
@@ -148,6 +195,7 @@ class RoutingCore:
         self._touched: set[int] = set()
         """Shards with new input or requests."""
         self._wake_at: dict[int, Nanos] = {}
+        self._wave = Wave()
         self._fan_outs: list[FanOut] = []
         self._probe: PendingRequest | None = None
         """Request that shows whether the store is sharded."""
@@ -171,15 +219,15 @@ class RoutingCore:
         command: commands.Command,
         timeout: Nanos | None,
         now: Nanos,
-        *,
         deduplicate: bool,
         key: bytes | None = None,
     ) -> PendingRequest:
         """Submit a command: see `ClientCore.submit`. In a sharded store, `key` selects the shard of
         a command that names no key."""
-        request = PendingRequest(mode, command, now, timeout, deduplicate=deduplicate)
+        request = PendingRequest(mode, command, now, timeout, deduplicate)
         request.routing_key = key
         if self.configuration is not None:
+            self._wave.submitted += 1
             self._route(request)
         elif self._needs_probe(request):
             self._undecided.append(request)
@@ -337,7 +385,7 @@ class RoutingCore:
 
     def shard_core(self, shard: int) -> ShardCore:
         """Return the core of a shard."""
-        core = self._cores.get(shard)
+        core: ShardCore | None = self._cores.get(shard)
         if core is None:
             assert self.configuration is not None
             owner = self.configuration.owners[shard]
@@ -398,8 +446,18 @@ class RoutingCore:
                 self._on_link_change(event, routed)
         self._touched.update([shard for shard, at in self._wake_at.items() if at <= now])
         self._touched.update(routed)
+        wave = self._wave
+        holds = wave.holds(routed, now) and wave.submitted > 0
+        if not holds:
+            self._touched |= wave.held
+            wave.held.clear()
+        core: ShardCore
         for shard in sorted(self._touched):
-            self._cores[shard].step(now, routed.get(shard, ()))
+            core = self._cores[shard]
+            core.step(now, routed.get(shard, ()))
+        if holds:
+            wave.held |= self._touched
+            self._touched.clear()
         if self._fan_outs:
             self._collect_fan_outs()
 
@@ -493,6 +551,7 @@ class RoutingCore:
             return ready
         touched, self._touched = sorted(self._touched), set()
         sends: list[Send] = []
+        core: ShardCore
         for shard in touched:
             core = self._cores[shard]
             ready = core.ready()
@@ -505,6 +564,10 @@ class RoutingCore:
         if self._fan_outs:
             self._collect_fan_outs()  # a part may be refused before it is sent
         wake_at = self.now if self._touched else min(self._wake_at.values(), default=None)
+        if self._wave.held:
+            wake_at = self._wave.hold_until
+        elif sends:
+            self._wave.begin(touched, self.now)
         if len(touched) > 1:
             sends = _combine_requests(sends)
         return only_sends(self._after_directory(sends), wake_at)

@@ -91,13 +91,13 @@ class ShardCore(ClientCore):
     def _on_rejected(self, server: str, message: Rejected) -> None:
         if message.reason == FOREIGN_STORE:  # a write may still wait for the time
             self._note_refusal(FOREIGN_STORE)
-        super()._on_rejected(server, message)
+        ClientCore._on_rejected(self, server, message)
 
     def _note_refusal(self, reason: str) -> None:
         self._refusal, self._refused_at = reason, self.now
 
     def _avoid(self, server: str) -> None:
-        super()._avoid(server)
+        ClientCore._avoid(self, server)
         if self.watch_registry.has_watches:
             self._watch_failed_until = self.now + STUCK_AFTER
 

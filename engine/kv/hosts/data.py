@@ -35,8 +35,9 @@ from engine.storage.entries import HardState, SnapshotMarker
 from engine.storage.files import sync_directory, unlink_if_exists, write_atomically
 from engine.storage.filesystem import Directory, LocalDirectory
 from engine.storage.member_dir import FORCED, MemberDirectory, create_member_dir, read_member_id
+from engine.storage.segments import WalConfig
 from engine.storage.snapshots import SnapshotStore
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.wal import WriteAheadLog
 from engine.wire.endpoint import Listener
 
 MARKER = "first-start"

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from engine.kv.server.request_handler import KvRequestHandler
     from engine.kv.state.state_machine import KvStateMachine
     from engine.replica.config import ReplicaConfig
-    from engine.replica.process import Gateway
+    from engine.replica.replica_process import Gateway
 
 
 class RestartCommands(Record):

@@ -11,8 +11,8 @@ from engine.kv.server.memory_watch import MemoryWatch
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.state_machine import KvStateMachine
 from engine.replica.config import GROUP, ReplicaConfig
-from engine.replica.process import Gateway
 from engine.replica.process import serve as serve_member
+from engine.replica.replica_process import Gateway
 from engine.runtime.process_memory import economize_under_rlimit, measure_memory
 from engine.storage.files import write_atomically
 from engine.storage.member_dir import relative_to_cwd

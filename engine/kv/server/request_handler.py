@@ -55,7 +55,7 @@ from engine.kv.server.watchers import Watchers, WatchMessage
 from engine.kv.sharding import NO_GROUP, UNSHARDED
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.messages import ChangeMembers, Propose, RaftEvent, RequestReadIndex, RequestRefused
-from engine.raft.node import NO_NODE
+from engine.raft.node import NO_NODE, Raft
 from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import Rejected, Status
 from engine.replica.disk_recovery import MAJORITY_LOST, AnnounceMember, DiskRecovery
@@ -99,8 +99,6 @@ class KvRequestHandler(RequestHandler):
         {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport, MemoryReport}
     )
     reader_message_classes = frozenset({GetTime, Watch, GetWatchStatus})
-    is_sharded = False
-    """Set if the store is a group of a sharded one."""
     digest_interval = DIGEST_INTERVAL
     """Number of entries between two comparisons of state digests."""
 
@@ -110,6 +108,8 @@ class KvRequestHandler(RequestHandler):
         self.state_machine, self.quarantine = state_machine, quarantine
         self.store: ReplicatedStore = state_machine
         """The state that is replicated: `state_machine`, unless the store is sharded."""
+        self.is_sharded = False
+        """Set if the store is a group of a sharded one."""
         self.corruption_checker = CorruptionChecker()
         self.disk_recovery = DiskRecovery()
         self.watchers: WatchServer = Watchers(state_machine)
@@ -134,12 +134,14 @@ class KvRequestHandler(RequestHandler):
         self._expiry_pending = False
         self._leader_seen_at: Nanos | None = None
         """Local time at which a leader was last known, or at which the process started."""
+        self._leaderless = False
+        """Set while this replica has not known a leader for `NO_LEADER_TIMEOUT`."""
 
     # --- requests ---------------------------------------------------------------------------------
 
     def translate_events(self, events: Sequence[RaftEvent], now: Nanos) -> list[RaftEvent]:
         self.slowlog.now = now
-        return super().translate_events(events, now)
+        return RequestHandler.translate_events(self, events, now)
 
     def on_requests(self, batch: Iterable[tuple[Link, bytes]], now: Nanos) -> None:
         self.slowlog.now = now
@@ -218,7 +220,7 @@ class KvRequestHandler(RequestHandler):
 
     def handle_reader_request(self, link: Link, request: object) -> list[RaftEvent]:
         if not isinstance(request, (ClientRequest, ClientRequests)):
-            return super().handle_reader_request(link, request)
+            return RequestHandler.handle_reader_request(self, link, request)
         for frame in request.frames if isinstance(request, ClientRequests) else (request.frame,):
             if (allowed := allowed_frame(request.mode, frame)) is not None:
                 self.add_requests([(link, msgpack.packb((request.mode, allowed)))])
@@ -256,7 +258,8 @@ class KvRequestHandler(RequestHandler):
             self._answer_reads()
         if self._pending_reads and self.reads_due_at(now) <= now:
             raft_events.append(RequestReadIndex(self.start_read_round()))
-        if self.replica.raft.leader != self.replica.raft.node_id:
+        raft: Raft = self.replica.raft
+        if raft.leader != raft.node_id:
             return raft_events
         if now >= self.levels.due_at:
             raft_events += self.levels.step(now)
@@ -304,7 +307,7 @@ class KvRequestHandler(RequestHandler):
     def next_wakeup(self) -> Nanos | None:
         if self._confirmed_reads:
             return 0
-        raft = self.replica.raft
+        raft: Raft = self.replica.raft
         wakeup = super().next_wakeup if self._queued_requests else None
         if self.disk_recovery.is_needed:
             wakeup = earliest(wakeup, self.disk_recovery.next_wakeup(raft))
@@ -325,9 +328,6 @@ class KvRequestHandler(RequestHandler):
         return bool(self._pending_reads) and self.reads_due_at(now) <= now
 
     # --- watches ----------------------------------------------------------------------------------
-
-    _leaderless = False
-    """Set while this replica has not known a leader for `NO_LEADER_TIMEOUT`."""
 
     def _check_leaderless(self) -> None:
         """Reject all watches once no leader has been known for `NO_LEADER_TIMEOUT`."""
@@ -521,7 +521,7 @@ class KvRequestHandler(RequestHandler):
         for proposal in self._pending_proposals:
             synced_index, now = self.replica.raft.synced_index, self.replica.environment.now()
             self.slowlog.on_writes_ended(proposal.requests, None, synced_index, now)
-        super().fail_pending()
+        RequestHandler.fail_pending(self)
 
     def served_machines(self) -> Mapping[int, KvStateMachine]:
         """Return the state machines that serve requests, by shard."""
@@ -569,20 +569,21 @@ class KvRequestHandler(RequestHandler):
     # --- end of an iteration ----------------------------------------------------------------------
 
     def take_sends(self) -> list[Send]:
-        if self.replica.raft.leader == NO_NODE:
+        raft: Raft = self.replica.raft
+        if raft.leader == NO_NODE:
             self._check_leaderless()
         else:
             self._leader_seen_at, self._leaderless = self.replica.environment.now(), False
         if self._pending_proposals:
             index = self._pending_proposals[-1].entry_index
-            self.slowlog.on_entry_progress(index, self.replica.raft.synced_index)
+            self.slowlog.on_entry_progress(index, raft.synced_index)
         if self.revocations.held:
             frames, answers, moved = self.revocations.release(self.served_machines())
             self._answer("write_requests", frames, answers)
             self.reply_rejected(moved, SHARD_MOVED, self.replica.raft.leader, unknown=True)
         if self.watchers.busy:
             self._send_notifications(self.watchers.notifications())
-        return super().take_sends()
+        return RequestHandler.take_sends(self)
 
 
 def frame_number(frame: bytes) -> int | None:

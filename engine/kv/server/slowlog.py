@@ -34,6 +34,8 @@ DONE, NOT_DONE, UNKNOWN = "done", "not done", "unknown"
 UNKNOWN_VERB = "?"
 """Verb of a request that cannot be decoded."""
 
+_NO_REQUEST_ERRORS = (*UNPACK_ERRORS, IndexError, KeyError)
+
 Frames = Sequence[tuple[Link, bytes]]
 
 
@@ -257,7 +259,7 @@ def first_request(frame: bytes) -> tuple[bytes, int, str, bytes]:
     parts get default values."""
     try:
         request = msgpack.unpackb(frame, use_list=False, max_ext_len=0)[1]
-    except (*UNPACK_ERRORS, IndexError, KeyError):
+    except _NO_REQUEST_ERRORS:
         request = ()
     session, sequence = b"", 0
     if type(request) is not tuple:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from engine.labs.locks.lock_server import BACKUP, PRIMARY, Config, LockServer
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.server_loop import new_incarnation, run
-from engine.sansio import Server
+from engine.sansio_server import Server
 from engine.wire.endpoint import Listener
 
 __all__ = ["BACKUP", "PRIMARY", "serve"]

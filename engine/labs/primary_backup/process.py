@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from engine.labs.primary_backup.store_server import Config, StoreServer
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.server_loop import new_incarnation, run
-from engine.sansio import Server
+from engine.sansio_server import Server
 from engine.wire.endpoint import Listener
 
 ROLES = ("client", "server")

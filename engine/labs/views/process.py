@@ -7,7 +7,7 @@ import random
 from engine.labs.views.view_service import Config, ViewService
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.server_loop import new_incarnation, run
-from engine.sansio import Server
+from engine.sansio_server import Server
 from engine.wire.endpoint import Listener
 
 ROLES = ("client", "server")

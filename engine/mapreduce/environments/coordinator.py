@@ -1,8 +1,8 @@
 """Coordinator environment: real processes, sockets, files and clocks for the scheduler.
 
 `engine.mapreduce.scheduling.scheduler` makes the decisions; this module collects events, carries
-out what the scheduler requests, and waits. The loop iteration is `engine.sansio.Server.run_once`,
-as in the simulation.
+out what the scheduler requests, and waits. The loop iteration is
+`engine.sansio_server.Server.run_once`, as in the simulation.
 """
 
 from __future__ import annotations

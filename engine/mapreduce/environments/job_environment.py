@@ -16,7 +16,8 @@ from engine.errors import JobFailed
 from engine.mapreduce import messages
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
-from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Ready, Server, Synced, Write
+from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Ready, Synced, Write
+from engine.sansio_server import Server
 from engine.static_typing import TYPE_CHECKING
 from engine.storage.files import is_disk_full, remove_tree, unlink_if_exists
 from engine.storage.journal import Journal

@@ -16,7 +16,7 @@ from engine.sansio import Event, LinkChanged, Nanos, earliest
 from engine.wire.endpoint import ReconnectingDialer
 
 if TYPE_CHECKING:
-    from engine.replica.process import ReplicaProcess
+    from engine.replica.replica_process import ReplicaProcess
 
 
 class GroupConnections:
@@ -60,11 +60,11 @@ class GroupConnections:
         except EngineError:
             return  # a later configuration may have another address
         self._dialers[server] = dialer
-        self._replica.environment.watch(dialer)
+        self._replica.sockets.watch(dialer)
 
     def _disconnect(self, server: str) -> None:
         dialer = self._dialers.pop(server)
-        self._replica.environment.unwatch(dialer)
+        self._replica.sockets.unwatch(dialer)
         dialer.close()
         self.connected.discard(server)
 

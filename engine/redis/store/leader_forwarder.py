@@ -18,6 +18,7 @@ from engine.errors import EngineError
 from engine.kernels.resp import CommandBatch, RequestBuffer, response_number
 from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.messages import READ, WRITE, ClientRequest, ClientResponse, GetTime, Time
+from engine.raft.messages import LeaderMissed
 from engine.raft.node import NO_NODE
 from engine.redis.store.in_flight_frame import NO_LEADER_BACKOFF, RETRY_AFTER, InFlightFrame
 from engine.redis.store.store_access import BatchCallback
@@ -27,7 +28,7 @@ from engine.sansio import SECOND, LinkChanged, Nanos, Received, earliest
 from engine.wire.endpoint import ReconnectingDialer
 
 if TYPE_CHECKING:
-    from engine.replica.process import ReplicaProcess
+    from engine.replica.replica_process import ReplicaProcess
 
 ENDPOINT_REFRESH_INTERVAL: Nanos = SECOND
 """Minimum time between two reads of the members' endpoints."""
@@ -140,7 +141,9 @@ class LeaderForwarder:
                 frame.retry(now + NO_LEADER_BACKOFF)
                 return
         self.counts["frames"] += 1
-        self.counts["repeated"] += frame.unrejected_sends > 0
+        if frame.unrejected_sends:
+            self.counts["repeated"] += 1
+            self.replica.post(LeaderMissed())
         frame.target, frame.retry_at = leader, now + RETRY_AFTER
         frame.unrejected_sends += 1
 
@@ -154,7 +157,7 @@ class LeaderForwarder:
         for member, connection in list(self._connections.items()):
             if connection.address != endpoints.get(member):
                 del self._connections[member]
-                self.replica.environment.unwatch(connection)
+                self.replica.sockets.unwatch(connection)
                 connection.close()
         for member in endpoints.keys() - self._connections.keys():
             try:
@@ -164,7 +167,7 @@ class LeaderForwarder:
             except EngineError:
                 continue  # the address may be corrected later
             self._connections[member] = connection
-            self.replica.environment.watch(connection)
+            self.replica.sockets.watch(connection)
 
     def _connection_to(self, member: int, now: Nanos) -> ReconnectingDialer | None:
         refresh_at = self._endpoints_read_at + ENDPOINT_REFRESH_INTERVAL
@@ -239,6 +242,6 @@ class LeaderForwarder:
 
     def close(self) -> None:
         for connection in self._connections.values():
-            self.replica.environment.unwatch(connection)
+            self.replica.sockets.unwatch(connection)
             connection.close()
         self._context.destroy()

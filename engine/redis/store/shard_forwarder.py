@@ -39,7 +39,7 @@ from engine.replica.client_messages import Rejected
 from engine.sansio import SECOND, LinkChanged, Nanos, Received, earliest
 
 if TYPE_CHECKING:
-    from engine.replica.process import ReplicaProcess
+    from engine.replica.replica_process import ReplicaProcess
     from engine.shards.group.group_state import GroupState
     from engine.shards.group.request_handler import ShardRequestHandler
 

@@ -29,7 +29,7 @@ from engine.shards.messages import RedisAddress
 if TYPE_CHECKING:
     from engine.redis.commands.command_table import Command
     from engine.redis.store.store_part import ReplyCallback
-    from engine.replica.process import ReplicaProcess
+    from engine.replica.replica_process import ReplicaProcess
     from engine.shards.group.request_handler import ShardRequestHandler
 
 CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from engine.redis.cluster_nodes import ClusterNodes
     from engine.redis.commands.command_table import Command
     from engine.redis.store.store_part import ReplyCallback
-    from engine.replica.process import ReplicaProcess
+    from engine.replica.replica_process import ReplicaProcess
 
 
 class WholeStore:

@@ -28,9 +28,9 @@ from engine.kv.messages import (
 from engine.kv.server.request_handler import NO_LEADER, Frames, frame_number
 from engine.kv.sharding import NO_GROUP, UNSHARDED, ShardConfiguration, shard_in
 from engine.kv.state.state_machine import KvStateMachine
+from engine.raft.messages import NOT_LEADER as NOT_LEADER_REASON
 from engine.raft.messages import Appended, Propose, RaftEvent, RequestRefused
 from engine.raft.node import NO_NODE
-from engine.raft.role import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
 from engine.runtime.stderr_log import log_info
 from engine.sansio import PEER, Link, Nanos, earliest
@@ -130,18 +130,20 @@ class ShardRequestHandler(ControllerRequestHandler):
 
     def add_requests(self, batch: Iterable[tuple[Link, bytes]]) -> None:
         if not self._expected_stores and (self._identity is None or self.group_state is not None):
-            super().add_requests(batch)
+            ControllerRequestHandler.add_requests(self, batch)
             return
         for link, body in batch:
             if not (reason := self._rejection(link)):
-                super().add_requests([(link, body)])
+                ControllerRequestHandler.add_requests(self, [(link, body)])
                 continue
             try:
                 _, frame = msgpack.unpackb(body, use_list=False, max_ext_len=0)
             except (ValueError, TypeError):
                 self.malformed += 1
                 continue
-            super().reply_rejected([(link, frame)], reason, NO_NODE, unknown=False)
+            ControllerRequestHandler.reply_rejected(
+                self, [(link, frame)], reason, NO_NODE, unknown=False
+            )
 
     def _rejection(self, link: Link) -> str:
         """Return why no request of a client may be carried out, or ""."""
@@ -182,7 +184,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         elif type(request) is GetRedisAddress:
             self.send(link, RedisAddress(node_id, self._is_leader, self.redis_address))
         else:
-            return super().handle_request(link, request)
+            return ControllerRequestHandler.handle_request(self, link, request)
         return []
 
     def _handle_shard_request(
@@ -194,7 +196,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         if link in self._expected_stores and (reason := self._rejection(link)):
             self.send(link, Rejected(node_id, (request.number,), reason, NO_NODE, False))
         elif shard == UNSHARDED and (state is None or type(request) is GetTime):
-            return super().handle_request(link, request)
+            return ControllerRequestHandler.handle_request(self, link, request)
         elif state is None or self._shard_watchers is None:
             self.send(link, WrongShard(node_id, (request.number,), NO_GROUP, -1))
         elif shard not in state.serving:
@@ -202,11 +204,11 @@ class ShardRequestHandler(ControllerRequestHandler):
         elif type(request) is GetTime:
             self.send(link, Time(node_id, request.number, state.time_of(shard) or 0))
         else:
-            return super().handle_request(link, request)
+            return ControllerRequestHandler.handle_request(self, link, request)
         return []
 
     def on_connect(self, link: Link) -> None:
-        super().on_connect(link)
+        ControllerRequestHandler.on_connect(self, link)
         if self._mover is not None and link.role == PEER:
             self._mover.on_connect(self.replica.environment.now(), link.principal)
             self._old_locks.hurry()
@@ -214,16 +216,18 @@ class ShardRequestHandler(ControllerRequestHandler):
             self._conversion.on_connect()
 
     def on_disconnect(self, link: Link) -> None:
-        super().on_disconnect(link)
+        ControllerRequestHandler.on_disconnect(self, link)
         self._conversion.on_disconnect(link)
         self._expected_stores.pop(link, None)
 
     def reply_rejected(self, requests: Frames, reason: str, leader: int, *, unknown: bool) -> None:
         if self.is_sharded and not unknown:  # without a leader, too, clients learn of other groups
             unsharded = [row for row in requests if shard_of_frame(row[1]) == UNSHARDED]
-            super().reply_rejected(unsharded, SHARDED_STORE, NO_NODE, unknown=False)
+            ControllerRequestHandler.reply_rejected(
+                self, unsharded, SHARDED_STORE, NO_NODE, unknown=False
+            )
             requests = [row for row in requests if shard_of_frame(row[1]) != UNSHARDED]
-        super().reply_rejected(requests, reason, leader, unknown=unknown)
+        ControllerRequestHandler.reply_rejected(self, requests, reason, leader, unknown=unknown)
 
     def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> int:
         if self.is_sharded and REFUSED in answers:
@@ -240,7 +244,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             served = [position for position, answer in enumerate(answers) if answer != REFUSED]
             frames = [frames[position] for position in served]
             answers = [answers[position] for position in served]
-        return super()._answer(counter, frames, answers)
+        return ControllerRequestHandler._answer(self, counter, frames, answers)
 
     def _refuse(self, link: Link, numbers: Sequence[int]) -> None:
         """Refuse requests and watches of shards that this group does not serve, and those of
@@ -273,7 +277,7 @@ class ShardRequestHandler(ControllerRequestHandler):
 
     def _find_configuration(self, wanted: int) -> ShardConfiguration | None:
         if self.group_state is None:
-            return super()._find_configuration(wanted)
+            return ControllerRequestHandler._find_configuration(self, wanted)
         current = self.group_state.configuration
         return current if wanted in (-1, current.number) and current.number >= 0 else None
 
@@ -312,7 +316,7 @@ class ShardRequestHandler(ControllerRequestHandler):
     # --- the state machine ------------------------------------------------------------------------
 
     def apply_entry(self, index: int, entry: Entry) -> list[bytes]:
-        answers = super().apply_entry(index, entry)
+        answers = ControllerRequestHandler.apply_entry(self, index, entry)
         if self.group_state is not None:
             self._on_shards_changed(self.group_state)
         elif entry.kind != COMMAND or entry.body[:1] != _FRAMES_ENTRY:
@@ -350,7 +354,7 @@ class ShardRequestHandler(ControllerRequestHandler):
 
     def served_machines(self) -> Mapping[int, KvStateMachine]:
         if self.group_state is None:
-            return super().served_machines()
+            return ControllerRequestHandler.served_machines(self)
         return {shard: served.machine for shard, served in self.group_state.serving.items()}
 
     def moving_machines(self) -> Sequence[KvStateMachine]:
@@ -361,7 +365,7 @@ class ShardRequestHandler(ControllerRequestHandler):
     def snapshot_chunks(self) -> Iterator[bytes]:
         if self.group_state is not None:
             return encode_group(self.group_state)
-        return super().snapshot_chunks()
+        return ControllerRequestHandler.snapshot_chunks(self)
 
     def read_snapshot(self, chunks: Iterator[bytes]) -> KvStateMachine | GroupState:  # type: ignore[override]
         return read_snapshot(self.state_machine.group, self.admission.memory.guard_snapshot(chunks))
@@ -372,10 +376,10 @@ class ShardRequestHandler(ControllerRequestHandler):
             self.admission.memory.is_reading_snapshot = False
             self.fail_pending()
         else:
-            super().restore(state)
+            ControllerRequestHandler.restore(self, state)
 
     def figures(self) -> dict[str, int]:
-        figures, state = super().figures(), self.group_state
+        figures, state = ControllerRequestHandler.figures(self), self.group_state
         if state is not None:
             figures["shards"] = len(state.serving)
             figures["frozen_shards"] = len(state.frozen)
@@ -387,7 +391,7 @@ class ShardRequestHandler(ControllerRequestHandler):
     def on_peer_message(self, link: Link, message: object) -> None:
         state = self.group_state
         if type(message) in ControllerRequestHandler.peer_message_classes:
-            super().on_peer_message(link, message)
+            ControllerRequestHandler.on_peer_message(self, link, message)
         elif state is None:
             if isinstance(message, (Admission, Configuration)) and self._is_leader:
                 self._conversion.on_message(message)
@@ -424,7 +428,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         )
 
     def periodic_events(self, now: Nanos) -> list[RaftEvent]:
-        events = super().periodic_events(now)
+        events = ControllerRequestHandler.periodic_events(self, now)
         if self.group_state is not None:
             events += self._move_shards(self.group_state, now)
         elif self._registry_proposals:

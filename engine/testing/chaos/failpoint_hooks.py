@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from engine.replica.server import RaftServer
-from engine.runtime.environment import SocketEnvironment
-from engine.sansio import Event, Link, Send
+from engine.runtime import server_loop
+from engine.runtime.background_thread import BackgroundThread
+from engine.sansio import Event, Link, Received, RequestBatch, Send
 from engine.testing.chaos.failpoints import (
     BACKGROUND_WORK,
     ON_RECEIVE,
@@ -56,7 +57,7 @@ class FailpointCounter:
     def kill_process(self, name: str) -> None:
         if self.control is not None:
             server = self.server
-            role = type(server.core.role).__name__.lower() if isinstance(server, RaftServer) else ""
+            role = type(server.raft.role).__name__.lower() if isinstance(server, RaftServer) else ""
             self.control.report(name, role)
         os.kill(os.getpid(), signal.SIGKILL)
 
@@ -108,80 +109,76 @@ def install(points: Iterable[Hit], control: FailpointControl | None = None) -> N
 
 
 def _hook_servers(counter: FailpointCounter) -> None:
-    from engine.sansio import Server
+    """Wrap the parts of a server when its loop begins: a compiled class cannot be patched."""
+    iterate_until, start_thread = server_loop.iterate_until, BackgroundThread.__init__
 
-    init = Server.__init__
+    def hooked_iterate_until(signals: list[int], server: Any, environment: Any) -> None:
+        counter.server, server.marks_crash_points = server, True
+        server.environment = _HookedEnvironment(counter, server.environment)
+        if isinstance(server, RaftServer):
+            state: Any = _HookedStateMachine(counter, server.state)
+            server.state = server.applier.state = state
+        iterate_until(signals, server, environment)
 
-    def hooked_init(self: Server, *arguments: Any, **keywords: Any) -> None:
-        init(self, *arguments, **keywords)
-        _hook_environment(counter, self, self.environment)
+    def hooked_start(thread: BackgroundThread, work: Callable[[Any], object]) -> None:
+        def hooked_work(job: Any) -> Any:
+            result = work(job)
+            if name := BACKGROUND_WORK.get(type(job)):
+                counter.hit(name)
+            return result
 
-    Server.__init__ = hooked_init  # type: ignore[method-assign]
+        start_thread(thread, hooked_work)
+
+    vars(server_loop)["iterate_until"] = hooked_iterate_until
+    BackgroundThread.__init__ = hooked_start  # type: ignore[method-assign, assignment]
 
 
-def _hook_environment(counter: FailpointCounter, server: Any, environment: Any) -> None:
-    from engine.sansio import Received, RequestBatch
+class _HookedEnvironment:
+    """Wrapper of a server's environment with the failpoints of the loop and of messages."""
 
-    crash_point, poll, send = environment.crash_point, environment.poll, environment.send
+    def __init__(self, counter: FailpointCounter, environment: Any) -> None:
+        self._counter, self._environment = counter, environment
 
-    def hooked_crash_point(name: str) -> None:
-        crash_point(name)
-        if counter.server is not server:
-            counter.server = server  # the server is complete by its first loop iteration
-            _hook_state_machine(counter, server)
-        counter.hit(name)
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._environment, name)
 
-    def hooked_poll(frames: int, size: int) -> list[Event]:
-        events: list[Event] = poll(frames, size)
+    def crash_point(self, name: str) -> None:
+        self._environment.crash_point(name)
+        self._counter.hit(name)
+
+    def poll(self, frames: int, size: int) -> list[Event]:
+        events: list[Event] = self._environment.poll(frames, size)
         for event in events:
             if type(event) is Received:
                 if type(event.message) in ON_RECEIVE:
-                    counter.hit(f"received {type(event.message).__name__}")
+                    self._counter.hit(f"received {type(event.message).__name__}")
             elif type(event) is RequestBatch:
-                counter.hit("received Submit")
+                self._counter.hit("received Submit")
         return events
 
-    def hooked_send(sends: Iterable[Send]) -> None:
+    def send(self, sends: Iterable[Send]) -> None:
         for single in sends:
-            send((single,))
+            self._environment.send((single,))
             if type(single.message) in ON_SEND:
-                counter.hit(f"sent {type(single.message).__name__}")
+                self._counter.hit(f"sent {type(single.message).__name__}")
 
-    environment.crash_point = hooked_crash_point
-    environment.poll, environment.send = hooked_poll, hooked_send
-    _hook_encoded_replies(counter, environment)
-
-
-def _hook_encoded_replies(counter: FailpointCounter, environment: Any) -> None:
-    """Count responses that are sent in batches, which bypass `Environment.send`."""
-    if not isinstance(environment, SocketEnvironment):
-        return
-    send_encoded = environment.send_encoded
-
-    def hooked_send_encoded(kind: int, messages: list[tuple[Link, bytes]]) -> None:
+    def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
         for message in messages:
-            send_encoded(kind, [message])
+            self._environment.send_encoded(kind, [message])
             if class_by_kind[kind] in ON_SEND:
-                counter.hit(f"sent {class_by_kind[kind].__name__}")
-
-    environment.send_encoded = hooked_send_encoded  # type: ignore[method-assign]
+                self._counter.hit(f"sent {class_by_kind[kind].__name__}")
 
 
-def _hook_state_machine(counter: FailpointCounter, server: Any) -> None:
-    """Wrap the state machine and the background jobs of a Raft replica; other servers have none."""
-    if not isinstance(server, RaftServer):
-        return
-    for name, points in STATE_MACHINE.items():
-        setattr(server.state, name, counter.wrap(getattr(server.state, name), *points))
-    work = server.work
+class _HookedStateMachine:
+    """Wrapper of a replica's state machine with the failpoints around its methods."""
 
-    def hooked_work(job: Any) -> Any:
-        result = work(job)
-        if name := BACKGROUND_WORK.get(type(job)):
-            counter.hit(name)
-        return result
+    def __init__(self, counter: FailpointCounter, state: object) -> None:
+        self._state = state
+        for name, points in STATE_MACHINE.items():
+            setattr(self, name, counter.wrap(getattr(state, name), *points))
 
-    server.work = hooked_work  # type: ignore[method-assign, assignment]
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._state, name)
 
 
 # --- files ---------------------------------------------------------------------------------------

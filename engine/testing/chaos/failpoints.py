@@ -7,7 +7,7 @@
     after folder sync          the log's thread has started a sync
     applying, loaded, …        calls of a replica's state machine
     chunk stored, …            jobs of its background thread
-    drained, …, turned         steps of the server loop (`engine.sansio.Server.run_once`)
+    drained, …, turned         steps of the server loop (`engine.sansio_server.Server.run_once`)
 
 The production code does not know about failpoints: `engine.testing.chaos.failpoint_hooks` wraps the
 server's environment, its state machine, and the storage's files and folders. A file's kind follows
@@ -42,7 +42,8 @@ from engine.replica.snapshots import CloseSnapshot, WriteChunk
 from engine.replica.state_machine import StateMachine
 
 SERVER_LOOP = ("drained", "stepped", "written", "sent", "turned")
-"""The steps of `engine.sansio.Server.run_once`, in order; without a disk nothing is ever written.
+"""The steps of `engine.sansio_server.Server.run_once`, in order; without a disk nothing is ever
+written.
 """
 STATE_MACHINE = {
     StateMachine.apply.__name__: ("applying", "applied"),

@@ -4,7 +4,8 @@
 
 Checks that have never seen a broken store may be blind. Each mutant breaks one guarantee, and one
 fault makes that visible; then the chaos run must fail. Mutants are patches that are applied here:
-no server has a flag for them. Without `--i-am-testing` nothing is started.
+no server has a flag for them. They leave compiled classes alone, so these run as in production.
+Without `--i-am-testing` nothing is started.
 """
 
 from __future__ import annotations
@@ -60,30 +61,29 @@ def apply_mutation(owner: Any, name: str, replacement: Any) -> None:
 
 
 def _no_fsync() -> None:
-    from engine.storage.wal import WriteAheadLog
+    from engine.kernels.fsync_thread import FsyncThread
+    from engine.runtime import durable_environment
 
-    begin_sync = WriteAheadLog.begin_sync
+    class SyncsNothing(FsyncThread):
+        def submit(self, ticket: int, files: tuple[int, ...], folder: int = -1) -> None:
+            super().submit(ticket, ())
 
-    def sync_no_files(self: WriteAheadLog) -> tuple[int, Any, bool]:
-        mark, _, _ = begin_sync(self)
-        return mark, (), False
-
-    apply_mutation(WriteAheadLog, "begin_sync", sync_no_files)
+    apply_mutation(durable_environment, "FsyncThread", SyncsNothing)
 
 
 def _stale_reads() -> None:
-    from engine.kv.server.request_handler import KvRequestHandler
+    from engine.kv.server import main
+    from engine.shards.group.request_handler import ShardRequestHandler
 
-    add_requests = KvRequestHandler.add_requests
+    class AnswersAtOnce(ShardRequestHandler):
+        def add_requests(self, batch: Iterable[Any]) -> None:
+            super().add_requests(batch)
+            if self._is_leader:
+                reads, self._pending_reads = self._pending_reads, []
+                answers = [self.state_machine.read(frame) for _, frame in reads]
+                self._answer("read_requests", reads, answers)
 
-    def answer_at_once(self: KvRequestHandler, batch: Iterable[Any]) -> None:
-        add_requests(self, batch)
-        if self._is_leader:
-            reads, self._pending_reads = self._pending_reads, []
-            answers = [self.state_machine.read(frame) for _, frame in reads]
-            self._answer("read_requests", reads, answers)
-
-    apply_mutation(KvRequestHandler, "add_requests", answer_at_once)
+    apply_mutation(main, "ShardRequestHandler", AnswersAtOnce)
 
 
 def _no_dedupe() -> None:

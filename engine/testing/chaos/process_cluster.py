@@ -186,20 +186,23 @@ class Cluster(Closeable):
         kill_at: Sequence[str],
         power: PowerLoss | None,
     ) -> Process:
-        keeper = self._keeper if power is None else None  # its library is loaded by `exec`
-        if keeper is None or kill_at or program.endswith(".py"):
+        is_script = program.endswith(".py")  # it may patch classes, so it needs their source
+        # The library for power losses is loaded by `exec`, and a keeper has compiled modules.
+        keeper = self._keeper if power is None and not is_script else None
+        if keeper is None or kill_at:
             flags = ["--parent", str(keeper.pid if keeper else os.getpid())]
             flags += ["--max-seconds", str(self._max_seconds)]
             flags += [word for point in kill_at for word in ("--kill-at", point)]
             program, arguments = INSTRUMENTED, [*flags, "-m", program, *arguments]
         if keeper is not None:
             return keeper.run_module(program, arguments, stdout=subprocess.PIPE, stderr=stderr)
+        variables = {"ENGINE_INTERPRETED": "1"} if is_script else {}
         return subprocess.Popen(
             [sys.executable, "-P", "-m", program, *arguments],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=stderr,
-            env={**os.environ, **power.environment()} if power is not None else None,
+            env={**os.environ, **variables, **(power.environment() if power is not None else {})},
         )
 
     def await_start(self, name: str) -> None:

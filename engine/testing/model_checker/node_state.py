@@ -68,16 +68,17 @@ STATE_FIELDS = {
 """Fields of the core that a `NodeState` represents."""
 IGNORED_FIELDS = {
     Raft: "config node_id rng now membership missing_until disk_full leader_seen_at"
+    " heartbeat quiet_until"
     " failed_campaigns sync_time adaptive_timeout vote_requests snapshots _started"
     " _dirty _writes _sends _sends_after_sync _jobs _applies _reads _results _job",
-    Follower: "raft election_deadline _timeout _redraw_at leader_commit",
+    Follower: "raft election_deadline _timeout _redraw_at leader_commit _active_at _idle_reply",
     Candidate: "raft is_transfer election_deadline _retry_at",
     Leader: "raft reads deferred membership_change transfer_target _transfer_deadline"
     " _timeout_now_sent _quorum_check_at _elected_at _commit_may_advance _saw_full_disk"
     " _offered_index _wake_at",
     Progress: "read_round_acked read_round_sent last_response_at connected_at last_sent_at"
     " chunk_sent_at chunk_retries round_trip snapshot offset disk_full read_round_due"
-    " deferred_until",
+    " deferred_until quiet_until",
     ReadIndexQueue: "round _leader _waiting _unconfirmed _index has_pending ask_all_at",
 }
 """Fields that are constant, only measure time, or are empty between steps."""
@@ -323,7 +324,7 @@ def run_step(
     raft: Raft, before: NodeState, kind: str, value: Any, options: StepOptions
 ) -> StepResult:
     """Run one loop iteration of this core, whose state is `before`, as
-    `engine.sansio.Server.run_once` does."""
+    `engine.sansio_server.Server.run_once` does."""
     freeze_timers(raft, options)
     disk, pending = before.disk, before.pending
     released_messages: tuple[Message, ...] = ()
@@ -358,7 +359,7 @@ def _step(raft: Raft, kind: str, value: Any, options: StepOptions) -> None:
             role._quorum_check_at = NOW
             raft.step(NOW, ())
         if options.pre_vote:
-            raft.role.election_deadline = NOW  # type: ignore[union-attr]
+            raft.role.election_deadline = NOW  # type: ignore[attr-defined]
             raft.step(NOW, ())
         else:
             raft.campaign(pre_vote=False)

@@ -13,3 +13,7 @@ checks invariants while it runs, and ends with a liveness check once all faults 
 Mutants are known bugs as small patches (`mutants.py`, `engine sim NAME --with-bug`). A simulation
 must find each of them within a few hundred seeds, or its checks are worth little.
 """
+
+from engine.interpreted import use_source
+
+use_source()  # mutants patch classes

@@ -26,10 +26,10 @@ from engine.sansio import (
     Nanos,
     Received,
     Send,
-    Server,
     Write,
     peer,
 )
+from engine.sansio_server import Server
 from engine.testing.simulator.event_queue import MILLISECOND, Crashed, EventQueue, SimulatedClock
 from engine.testing.simulator.network import Network, PipeFaults, pipe_faults
 from engine.wire.codec import decode, encode

@@ -12,7 +12,11 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+from engine.errors import UsageError
 from engine.record import Record
+
+IMMUTABLE_TYPE = 1 << 8
+"""Flag of a type whose attributes cannot be set."""
 
 
 class Patch(Record):
@@ -54,6 +58,12 @@ def _replacement(function: Callable[..., Any], original: Any) -> Any:
 @contextmanager
 def apply_patches(patches: tuple[Patch, ...]) -> Iterator[None]:
     """Apply the patches while the `with` block runs."""
+    for patch in patches:
+        if isinstance(patch.owner, type) and patch.owner.__flags__ & IMMUTABLE_TYPE:
+            raise UsageError(
+                f"{patch.owner.__name__} is compiled: set ENGINE_INTERPRETED=1, or import the "
+                "simulation before the rest of engine."
+            )
     originals = [(patch, patch.owner.__dict__[patch.name]) for patch in patches]
     for patch, original in originals:
         setattr(patch.owner, patch.name, patch.wrap(original))

@@ -44,7 +44,7 @@ from engine.kv.sharding import (
     shard_of,
 )
 from engine.kv.state.sessions import session_birth
-from engine.raft.role import NOT_LEADER
+from engine.raft.messages import NOT_LEADER
 from engine.replica.client_messages import Rejected
 from engine.sansio import SECOND, Event, LinkChanged, Nanos, Received, peer
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
@@ -682,3 +682,52 @@ def test_large_frames_are_sent_singly_and_in_order() -> None:
         client.submit(c.put(key_in(shard), value))
     assert [len(frames_in(message)) for _, message in client.step()] == [2, 1, 1]
     assert [request[4] for *_, (request,) in client.frames()] == [value for _, value in values]
+
+
+# --- waves ----------------------------------------------------------------------------------------
+
+
+def half_answered_wave(size):
+    """Return a client whose first group has answered after 2 ms, and the frame at the other."""
+    client = RoutingHarness()
+    client.learn()
+    for wave in range(2):  # the first wave gets the sessions
+        for number in range(size):
+            client.submit(put(number % 2))
+        client.step()
+        first, second = [
+            (address, ClientResponse(1, (msgpack.packb((number, *[OK] * len(requests))),)))
+            for address, number, requests in client.frames()
+        ]
+        client.now += SECOND // 500
+        client.receive(*first)
+        if not wave:
+            client.receive(*second)
+    for number in range(size // 2):
+        client.submit(put(number % 2))
+    client.step()
+    return client, second
+
+
+def test_requests_wait_for_the_rest_of_a_large_wave():
+    client, second = half_answered_wave(64)
+    assert not client.frames()
+    assert not client.core.pending
+    client.receive(*second)
+    assert not client.frames()
+    for number in range(32):
+        client.submit(put(number % 2))
+    client.step()
+    assert [len(requests) for _, _, requests in client.frames()] == [32, 32]
+
+
+def test_silent_group_delays_others_as_long_as_the_first_response_took():
+    client, _ = half_answered_wave(64)
+    assert client.wake_at == client.now + SECOND // 500
+    client.wake()
+    assert [len(requests) for _, _, requests in client.frames()] == [16, 16]
+
+
+def test_few_requests_never_wait():
+    client, _ = half_answered_wave(8)
+    assert len(client.frames()) == 2

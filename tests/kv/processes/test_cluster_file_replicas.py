@@ -30,7 +30,7 @@ from engine.kv.hosts.data import needs_first_start, run_first_start
 from engine.kv.hosts.folders import host_folders
 from engine.kv.hosts.replica import host_config, host_replica, read_host_folder
 from engine.replica.config import ReplicaConfig
-from engine.storage.wal import WalConfig
+from engine.storage.segments import WalConfig
 
 PATIENT = ("--timeout", str(scaled_timeout(60)))
 

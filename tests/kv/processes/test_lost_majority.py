@@ -29,7 +29,7 @@ from engine.replica.config import GROUP, ReplicaConfig
 from engine.storage.entries import LogEnd
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.member_dir import create_member_dir, read_member_id
-from engine.storage.wal import WalConfig
+from engine.storage.segments import WalConfig
 
 pytestmark = pytest.mark.processes
 

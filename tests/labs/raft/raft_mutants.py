@@ -143,9 +143,9 @@ def _true(_: Any) -> Any:
 
 CORE_BUGS: dict[str, tuple[Patch, ...]] = MUTANTS | {
     "no_heartbeats": (Patch(Leader, "_send_heartbeat", _without_heartbeats),),
-    "no_check_quorum": (Patch(Leader, "has_quorum_contact", _true),),
+    "no_check_quorum": (Patch(Leader, "has_live_leader", _true),),
     "deposed_leader_stays": (
-        Patch(Leader, "has_quorum_contact", _true),
+        Patch(Leader, "has_live_leader", _true),
         Patch(Raft, "_receive", _ignore_later_terms),
     ),
     "commit_index_not_sent": (Patch(Raft, "send_now", _without_commit_index),),

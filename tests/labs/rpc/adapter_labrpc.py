@@ -30,7 +30,8 @@ from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner
 from engine.runtime.environment import SocketEnvironment
-from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Received, Send, Server
+from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Received, Send
+from engine.sansio_server import Server
 from engine.testing.chaos.process_cluster import Cluster
 from engine.testing.chaos.proxy.client import Proxy
 from engine.testing.simulator.message_faults import LABRPC_UNRELIABLE, NO_FAULTS

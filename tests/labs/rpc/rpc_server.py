@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 from engine.record import Record
 from engine.runtime.environment import SocketEnvironment
 from engine.runtime.server_loop import run
-from engine.sansio import SECOND, Event, Link, Nanos, Ready, Received, Send, Server
+from engine.sansio import SECOND, Event, Link, Nanos, Ready, Received, Send
+from engine.sansio_server import Server
 from engine.wire.codec import AnyMessage, register_message
 from engine.wire.endpoint import Listener
 

@@ -38,7 +38,7 @@ from engine.kv.sharding import (
     initial_sharding,
     number_for,
 )
-from engine.raft.role import NOT_LEADER as NOT_LEADER_REASON
+from engine.raft.messages import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
 from engine.shards.group.conversion import NO_CONSENT

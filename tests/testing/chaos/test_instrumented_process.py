@@ -17,14 +17,15 @@ import psutil
 import pytest
 from support import CommandResult, eventually, is_running, run, scaled_timeout
 
-from engine.sansio import Server
+from engine.sansio_server import Server
 from engine.testing.chaos.failpoints import SERVER_LOOP as POINTS
 
 pytestmark = pytest.mark.processes
 
 LOOP = """
 from engine.runtime.environment import SocketEnvironment
-from engine.sansio import Ready, Server, Write
+from engine.sansio import Ready, Write
+from engine.sansio_server import Server
 
 class Environment(SocketEnvironment):
     def crash_point(self, name):

@@ -22,7 +22,8 @@ from engine.storage.log_format import (
     scan,
     segment_name,
 )
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import WriteAheadLog
 from engine.testing.chaos.mutants import (
     MUTANTS,
     check_mutant,

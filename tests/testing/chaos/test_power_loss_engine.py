@@ -19,7 +19,8 @@ from support import ci_or_full, engine, run, scaled_timeout
 
 from engine.kernels.checksum import crc32c
 from engine.storage.filesystem import LocalDirectory
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import WriteAheadLog
 from engine.testing.chaos.power_loss.controller import PowerLoss
 
 pytestmark = [

@@ -10,7 +10,8 @@ from engine.raft.membership import JOINING, VOTER, encode_configuration, initial
 from engine.raft.messages import ChangeMembers, TransferLeadership
 from engine.sansio import Nanos
 from engine.storage.entries import HardState, SnapshotMarker
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import WriteAheadLog
 from engine.testing.simulations.raft.invariants import InvariantChecker
 from engine.testing.simulations.raft.simulated_node import GROUP, NodeCluster, SimulatedNode
 from engine.testing.simulator.cluster import Process

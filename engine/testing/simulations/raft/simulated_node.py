@@ -28,8 +28,9 @@ from engine.replica.config import ServerLimits
 from engine.replica.server import RaftServer, recover
 from engine.sansio import Event, Job, JobFinished, Nanos, ReadState, Received, Send, Synced, Write
 from engine.storage.entries import COMMAND, Entry, LogWrite, RecoveredLog
+from engine.storage.segments import WalConfig
 from engine.storage.snapshots import SnapshotStore
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.wal import WriteAheadLog
 from engine.testing.simulator.cluster import PlannedCluster, Process
 from engine.testing.simulator.disk import PendingSyncs, SimulatedDisk
 from engine.testing.simulator.event_queue import Crashed
@@ -147,6 +148,7 @@ class SimulatedNode(Process):
             member_id,
             GROUP,
             timeouts=plan["timing"],
+            idle_heartbeat=plan.get("idle_heartbeat", 0),
             entries_max=plan["entries_max"],
             chunk_bytes=plan["chunk_bytes"],
             uncommitted_max=plan["uncommitted_max"],

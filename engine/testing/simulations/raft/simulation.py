@@ -35,6 +35,8 @@ FAULT_PERIOD: Nanos = 3 * SECOND
 SHORT_LEADERSHIP_SHARE = 0.4
 """Share of the seeds with faults in which leaders are soon replaced: most bugs show at a change of
 leader."""
+IDLE_SEEDS = 4
+"""In one of so many seeds groups become idle, after a pause so short that faults cause it."""
 LIVENESS_ELECTIONS = 40
 """Multiple of `election_max` within which a healed cluster must commit: ten elections, and the
 backoff that earlier failed campaigns have added to the first of them."""
@@ -114,6 +116,8 @@ class RaftCluster(NodeGroup):
             plan["entries_max"] = rng.choice((1, 1, 1, plan["entries_max"]))
             plan["timing"], plan["think"] = LAN_TIMEOUTS, 10 * MILLISECOND
             plan["end_at_once"] = rng.random() < 0.5
+        if fixed_shape is None and seed % IDLE_SEEDS == IDLE_SEEDS - 1:
+            plan["idle_heartbeat"] = 3 * plan["timing"].heartbeat // 2
         self.faults_end_at = self.fault_period * (
             2 if plan["timing"] == LAB_TIMEOUTS or plan["term_length"] else 1
         )

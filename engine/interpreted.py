@@ -1,0 +1,42 @@
+"""Runs the Python source of the modules that are also installed in compiled form.
+
+`setup.py` compiles the hot paths of the store from their Python source (`ext/typed`), and the
+import system prefers the compiled files. Their classes cannot be patched or stepped through, so the
+simulations, with their planted bugs, run the source. So does a process with ENGINE_INTERPRETED=1.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib.machinery import ModuleSpec
+from importlib.util import spec_from_file_location
+
+
+class _SourceFinder:
+    """First finder of the import system: it finds the `.py` file of a module of engine."""
+
+    @staticmethod
+    def find_spec(name: str, path: list[str] | None, _: object = None) -> ModuleSpec | None:
+        if not name.startswith("engine.") or not path:
+            return None
+        file = os.path.join(path[0], f"{name.rpartition('.')[2]}.py")
+        return spec_from_file_location(name, file) if os.path.isfile(file) else None
+
+
+def compiled_modules() -> list[str]:
+    """Return the modules that were imported in compiled form although they have a Python source."""
+    return [
+        name
+        for name, module in list(sys.modules.items())
+        if name.startswith("engine.")
+        and not name.startswith("engine.kernels.")
+        and str(vars(module).get("__file__")).endswith(".so")
+    ]
+
+
+def use_source() -> None:
+    """Import the source from now on. This does nothing once a compiled module was imported, since
+    those depend on each other."""
+    if _SourceFinder not in sys.meta_path and not compiled_modules():  # type: ignore[comparison-overlap]
+        sys.meta_path.insert(0, _SourceFinder)  # type: ignore[arg-type]

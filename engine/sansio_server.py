@@ -1,0 +1,96 @@
+"""Body of the event loop that all services share: see `engine.sansio`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from engine.sansio import (
+    NEVER,
+    POLL_BYTES_MAX,
+    POLL_FRAMES_MAX,
+    SECOND,
+    Core,
+    Environment,
+    Event,
+    Int64,
+    LoopStalled,
+    Nanos,
+    Ready,
+    Send,
+    Synced,
+)
+
+STALL_MIN: Nanos = SECOND // 100
+"""Delays of the loop below this are ignored: timers are imprecise, and other processes need the
+CPU."""
+
+
+class Server:
+    """Event loop body of a service: one core and its environment. Subclasses add what their service
+    needs."""
+
+    def __init__(self, core: Core, environment: Environment) -> None:
+        self.core = core
+        self.environment = environment
+        self.marks_crash_points = True
+        """False if the environment ignores them, which saves five calls in each iteration."""
+        self._written_ticket: Int64 = 0
+        self._synced_ticket: Int64 = 0
+        self._wake_at: Nanos = NEVER
+        self._held_sends: list[tuple[int, tuple[Send, ...]]] = []
+
+    def run_once(self) -> Nanos | None:
+        """Poll events and handle them. Return when to run again if no event arrives before."""
+        return self.iterate(self.environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
+
+    def iterate(self, events: list[Event]) -> Nanos | None:
+        """Step the core with these events and carry out its actions; return as `run_once` does."""
+        environment = self.environment
+        events = self.filter_events(events)
+        self._mark("drained")
+        now: Nanos = environment.now()
+        if now - self._wake_at > STALL_MIN:
+            events = [LoopStalled(now - self._wake_at), *events]
+        self.core.step(now, events)
+        self._mark("stepped")
+        ready: Ready = self.core.ready()
+        if ready.writes:
+            self._written_ticket = environment.write(ready.writes)
+            self._mark("written")
+        environment.send(self.attach_payloads(ready.sends))
+        self._mark("sent")
+        if ready.sends_after_sync:
+            self._held_sends.append((self._written_ticket, ready.sends_after_sync))
+        for event in events:
+            if type(event) is Synced and event.ticket > self._synced_ticket:
+                self._synced_ticket = event.ticket
+        if self._held_sends:
+            self._release_sends(self._synced_ticket)
+        for job in ready.jobs:
+            environment.start(job)
+        self.apply_ready(ready)
+        self._mark("turned")
+        self._wake_at = NEVER if ready.wake_at is None else ready.wake_at
+        return ready.wake_at
+
+    def _mark(self, crash_point: str) -> None:
+        if self.marks_crash_points:
+            self.environment.crash_point(crash_point)
+
+    def _release_sends(self, ticket: Int64) -> None:
+        """Send the messages that have waited for the writes up to this ticket."""
+        while self._held_sends and self._held_sends[0][0] <= ticket:
+            self.environment.send(self._held_sends.pop(0)[1])
+
+    # Hooks for subclasses.
+
+    def filter_events(self, events: list[Event]) -> list[Event]:
+        """Return the events that the core should handle."""
+        return events
+
+    def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
+        """Return the messages as they are sent, with payloads that the core only refers to."""
+        return sends
+
+    def apply_ready(self, ready: Ready) -> None:
+        """Apply committed entries, execute reads and answer clients."""
