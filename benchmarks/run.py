@@ -20,6 +20,7 @@ MODULES = {
     "faults": "jobs.faults",
     "hyperfine": "jobs.against_hyperfine",
     "store": "store.throughput",
+    "requests": "store.request_targets",
     "crowds": "store.crowds",
     "gateway": "store.gateway",
     "shards": "store.shards",

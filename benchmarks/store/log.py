@@ -23,7 +23,8 @@ from engine.kernels.checksum import crc32c
 from engine.storage.entries import COMMAND, Append, Entry, SnapshotMarker
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.log_format import STATE_BYTES, record_bytes
-from engine.storage.wal import WalConfig, WriteAheadLog
+from engine.storage.segments import WalConfig
+from engine.storage.wal import WriteAheadLog
 
 BODY_BYTES = 300
 BATCHES = {1: 400, 16: 400, 64: 300, 256: 150}

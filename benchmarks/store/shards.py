@@ -155,14 +155,16 @@ async def write_keys(folder: str, keys: Sequence[str], value: str) -> None:
             await asyncio.gather(*[store.put(key, value) for key in keys[first : first + 1000]])
 
 
-def measure_async_rate(keys: Sequence[str], clients: int, folder: str) -> float:
+def measure_async_rate(
+    keys: Sequence[str], clients: int, folder: str, seconds: float = LOAD_SECONDS
+) -> float:
     """Return the puts per second of the tasks of one `AsyncStore`, once they have sessions."""
 
     async def measure() -> float:
         async with AsyncStore(folder) as store:
             await load(store, keys, asyncio.sleep(0.5), clients)
             begin = time.perf_counter()
-            done = await load(store, keys, asyncio.sleep(LOAD_SECONDS), clients)
+            done = await load(store, keys, asyncio.sleep(seconds), clients)
             return len(done) / (time.perf_counter() - begin)
 
     return asyncio.run(measure())
@@ -212,7 +214,7 @@ SETTLE_SECONDS = 5.0
 """Time in which the snapshots that the last move has caused are completed."""
 BASE_SECONDS = 10.0
 MOVE_FIGURES = {
-    "duration of the move, s": "30",
+    "duration of the move, s": "4",
     "longest request to the shard, ms": "200",
     "p99 of the other shards without a move, ms": "",
     "their p99 during the move, relative to that": "1.5",
@@ -261,8 +263,8 @@ async def measure_move(folder: str, keys: Sequence[str], rate: float) -> tuple[f
     return seconds, 1000 * durations(during, moved=True)[-1], 1000 * base, p99 / base
 
 
-def move(rounds: int) -> None:
-    """Move a large shard while clients write."""
+def measure_moves(rounds: int) -> tuple[float, list[tuple[float, ...]]]:
+    """Move a large shard while clients write; return their rate, and the figures of each move."""
     large = keys_of(MOVED_SHARD, 1000 + MOVED_BYTES // MOVED_VALUE_BYTES)
     keys = [key for shard in range(MOVE_SHARDS) for key in keys_of(shard, 1000)]
     with sharded_store(MOVE_SHARDS) as folder:
@@ -271,6 +273,12 @@ def move(rounds: int) -> None:
         moves = [
             asyncio.run(measure_move(folder, keys, rate)) for _ in range(min(rounds, STORE_ROUNDS))
         ]
+    return rate, moves
+
+
+def move(rounds: int) -> None:
+    """Measure moves, and print them as a table."""
+    rate, moves = measure_moves(rounds)
     print(f"\nA shard of {MOVED_BYTES >> 20} MiB moves at {rate:,.0f} puts per second:\n")
     print("| figure | median | each | goal |\n|---|---|---|---|")
     for (name, goal), values in zip(MOVE_FIGURES.items(), zip(*moves, strict=True), strict=True):

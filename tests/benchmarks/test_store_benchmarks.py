@@ -49,6 +49,15 @@ def test_engine_and_redis_are_measured_with_the_generator_of_the_package(results
     assert results["million"]["recovery_s"] > 0
 
 
+def test_one_command_prints_the_targets_of_requests(results_of):
+    require_program("redis-server")
+    flags = "--parts", "clients,groups,failover,idle", "--release", sys.executable
+    goals = results_of("requests", *SHORT, *flags)["goals"]
+    assert len(goals) == 11
+    assert all(goal["value"] is not None for goal in goals)
+    assert goals[-1]["met"], "the disk space of an idle store"
+
+
 soak_only = pytest.mark.skipif(ci_or_full(True, False), reason="only in a soak")
 
 

@@ -1,0 +1,231 @@
+"""What a program gets from the store: single requests, many clients, shards, failover, rest.
+
+One table has all figures with their targets. What is compared is measured in turns, and a ratio is
+that of the medians. `--release PYTHON` names the interpreter of an environment with release 0.2,
+whose blocking client and store are compared with those of today. So are today's with
+ENGINE_INTERPRETED=1, which shows what compiling them gains.
+
+* *clients*: one blocking `Store` beside redis-py, which uses hiredis if that is installed.
+* *peers*: the loads of `run.py store` that have a target here.
+* *groups*, *move*: those of `run.py shards`.
+* *failover*: the leader is stopped just after 1000 clients have written for three seconds.
+* *idle*: a new store with one key, after ten seconds without requests.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, chdir, closing, contextmanager
+from functools import partial
+from importlib.util import find_spec
+from itertools import product
+from pathlib import Path
+from statistics import median
+
+import psutil
+from harness.system_info import describe
+from harness.targets import Target, target_lines, target_values
+from harness.workload import (
+    make_parser,
+    parse_names,
+    print_machine,
+    progress,
+    run_workload,
+    save_report,
+    work_folder,
+)
+
+from engine.bench.stopwatch import rotated
+from engine.bench.store_benchmark import measure_failover
+from engine.bench.store_workload import MIXES, Load
+from engine.kv.client import Store
+from engine.testing import TemporaryStore
+from store import failover, shards
+from store.report import store_targets
+from store.servers.base import PEERS
+from store.servers.engine_store import EngineStore
+from store.servers.redis import Redis
+from store.throughput import StoreWorkload
+
+Options = argparse.Namespace
+Variables = dict[str, str]
+TURNS = 3
+"""Turns of each blocking client in a round: short ones see the same speed of a shared machine."""
+
+
+def ratio(value: float | None, reference: float | None) -> float | None:
+    return None if value is None or reference is None else value / reference
+
+
+@contextmanager
+def started_store(python: str, folder: Path, variables: Variables) -> Iterator[str]:
+    command = [python, "-m", "engine_cmd.main", "kv"]
+    run = partial(subprocess.run, check=True, stdout=subprocess.DEVNULL, env=os.environ | variables)
+    run([*command, "up", "--detach", "--dir", str(folder)])
+    try:
+        yield str(folder)
+    finally:
+        run([*command, "down", "--dir", str(folder)])
+
+
+@contextmanager
+def client_loop(
+    python: str, store: str, variables: Variables
+) -> Iterator[Callable[[str, float], list[float]]]:
+    """Start a client, and return the function that measures one turn of it."""
+    command, pipe = [python, str(PEERS / "client_loop.py"), store], subprocess.PIPE
+    environment = os.environ | variables
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment) as process:
+
+        def measure(operation: str, seconds: float) -> list[float]:
+            assert process.stdin is not None
+            assert process.stdout is not None
+            print(operation, seconds, file=process.stdin, flush=True)
+            return list(json.loads(process.stdout.readline()))
+
+        yield measure
+
+
+def clients(options: Options, work: Path) -> Iterator[Target]:
+    engines = {
+        "ours": (sys.executable, {}),
+        "source": (sys.executable, {"ENGINE_INTERPRETED": "1"}),
+    }
+    if options.release:
+        engines["release"] = options.release, {}
+    turns: dict[tuple[str, str], list[list[float]]] = {}
+    with ExitStack() as stack:
+        loops = {}
+        for name, (python, variables) in engines.items():
+            store = stack.enter_context(started_store(python, work / name, variables))
+            loops[name] = stack.enter_context(client_loop(python, store, variables))
+        if not Redis.unmet_requirements() and find_spec("redis"):
+            redis = stack.enter_context(closing(Redis(work / "redis-py", work)))
+            loops["redis"] = stack.enter_context(
+                client_loop(sys.executable, redis.leader_address, {})
+            )
+        for measure in loops.values():
+            measure("put", 3 * options.seconds)  # new replicas prepare their logs
+        for operation, turn in product(("put", "get", "put_many"), range(TURNS * options.rounds)):
+            for name in ["ours"] if operation == "put_many" else rotated([*loops], turn):
+                taken = loops[name](operation, options.seconds / TURNS)
+                turns.setdefault((name, operation), []).append(taken)
+    seconds = {key: median([one[0] for one in taken]) for key, taken in turns.items()}
+    cpu = {key: median([one[1] for one in taken]) for key, taken in turns.items()}
+    for operation in ("put", "get"):
+        ours, text = ("ours", operation), f"{operation} of one `Store`"
+        for name, other, bound in (("release", "release 0.2", 0.5), ("source", "interpreted", 1)):
+            value = ratio(seconds[ours], seconds.get((name, operation)))
+            yield Target(f"{text} ({1000 * seconds[ours]:.2f} ms) ÷ {other}", value, bound, "x")
+        value = ratio(cpu[ours], cpu.get(("redis", operation)))
+        yield Target(f"its CPU time ({1e6 * cpu[ours]:.0f} µs) ÷ redis-py's", value, 1, "x")
+    many = seconds["ours", "put_many"]
+    text = f"rate of `put_many` ({1 / many:,.0f} per second) ÷ a loop's"
+    yield Target(text, seconds["ours", "put"] / many, 10, "x", at_least=True)
+
+
+def peers(options: Options, work: Path) -> Iterator[Target]:
+    loads = {"peers": ("etcd", "redis"), "loads": ("put", "get"), "clients": (1, 64, 256, 1000)}
+    workload = StoreWorkload(Options(**vars(options), **loads, kills=0, keys=0), work)
+    run_workload(workload)
+    for name, why in workload.missing.items():
+        print(f"{name} was not measured: {why}", file=sys.stderr)
+    for target in store_targets(workload.report()["throughput"]):
+        compared = target.text.split()[0], target.text.split()[-1]
+        if compared in (("writes", "etcd"), ("reads", "redis")) and " 16 " not in target.text:
+            yield target
+
+
+def groups(options: Options, work: Path) -> Iterator[Target]:
+    rates: dict[str, list[float]] = {}
+    with ExitStack() as stack:
+        stores = [TemporaryStore(groups=count, proxy=False, dir=work) for count in (0, 2)]
+        folders = [stack.enter_context(store).cluster for store in stores]
+        for turn in range(1 + options.rounds):
+            for folder in rotated(folders, turn):
+                rate = shards.measure_async_rate(shards.LOAD_KEYS, 64, folder, options.seconds)
+                rates.setdefault(folder, []).append(rate)
+    one, two = [median(rates[folder][1:]) for folder in folders]
+    text = f"two groups ({two:,.0f} puts per second) ÷ one, 64 tasks of an `AsyncStore`"
+    yield Target(text, two / one, shards.GROUPS_GOAL, "x", at_least=True)
+
+
+def move(options: Options, work: Path) -> Iterator[Target]:
+    with chdir(work):
+        _, moves = shards.measure_moves(options.rounds)
+    seconds, _, _, p99 = map(median, zip(*moves, strict=True))
+    yield Target("move of a shard of 100 MiB at half of the peak load", seconds, 4, "s")
+    yield Target("p99 of the other shards during it ÷ before", p99, 1.5, "x")
+
+
+def stopped_leader(options: Options, work: Path) -> Iterator[Target]:
+    taken = []
+    with closing(EngineStore(work / "failover")) as ours:
+        ours.fill()
+        for _ in range(options.rounds):
+            ours.run("put", 1000, 3 * options.seconds)
+            load = Load(MIXES["W"], clients=1)
+            turn = measure_failover(ours.generator, ours.temporary, load, 1.0, signal.SIGSTOP)
+            taken.append(turn.failover_ms)
+    text = f"next write after the leader was stopped ({min(taken):.0f} to {max(taken):.0f} ms)"
+    yield Target(text, median(taken), failover.GOALS["stopped"][0], "ms")
+
+
+def thread_seconds(pids: list[int]) -> float:
+    """Return the CPU time of processes, more precisely than in clock ticks where Linux has it."""
+    files = [file for pid in pids for file in Path(f"/proc/{pid}/task").glob("*/schedstat")]
+    if not files:
+        return sum([sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids])
+    return sum([int(file.read_text().split()[0]) for file in files]) / 1e9
+
+
+def idle(options: Options, work: Path) -> Iterator[Target]:
+    with TemporaryStore(proxy=False, dir=work) as temporary, Store(temporary.cluster) as store:
+        store.put("key", "value")
+        store.close()
+        time.sleep(10 * options.seconds)
+        pids, shares = temporary.pids(), []
+        for _ in range(options.rounds):
+            before = thread_seconds(pids)
+            time.sleep(3 * options.seconds)
+            shares.append((thread_seconds(pids) - before) / (3 * options.seconds))
+        blocks = sum([file.lstat().st_blocks for file in Path(temporary.cluster).rglob("*")])
+    yield Target("CPU time of three idle replicas", 100 * median(shares), 1, "% of a core")
+    yield Target("their disk space", 512 * blocks / 1e6, 20, "MB")
+
+
+PARTS = {
+    "clients": clients,
+    "peers": peers,
+    "groups": groups,
+    "move": move,
+    "failover": stopped_leader,
+    "idle": idle,
+}
+
+
+def main() -> int:
+    parser = make_parser(__doc__, rounds=5)
+    add, about = parser.add_argument, f"of {','.join(PARTS)} (default: all)"
+    add("--parts", type=partial(parse_names, tuple(PARTS)), default="all", help=about)
+    add("--release", metavar="PYTHON", help="interpreter that has release 0.2 of engine")
+    add("--seconds", type=float, default=1.0, help="of each turn")
+    options = parser.parse_args()
+    targets: list[Target] = []
+    with work_folder(options.folder, "requests") as work:
+        for name in options.parts:
+            progress(name)
+            targets += PARTS[name](options, work)
+        machine = describe(work)
+    save_report(options.folder / "requests.json", machine, {"goals": target_values(targets)})
+    progress("")
+    print(target_lines(targets), end="\n\n")
+    print_machine(machine)
+    return 0
