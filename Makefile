@@ -53,13 +53,14 @@ wordcount: $(VENV)/.ready  ## fetch the books and count their words on every cor
 TEST_WORKERS ?= $(shell expr $(WORKERS) + 1)
 PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope --timeout 900
 # tests/shared/suites.py has the files of each suite.
-SUITES := $(addprefix test-,processes exhaustive labs instruments extras packaging releases spark redis)
+SUITES := $(addprefix test-,processes clients exhaustive labs instruments extras packaging releases spark redis)
 .PHONY: $(SUITES)
 
 test: $(TOOLS)  ## the quick tests of every part: under five minutes on two cores
 	$(PYTEST) --suite quick $(PYTEST_ARGS)
 
 test-processes:  ## jobs, stores and the command line on real processes, under faults
+test-clients:  ## the compiled clients of the store, on plain and sharded stores
 test-exhaustive:  ## kernels, parsers and logs with every code point, cut or flipped bit
 test-labs:  ## the teaching services, and the tests of the labs by name
 test-instruments: $(VENV)/.extras  ## benchmarks, fault injection, simulations and the model checker
@@ -68,7 +69,7 @@ test-packaging:  ## the sdist and the wheel, and the commands of the README and 
 test-releases:  ## the API of the earlier releases, and upgrades from them; needs the history
 test-spark: $(VENV)/.extras $(OLD_SPARK)  ## jobs on a Spark cluster; needs Java
 test-redis:  ## Redis clients and libraries, beside a real Redis; needs Node.js
-test-processes test-redis test-releases: export ENGINE_TEST_COMPILED = 1
+test-clients test-redis test-releases: export ENGINE_TEST_COMPILED = 1
 $(SUITES): test-%: $(TOOLS)
 	$(PYTEST) --suite $* $(PYTEST_ARGS)
 
@@ -158,7 +159,7 @@ soak: $(TOOLS) $(VENV)/.extras $(OLD_SPARK)  ## all cases, and ENGINE_SOAK_FACTO
 # atheris has wheels for few platforms, so only this target installs it.
 fuzz: $(TOOLS)  ## make fuzz TARGET=resp SECONDS=600: fuzz parsers with coverage guidance and sanitizers
 	$(PY) $(PIP_INSTALL) 'atheris>=3'
-	$(PY) tests/fuzz/long_run.py $(TARGET) $(or $(SECONDS),600)
+	ENGINE_INTERPRETED=1 $(PY) tests/fuzz/long_run.py $(TARGET) $(or $(SECONDS),600)
 
 lab: $(TOOLS)  ## make lab LAB=mr N=5 IMPL=mine:make: one lab's tests, N times, until one fails
 	@for i in $$(seq 1 $(or $(N),1)); do $(PY) -m pytest -q -m '$(or $(LAB),mr)' $(if $(IMPL),--impl '$(IMPL)') tests/labs || exit 1; done

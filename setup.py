@@ -18,6 +18,7 @@ import os
 import runpy
 import shlex
 import sys
+import sysconfig
 from functools import partial
 from pathlib import Path
 
@@ -56,6 +57,8 @@ typed_flags = [*FLAGS, *TYPED_FLAGS, *shlex.split(os.environ.get("ENGINE_CFLAGS"
 typed_extensions = [
     Extension(name, [typed["source_of"](name)], extra_compile_args=typed_flags)
     for name in typed["MODULES"]
+    # Threads share some of their objects, whose fields only the GIL protects.
+    if not sysconfig.get_config_var("Py_GIL_DISABLED")
 ]
 if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, and it takes a while
     # Processes that are not forked would run this file again, and a pool needs semaphores.
@@ -76,6 +79,7 @@ if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, an
     # The same behavior as interpreted: exceptions instead of wrong numbers or crashes.
     directives |= {"annotation_typing": False, "nonecheck": True, "overflowcheck": True}
     directives |= {"infer_types": True, "auto_pickle": False, "binding": False}
+    directives |= {"embedsignature": True, "embedsignature.format": "clinic"}
     typed_extensions = translate(typed_extensions, compiler_directives=directives)
 
 if sys.platform == "linux":
@@ -96,6 +100,10 @@ class BuildCurrentModules(build_py):
     def run(self) -> None:
         for path in list(Path(self.build_lib).rglob("*.py")):
             path.unlink()
+        current = tuple([f"{extension.name}." for extension in self.distribution.ext_modules])
+        for path in list(Path(self.build_lib).rglob("*.so")):
+            if not ".".join(path.relative_to(self.build_lib).parts).startswith(current):
+                path.unlink()
         super().run()
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from engine.sansio import (
     NEVER,
@@ -24,6 +24,9 @@ STALL_MIN: Nanos = SECOND // 100
 """Delays of the loop below this are ignored: timers are imprecise, and other processes need the
 CPU."""
 
+observers: list[Callable[[Server], None]] = []
+"""Functions that are called with each new server, for tests: a compiled class cannot be patched."""
+
 
 class Server:
     """Event loop body of a service: one core and its environment. Subclasses add what their service
@@ -38,6 +41,8 @@ class Server:
         self._synced_ticket: Int64 = 0
         self._wake_at: Nanos = NEVER
         self._held_sends: list[tuple[int, tuple[Send, ...]]] = []
+        for observe in observers:
+            observe(self)
 
     def run_once(self) -> Nanos | None:
         """Poll events and handle them. Return when to run again if no event arrives before."""

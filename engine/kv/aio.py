@@ -6,7 +6,6 @@ more than one. There is no thread: the event loop watches the sockets.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Self, Unpack
@@ -20,6 +19,7 @@ from engine.kv.client.connection_aio import LoopConnections
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
+from engine.kv.client.pending_requests import error_of_all
 from engine.kv.client.pipeline import AsyncPipeline, Batches, Pairs, put_requests
 from engine.kv.client.reads import RangeOptions
 from engine.kv.client.store import resolve_store
@@ -299,7 +299,21 @@ class AsyncStore:
 
     async def run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
         """Send all requests at once, and return their results: see `Store.run_all`."""
-        return await asyncio.gather(*map(self.run, plans))
+        connection = self._connections.current()
+        futures = [connection.loop.create_future() for _ in plans]
+        requests = [
+            connection.submit(plan, self._timeout_ns, future)
+            for plan, future in zip(plans, futures, strict=True)
+        ]
+        for future in futures:
+            await future
+        for request in requests:
+            if request.error is not None:
+                raise error_of_all(requests, request.error)
+        return [
+            plan.decode(request.answer, request.send_count)
+            for plan, request in zip(plans, requests, strict=True)
+        ]
 
 
 class AsyncLease:

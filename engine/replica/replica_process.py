@@ -68,7 +68,7 @@ class ReplicaProcess(ReplicaServer):
         super().__init__(raft, environment, environment.log, snapshots, request_handler, limits)
         self.sockets = environment
         """The environment itself: a trace or a test may put a wrapper into `environment`."""
-        self.marks_crash_points = False
+        self.marks_crash_points = self.environment is not environment
         self.started_at: Nanos = monotonic_ns()
         self.clients = ""
         self.gateway: Gateway | None = None

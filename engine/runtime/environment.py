@@ -33,6 +33,13 @@ DEFERRED_WAIT_MS = 2
 _first = itemgetter(0)
 
 
+def _has_input(sources: tuple[FrameSocket | int, ...], ready: list[FrameSocket | int]) -> bool:
+    for source in ready:  # noqa: SIM110  # a generator would not be compiled
+        if source in sources:
+            return True
+    return False
+
+
 class Pollable(Protocol):
     """A source of input to wait for."""
 
@@ -84,7 +91,6 @@ class SocketEnvironment:
         self._always_connected: frozenset[str] = frozenset()
         self._events: list[Event] = []
         self._poller = Poller(spin)
-        self._sources: dict[FrameSocket | int, Pollable] = {}
         self._ready: list[FrameSocket | int] | None = None
         """Sources that were readable in the last `wait` or `has_events`; None if unknown."""
         self._deferred: list[FrameSocket | int] = []
@@ -102,13 +108,12 @@ class SocketEnvironment:
         if ready is None:
             ready = self._poller.poll(0)
         self._poll_threads(ready, events)
-        readable = [self._sources.get(pollable) for pollable in ready]
         for listener in self.listeners:
-            if listener in readable or listener.needs_polling:
+            if _has_input(listener.pollables(), ready) or listener.needs_polling:
                 events += listener.poll(frames, size)
         dialer: ReconnectingDialer
         for address, dialer in self._peers.items():
-            if dialer in readable or (
+            if _has_input(dialer.pollables(), ready) or (
                 dialer.wake_at is not None and dialer.wake_at <= monotonic_ns()
             ):
                 events += dialer.poll(frames)
@@ -243,10 +248,8 @@ class SocketEnvironment:
         """Also wait for this source, which a listener, a peer or a subclass reads."""
         for pollable in source.pollables():
             self._poller.add(pollable)
-            self._sources[pollable] = source
 
     def unwatch(self, source: Pollable) -> None:
         """Stop waiting for this source, which is about to be closed."""
         for pollable in source.pollables():
             self._poller.remove(pollable)
-            del self._sources[pollable]

@@ -105,7 +105,13 @@ def run(
             log_line(f"{name} at {address}")
         if on_started is not None:
             on_started()
-        iterate_until(ended, server, environment)
+        with GcControl() as collections:
+            while not ended:
+                wake_at = server.run_once()
+                if collections.due:
+                    collections.collect()
+                if not ended:
+                    environment.wait(wake_at)
     except RestartRequested as restart:
         if not ended:  # a signal to stop takes precedence
             restart.addresses = details
@@ -113,13 +119,3 @@ def run(
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
-
-
-def iterate_until(signals: list[int], server: Server, environment: WaitableEnvironment) -> None:
-    """Run the event loop until there is a signal in this list."""
-    with GcControl() as collections:
-        while not signals:
-            wake_at = server.run_once()
-            if collections.due:
-                collections.collect()
-            environment.wait(wake_at)

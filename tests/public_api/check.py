@@ -41,7 +41,8 @@ def assigned_attributes(cls: type) -> set[str]:
 
 @cache
 def parsed(module: str) -> list[ast.ClassDef]:
-    tree = ast.parse(Path(sys.modules[module].__file__).read_text())
+    file = Path(sys.modules[module].__file__)  # a compiled module has its source beside it
+    tree = ast.parse(file.with_name(f"{file.name.partition('.')[0]}.py").read_text())
     return [node for node in ast.walk(tree) if isinstance(node, ast.ClassDef)]
 
 

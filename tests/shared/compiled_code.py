@@ -1,7 +1,7 @@
 """Chooses whether the process of the tests runs the compiled modules, or their source.
 
-Tests patch classes and plant bugs, which needs the source. The suites that only drive real
-processes set ENGINE_TEST_COMPILED=1, so that their clients are compiled as a user's are. Processes
+Tests patch classes and plant bugs, which needs the source. The suites that patch nothing
+set ENGINE_TEST_COMPILED=1, so that their clients are compiled as a user's are. Processes
 that tests start always run compiled code. `conftest.py` imports this module before all of engine.
 """
 

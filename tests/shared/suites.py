@@ -18,7 +18,7 @@ SUITES = {
         testing/simulations/test_mapreduce testing/simulations/test_raft
     """,
     "processes": """
-        cli/ kv/client_suite/ kv/locks/test_locked_command kv/processes/
+        cli/ kv/client_suite/test_threads kv/locks/test_locked_command kv/processes/
         mapreduce/loading/test_programs mapreduce/monitoring/test_watching
         mapreduce/outputs/test_store_sink mapreduce/processes/ project/test_minimal_python
         replica/processes/ replicated/test_chaos replicated/test_service
@@ -27,6 +27,7 @@ SUITES = {
         shards/group/test_old_locks shards/group/test_target_down shards/test_maintenance_of_clients
         shards/test_quota shards/test_store_in_use web/processes/
     """,
+    "clients": "kv/client_suite/",
     "exhaustive": """
         fuzz/test_hostile kernels/shuffle/test_count_merge kernels/store/test_key_table
         kernels/words/test_words kv/server/test_quiet_watches mapreduce/apps/test_count_options

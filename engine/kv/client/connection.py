@@ -14,7 +14,7 @@ from typing import TypeVar
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.operations import PreparedRequest
-from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.client.pending_requests import PendingRequest, error_of_all
 from engine.kv.client.routing_core import RoutingCore
 from engine.kv.messages import WRITE
 from engine.kv.sharding import ShardConfiguration
@@ -166,7 +166,8 @@ class StoreConnection:
                 may_fail = self.failure or self.environment.connection_errors
                 return self._error_of(requests) if may_fail else None
             if request.error is not None:
-                return with_connection_error(self.environment, self.core.contacted, request.error)
+                error = with_connection_error(self.environment, self.core.contacted, request.error)
+                return error_of_all(requests, error)
         return requests
 
     def _error_of(self, requests: list[PendingRequest]) -> EngineError | None:

@@ -81,6 +81,16 @@ class PendingRequest:
         return ConnectionFailed(reachable + NOTHING_DONE)
 
 
+def error_of_all(requests: list[PendingRequest], error: EngineError) -> EngineError:
+    """Return the error of requests that were sent together, given that of one: another one may be
+    a write that was carried out."""
+    is_sent = any(request.mode == WRITE and request.send_count for request in requests)
+    if isinstance(error, OutcomeUnknown) or len(requests) == 1 or not is_sent:
+        return error
+    reason = str(error).removesuffix(NOTHING_DONE).removesuffix(".")
+    return OutcomeUnknown(f"{reason}. Other writes of this call may have been carried out.")
+
+
 def all_done(requests: list[PendingRequest]) -> bool:
     request: PendingRequest
     for request in requests:  # noqa: SIM110  # a generator would not be compiled

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from engine.replica.server import RaftServer
-from engine.runtime import server_loop
 from engine.runtime.background_thread import BackgroundThread
 from engine.sansio import Event, Link, Received, RequestBatch, Send
+from engine.sansio_server import observers
 from engine.testing.chaos.failpoints import (
     BACKGROUND_WORK,
     ON_RECEIVE,
@@ -109,16 +109,10 @@ def install(points: Iterable[Hit], control: FailpointControl | None = None) -> N
 
 
 def _hook_servers(counter: FailpointCounter) -> None:
-    """Wrap the parts of a server when its loop begins: a compiled class cannot be patched."""
-    iterate_until, start_thread = server_loop.iterate_until, BackgroundThread.__init__
+    start_thread = BackgroundThread.__init__
 
-    def hooked_iterate_until(signals: list[int], server: Any, environment: Any) -> None:
-        counter.server, server.marks_crash_points = server, True
-        server.environment = _HookedEnvironment(counter, server.environment)
-        if isinstance(server, RaftServer):
-            state: Any = _HookedStateMachine(counter, server.state)
-            server.state = server.applier.state = state
-        iterate_until(signals, server, environment)
+    def hook_environment(server: Any) -> None:
+        server.environment = _HookedEnvironment(counter, server)
 
     def hooked_start(thread: BackgroundThread, work: Callable[[Any], object]) -> None:
         def hooked_work(job: Any) -> Any:
@@ -129,22 +123,28 @@ def _hook_servers(counter: FailpointCounter) -> None:
 
         start_thread(thread, hooked_work)
 
-    vars(server_loop)["iterate_until"] = hooked_iterate_until
+    observers.append(hook_environment)
     BackgroundThread.__init__ = hooked_start  # type: ignore[method-assign, assignment]
 
 
 class _HookedEnvironment:
     """Wrapper of a server's environment with the failpoints of the loop and of messages."""
 
-    def __init__(self, counter: FailpointCounter, environment: Any) -> None:
-        self._counter, self._environment = counter, environment
+    def __init__(self, counter: FailpointCounter, server: Any) -> None:
+        self._counter, self._server, self._environment = counter, server, server.environment
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._environment, name)
 
     def crash_point(self, name: str) -> None:
         self._environment.crash_point(name)
-        self._counter.hit(name)
+        counter, server = self._counter, self._server
+        if counter.server is not server:
+            counter.server = server  # the server is complete by its first loop iteration
+            if isinstance(server, RaftServer):
+                state: Any = _HookedStateMachine(counter, server.state)
+                server.state = server.applier.state = state
+        counter.hit(name)
 
     def poll(self, frames: int, size: int) -> list[Event]:
         events: list[Event] = self._environment.poll(frames, size)

@@ -7,7 +7,9 @@ import pytest
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.kv import commands
 from engine.kv.client.operations import get, put
+from engine.kv.client.pending_requests import PendingRequest, error_of_all
 from engine.kv.client.pipeline import BATCH_BYTES, BATCH_REQUESTS, Batches, Pipeline
+from engine.kv.messages import READ, WRITE
 
 
 def sizes(requests):
@@ -38,3 +40,16 @@ def test_failure_after_a_write_is_an_unknown_outcome():
     assert pipeline.results == [5]
     with pytest.raises(ConnectionFailed):
         pipeline.put("a", "3").execute()
+
+
+def test_write_that_was_not_sent_is_no_proof_that_others_were_not():
+    """One group of a sharded store may be down while the others carry out their writes."""
+    unsent, sent, read = [
+        PendingRequest(mode, put("a", "").command, 0, 0) for mode in (WRITE, WRITE, READ)
+    ]
+    error = unsent.error = unsent.timeout_error("0 of 3 replicas reachable", 0)
+    sent.send_count = read.send_count = 1
+    assert error_of_all([unsent, read], error) is error
+    combined = error_of_all([unsent, sent], error)
+    assert type(combined) is OutcomeUnknown
+    assert "nothing was done" not in str(combined)

@@ -1,11 +1,14 @@
 """Many requests together: `put_many` and pipelines."""
 
 import asyncio
+import signal
+import threading
 
 import pytest
 
-from engine.errors import NotFoundError, OutcomeUnknown, RefusedError, UsageError
+from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv.aio import AsyncStore
+from engine.kv.client import Store
 from engine.kv.client.pipeline import BATCH_REQUESTS
 
 TOO_LARGE = bytes((1 << 20) + 1)
@@ -96,3 +99,24 @@ def test_results_show_which_request_was_refused(blocking_store, prefix):
         pipeline.put(f"{prefix}a", "never sent").execute()
     assert [type(result) for result in pipeline.results] == [int, RefusedError]
     assert values(blocking_store, prefix) == {"a": b"1"}
+
+
+def test_batch_that_no_replica_has_received_is_not_done(connect, tmp_path):
+    store = connect(f"ipc://{tmp_path}/nobody", timeout=0.05)
+    with pytest.raises(ConnectionFailed, match="nothing was done"):
+        store.put_many({"a": "1", "b": "2"})
+
+
+def test_signal_for_another_thread_ends_a_call_without_a_timeout(tmp_path):
+    """Such a signal interrupts no wait, and compiled code does not run handlers by itself."""
+
+    def signal_this_thread():
+        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+
+    def pairs():
+        yield "a", "1"
+        timer.start()
+
+    timer = threading.Timer(0.3, signal_this_thread)
+    with Store(f"ipc://{tmp_path}/nobody", timeout=None) as store, pytest.raises(KeyboardInterrupt):
+        store.put_many(pairs())

@@ -24,9 +24,9 @@ BROKEN = """
 import sys
 
 if "serve" in sys.argv:
-    from engine.kv.server.request_handler import KvRequestHandler
+    from engine.kv.server import corruption_check
 
-    KvRequestHandler.digest_interval = {interval}
+    corruption_check.DIGEST_INTERVAL = {interval}
 
 if "--dir" in sys.argv and sys.argv[sys.argv.index("--dir") + 1].endswith("/store/{number}"):
     from engine.kv.state.state_machine import KvStateMachine

@@ -173,8 +173,11 @@ def blocking(function, is_blocked):
 folder = sys.argv[sys.argv.index("--dir") + 1]
 health.STUCK_SECONDS = health.STALE_SECONDS = 0.5
 process.recover = blocking(process.recover, lambda: not os.path.exists(f"{folder}/../loaded"))
-replica = process.ReplicaProcess
-replica.run_once = blocking(replica.run_once, lambda: os.path.exists(f"{folder}/../stuck"))
+class Stuck(process.ReplicaProcess):
+    run_once = blocking(
+        process.ReplicaProcess.run_once, lambda: os.path.exists(f"{folder}/../stuck")
+    )
+process.ReplicaProcess = Stuck
 main()
 """
 

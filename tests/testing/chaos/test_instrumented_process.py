@@ -85,7 +85,7 @@ def test_failpoints_match_server_loop() -> None:
     names = [
         (call.lineno, ast.literal_eval(call.args[0]))
         for call in calls
-        if ast.unparse(call.func) == "environment.crash_point"
+        if ast.unparse(call.func) == "self._mark"
     ]
     assert tuple(name for _, name in sorted(names)) == POINTS
 
