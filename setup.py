@@ -33,7 +33,9 @@ COMMON = Path("ext/common")
 SUPPORT = "engine.kernels.cython_support"
 """Module with the code that Cython would otherwise copy into each kernel: a third of their size."""
 # Debug information would be seven eighths of the wheel. Warnings are slow on generated code.
-FLAGS = ["-O3", "-g0", "-fno-strict-aliasing", "-Wno-all", "-Wno-sign-compare"]
+FLAGS = ["-g0", "-fno-strict-aliasing", "-Wno-all", "-Wno-sign-compare"]
+NO_LOOPS = ("io", "store")
+"""Subjects without loops that -O3 would speed up; -O2 takes a quarter less time."""
 # Compiled Python mostly calls the interpreter's library, so optimizing it more only takes time.
 # The error catches a method that Cython has miscompiled as a value, which a lambda avoids.
 TYPED_FLAGS = ["-Og", "-fno-plt", "-fno-stack-protector", "-Werror=incompatible-pointer-types"]
@@ -41,19 +43,20 @@ sources = sorted(Path("ext").glob("*/*.pyx"))
 if not sources:
     sys.exit("No ext/*/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
 
-flags = [*FLAGS, *shlex.split(os.environ.get("ENGINE_CFLAGS", ""))]
+own_flags = shlex.split(os.environ.get("ENGINE_CFLAGS", ""))
+flags = [*FLAGS, "-O2", *own_flags]
 extensions = [
     Extension(
         f"engine.kernels.{path.stem}",
         [str(path)],
         depends=sorted(map(str, [*path.parent.glob("*.h"), *COMMON.glob("*.h")])),
         include_dirs=[str(path.parent), str(COMMON)],
-        extra_compile_args=flags,
+        extra_compile_args=flags if path.parent.name in NO_LOOPS else [*FLAGS, "-O3", *own_flags],
     )
     for path in sources
 ]
 typed = runpy.run_path("ext/typed/declarations.py")
-typed_flags = [*FLAGS, *TYPED_FLAGS, *shlex.split(os.environ.get("ENGINE_CFLAGS", ""))]
+typed_flags = [*FLAGS, *TYPED_FLAGS, *own_flags]
 typed_extensions = [
     Extension(name, [typed["source_of"](name)], extra_compile_args=typed_flags)
     for name in typed["MODULES"]

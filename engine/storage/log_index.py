@@ -12,7 +12,6 @@ from collections import deque
 
 from engine.kernels.wal_records import RecordBatch, record_size
 from engine.record import Record
-from engine.sansio import Int64
 from engine.storage.entries import Append, Entry, HardState, LogEnd, RecoveredLog, SnapshotMarker
 from engine.storage.log_format import HEAD_BYTES, STATE_BYTES, record_bytes, segment_of
 
@@ -220,7 +219,7 @@ class GroupIndex:
         batch.put_snapshot_marker(*self.base, reset)
 
     def write_state(self, batch: RecordBatch) -> None:
-        term, index = self.known_after.term, self.known_after.last
+        term, index = self.known_after
         if self.terms:
             term, index = self.terms[-1], index + len(self.terms)
         batch.put_hard_state(self.number, index, term, self.term, self.vote)
@@ -265,9 +264,9 @@ class EntryCache:
     def __init__(self, limit: int) -> None:
         self._spans: deque[tuple[GroupIndex, int, int]] = deque()
         """(group, position after the last entry, size in the log) of each write, oldest first."""
-        self._bytes_left: Int64 = limit
+        self._bytes_left = limit
 
-    def add(self, group: GroupIndex, end: int, size: Int64) -> None:
+    def add(self, group: GroupIndex, end: int, size: int) -> None:
         """Count entries that take the `size` bytes before position `end`, and evict the oldest ones
         over the limit."""
         self._spans.append((group, end, size))

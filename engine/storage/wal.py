@@ -196,8 +196,7 @@ class WriteAheadLog:
         fits = self._end + size + STATE_BYTES + self._reserve <= self._active.limit
         if not (fits and self._last_groups == self._state_groups == (number,)):
             return False
-        group: GroupIndex = self._groups[number]
-        self._reserved_bytes = 0
+        group, self._reserved_bytes = self._groups[number], 0
         seed = self._active.seed
         batch = RecordBatch(size + STATE_BYTES, seed, self._end, self._chain, self._durable)
         group.write_entries(batch, first, entries)
@@ -423,8 +422,7 @@ class WriteAheadLog:
                 return
             batch = RecordBatch(size, self._active.seed, self._end, self._chain, self._durable)
             for number in self._state_groups:
-                group: GroupIndex = self._groups[number]
-                group.write_state(batch)
+                self._groups[number].write_state(batch)
             self._add_records(batch)
             self.flush()
 
@@ -439,7 +437,7 @@ class WriteAheadLog:
         """
         if first > last:
             return ()
-        index: GroupIndex = self._groups[group]
+        index = self._groups[group]
         known_after: Int64 = index.known_after.last
         start, stop = first - known_after - 1, last - known_after
         if start < 0 or stop > len(index.terms):

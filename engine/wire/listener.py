@@ -98,7 +98,7 @@ class Listener:
         self._next_node = ASSIGNED_NODE_FIRST
         self._events: list[Event] = []
         self._keepalives_left = 0
-        self._monitored: MonitoredSocket = self._create_socket(address)
+        self._monitored = self._create_socket(address)
         self._socket, self._frames = self._monitored.socket, self._monitored.frames
         self._pollables: tuple[FrameSocket | int, ...] = self._monitored.pollables
         try:

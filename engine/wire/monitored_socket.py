@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import struct
 from collections.abc import Callable, Sequence
-from typing import TypeVar, TypeVarTuple, Unpack
+from typing import TypeVar, TypeVarTuple
 
 import zmq
 
@@ -33,7 +33,7 @@ QUEUE_MESSAGES = 4096
 """High-water mark of each direction of each connection."""
 
 
-def retry_interrupted(call: Callable[[Unpack[Args]], T], *arguments: Unpack[Args]) -> T:  # noqa: UP044
+def retry_interrupted(call: Callable[[*Args], T], *arguments: *Args) -> T:
     """Call a function of pyzmq and retry it after a signal, which pyzmq does not always do."""
     while True:
         try:

@@ -65,15 +65,15 @@ def _definitions(module: str) -> dict[str, ast.stmt]:
 @cache
 def _homes(module: str) -> dict[str, str]:
     """Return the module of each name that a module defines, or imports from its definition."""
-    tree = ast.parse((ROOT / source_of(module)).read_text("utf-8"))
+    tree = ast.parse(text := (ROOT / source_of(module)).read_text("utf-8"))
     # A name with a C type is no attribute of the module, so one that it exports has none.
-    exported = "".join([ast.unparse(one) for one in tree.body if "__all__ =" in ast.unparse(one)])
+    exported = re.findall(r"\w+", text.partition("__all__ = [")[2].partition("]")[0])
     imported = {
         alias.name: node.module
         for node in ast.walk(tree)
         if isinstance(node, ast.ImportFrom) and node.module
         for alias in node.names
-        if not alias.asname and repr(alias.name) not in exported
+        if not alias.asname and alias.name not in exported
         if alias.name in _definitions(node.module)
     }
     return imported | dict.fromkeys(_definitions(module), module)
@@ -84,11 +84,12 @@ def _usage() -> tuple[set[str], set[str]]:
     """Return the classes that have subclasses, and the private names that are used in another way
     than in a call on `self` in compiled code."""
     bases, names, classes = set(), set(), {cls.name for cls in _all_classes()}
+    sources = set(map(source_of, MODULES))
     for file in (ROOT / "engine").rglob("*.py"):
         path, text = file.relative_to(ROOT).as_posix(), file.read_text("utf-8")
         bases.update(re.findall(r"class \w+\((\w+)", text))
         runs_source = "/simulations/" in path and file.name == "mutants.py"
-        if path in map(source_of, MODULES):
+        if path in sources:
             names.update(re.findall(r"(?<!self)\.(_\w+)\b(?!\(self\b)", text))
         elif not runs_source and classes & set(re.findall(r"[A-Z]\w+", text)):
             names.update(re.findall(r"(?:\.|def )(_\w+)", text))
@@ -150,6 +151,7 @@ def _type_of_value(module: str, value: ast.expr | None, method: ast.FunctionDef)
     return LITERALS.get(type(value), OBJECT)
 
 
+@cache
 def _signature(module: str, function: ast.FunctionDef) -> str:
     """Return the declaration of a function, or "" if it has to stay a Python function."""
     arguments, name = function.args, function.name
