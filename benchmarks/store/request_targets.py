@@ -222,7 +222,8 @@ def main() -> int:
     with work_folder(options.folder, "requests") as work:
         for name in options.parts:
             progress(name)
-            targets += PARTS[name](options, work)
+            (work / name).mkdir()
+            targets += PARTS[name](options, work / name)
         machine = describe(work)
     save_report(options.folder / "requests.json", machine, {"goals": target_values(targets)})
     progress("")
