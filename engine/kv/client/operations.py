@@ -106,7 +106,7 @@ def as_bytes(text: Text) -> bytes:
         except UnicodeEncodeError:
             raise UsageError(f"{text[:40]!a} cannot be encoded as UTF-8.") from None
     if isinstance(text, bytes):
-        return text
+        return text if type(text) is bytes else bytes(text)  # kernels take no subclass
     raise UsageError(f"Keys and values must be bytes or text, not {type(text).__name__}.")
 
 

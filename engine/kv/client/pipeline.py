@@ -24,6 +24,8 @@ Pairs = Mapping[Any, Any] | Iterable[tuple[Text, Text]]
 
 def put_requests(pairs: Pairs, lease: int) -> Iterator[PreparedRequest]:
     """Yield a put for each key and value. Raises UsageError."""
+    if not isinstance(pairs, Iterable):
+        raise UsageError(f"put_many takes a dict or (key, value) pairs, not {pairs!a:.60}.")
     for pair in pairs.items() if isinstance(pairs, Mapping) else pairs:
         if not isinstance(pair, tuple | list) or len(pair) != 2:
             raise UsageError(f"put_many takes a dict or (key, value) pairs, not {pair!a:.60}.")
@@ -89,17 +91,19 @@ class Batches:
 
     @contextmanager
     def reporting_progress(self) -> Iterator[None]:
-        """Turn an error after the first write into OutcomeUnknown, with the number of writes."""
+        """Turn an error after the first write into OutcomeUnknown, with the number of writes. An
+        exception of the caller's iterator keeps its type, and gets the number as a note."""
         try:
             yield
-        except EngineError as error:
+        except Exception as error:
             if not self.written:
                 raise
+            progress = f"Only {self.written:,} of the writes are known to be carried out."
+            if not isinstance(error, EngineError):
+                error.add_note(progress)
+                raise
             cause = " ".join([str(error), *getattr(error, "__notes__", ())])
-            raise OutcomeUnknown(
-                f"Only {self.written:,} of the writes are known to be carried out, since another "
-                f"request failed: {cause}"
-            ) from error
+            raise OutcomeUnknown(f'{progress} Another request failed with "{cause}"') from error
 
 
 class _Requests:

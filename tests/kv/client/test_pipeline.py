@@ -35,7 +35,7 @@ def test_failure_after_a_write_is_an_unknown_outcome():
         return answers.pop()
 
     pipeline = Pipeline(run_all).put("a", "1").put("a", "2")
-    with pytest.raises(OutcomeUnknown, match=r"Only 1 of the writes .* 0 of 3 replicas"):
+    with pytest.raises(OutcomeUnknown, match=r"Only 1 of the writes .*0 of 3 replicas"):
         pipeline.execute()
     assert pipeline.results == [5]
     with pytest.raises(ConnectionFailed):

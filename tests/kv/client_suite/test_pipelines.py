@@ -41,7 +41,7 @@ def test_put_many_with_a_lease(store, prefix):
         store.put_many({f"{prefix}a": ""}, lease=lease.id)
 
 
-@pytest.mark.parametrize("pairs", [["ab"], [("a", "b", "c")], {"a": 1}, "ab"])
+@pytest.mark.parametrize("pairs", [["ab"], [("a", "b", "c")], {"a": 1}, "ab", None])
 def test_what_is_no_pair_of_texts_is_refused(store, pairs):
     with pytest.raises(UsageError):
         store.put_many(pairs)
@@ -53,6 +53,25 @@ def test_error_says_whether_anything_was_written(store, prefix):
     with pytest.raises(OutcomeUnknown, match=rf"Only 1 of the writes .* too long .*{prefix}large"):
         store.put_many({f"{prefix}a": "1", f"{prefix}large": TOO_LARGE, f"{prefix}later": "2"})
     assert values(store, prefix) == {"a": b"1"}
+
+
+def test_exception_of_the_iterator_says_how_much_was_written(store, prefix):
+    def pairs():
+        yield from [(f"{prefix}{n}", "") for n in range(BATCH_REQUESTS + 5)]
+        raise KeyError
+
+    with pytest.raises(KeyError, match=f"Only {BATCH_REQUESTS} of the writes"):
+        store.put_many(pairs())
+    assert len(values(store, prefix)) == BATCH_REQUESTS
+
+
+def test_subclass_of_bytes_is_a_key(store, prefix):
+    class Key(bytes):
+        pass
+
+    key = Key(prefix.encode())
+    store.put_many({key: "1"})
+    assert [store.get(key)] == list(store.prefix(key))
 
 
 def add_requests(pipeline, key):
