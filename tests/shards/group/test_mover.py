@@ -125,6 +125,9 @@ def test_next_parts_are_fetched_while_earlier_ones_are_not_applied() -> None:
     exchange()
     assert len(loads) == LOADS_MAX + 1
     assert all(a.position + len(a.items) == b.position for a, b in pairwise(loads))
+    movers[1].on_refused(loads[1])
+    exchange()
+    assert len(loads) == LOADS_MAX + 1, "the parts after a refused one are useless"
 
 
 def test_shards_of_all_groups_move_at_once() -> None:
