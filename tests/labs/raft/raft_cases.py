@@ -457,7 +457,8 @@ def play_figure8(lab: Tester) -> bool:
     lab.crash(one)
     lab.disconnect(two)
     lab.connect(three, four, five)
-    assert lab.until(lambda: any(lab.state(at)[1] for at in (three, four, five)), 10.0)
+    # It needs all three votes. With slow messages they often split, which doubles the timeouts.
+    assert lab.until(lambda: any(lab.state(at)[1] for at in (three, four, five)), 90.0)
     five = max((three, four, five), key=lambda at: lab.state(at)[1])
     three, four = [at for at in range(5) if at not in (one, two, five)]
     lab.disconnect(five)
