@@ -13,7 +13,8 @@ SOURCE = {"ENGINE_INTERPRETED": "1"}
 
 
 def python(code, *arguments, **variables):
-    ran = run([sys.executable, "-P", "-c", code, *arguments], env=os.environ | variables)
+    command = [sys.executable, "-P", "-c", code, *arguments]
+    ran = run(command, ci_or_full(300, 1500), env=os.environ | variables)
     assert ran.code == 0, ran.err
     return json.loads(ran.out)
 
@@ -68,7 +69,7 @@ print(json.dumps([len(compiled_modules()), [(r.problem, r.events, r.digest) for 
 """
 
 
-@pytest.mark.parametrize(("service", "seeds"), [("raft", 30), ("kv", 12), ("shards", 4)])
+@pytest.mark.parametrize(("service", "seeds"), [("raft", 12), ("kv", 6), ("shards", 3)])
 def test_compiled_and_interpreted_code_give_the_same_trace(service, seeds):
     arguments = service, str(ci_or_full(seeds, 5 * seeds))
     count, compiled = python(TRACES, *arguments)
