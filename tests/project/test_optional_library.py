@@ -21,7 +21,7 @@ KERNEL = "def one():\n    return 1\n"
 
 
 def test_wheel_is_built_when_the_library_does_not_compile(tmp_path: Path) -> None:
-    """A small kernel replaces the real ones, which take minutes to compile."""
+    """A small kernel replaces all compiled code, which takes minutes to build."""
     import_or_skip("build", "build")
     import_or_skip("Cython", "build")
     ignored = shutil.ignore_patterns("*.so", "*.pyx", "__pycache__")
@@ -30,6 +30,7 @@ def test_wheel_is_built_when_the_library_does_not_compile(tmp_path: Path) -> Non
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, tmp_path)
     (tmp_path / "ext/io/small.pyx").write_text(KERNEL)
+    (tmp_path / "ext/typed/modules.txt").write_text("")
     (tmp_path / "ext/power_loss/power_loss.c").write_text('#error "another C library"\n')
     command = [sys.executable, "-m", "build", "--wheel", "--no-isolation", str(tmp_path)]
     ran = run(command, seconds=120, env=os.environ | {"ENGINE_CFLAGS": "-O0"})
