@@ -1,4 +1,4 @@
-"""What a program gets from the store: single requests, many clients, shards, failover, rest.
+"""Benchmark of single requests, many clients, shards, failover and an idle store.
 
 One table has all figures with their targets. What is compared is measured in turns, and a ratio is
 that of the medians. `--release PYTHON` names the interpreter of an environment with release 0.2,

@@ -1,4 +1,4 @@
-"""One blocking client: `client_loop.py STORE`, with a folder of `engine kv up` or a redis:// URL.
+"""Measures a blocking client: `client_loop.py STORE`, a folder of `engine kv up` or a redis:// URL.
 
 For each line `OPERATION SECONDS` it sends requests one after the other, and prints the seconds and
 the CPU seconds of one, those of all its threads. It also runs with earlier releases of engine.
