@@ -32,13 +32,17 @@ set if there are more, which begin at `next_key` of the last key. `total` counts
 All reads of a frame, and of a transaction, share these limits: a GET that no longer fits is
 answered with [TOO_LARGE, "answer"], and a RANGE is shortened and may be empty.
 
-Two reads have a second form, whose answer has one more field. They are not ops of their own, since
+For a container (`engine.kv.containers`), a row of RANGE has an empty value, and the kind in the
+highest byte of its version. `engine.kv.state.effects` has the arguments of EFFECTS.
+
+Two reads have further forms, whose answer has one more field. They are not ops of their own, since
 a replica drops a frame with an unknown op; one of an older release answers them without that field,
 which the client detects at once:
 
 * RANGE with the flag AT_REVISION reads the keys as they were at revision `flags >> 8`, which is
   appended to the answer. A transaction ignores the flag, since all replicas must give it the same
   answer.
+* RANGE with the flag WITH_LEVEL appends the format level of the group, from level 3 on.
 * LEASES with a limit of 0 may add the list of `engine.shards.group.old_locks` to its answer.
 * LEASES lists leases in the order of granting. With `AFTER_ID + id` as its limit, it lists up to
   10 000 leases with greater ids in the order of their ids, and `id` is appended to the answer.
@@ -65,6 +69,7 @@ Answers of failed requests::
     8 INVALID         what                    invalid argument
     9 COMPACTED       revision oldest         the revision to read is before the oldest available
     10 FUTURE         revision                the revision to read does not exist yet
+    11 WRONG_KIND     revision kind           the key holds a container, and not a string
 
 If a write is refused with TOO_LARGE or TOO_MANY, the leader appends the size (nil if it is unknown)
 and the limit; a leader of 0.2 or earlier does not.
@@ -107,6 +112,7 @@ LEASE_KEEP_ALIVE = 12
 CONFIGURE = 13
 COMPACT = 14
 END_SESSION = 15
+EFFECTS = 16
 # 31 is a command of a replicated class: `engine.replicated.calls`
 
 GET = 32  # the reads begin here
@@ -127,12 +133,13 @@ REFUSED = 7
 INVALID = 8
 COMPACTED = 9
 FUTURE = 10
+WRONG_KIND = 11
 
-KEYS_ONLY, COUNT_ONLY, REVERSE, AT_REVISION = 1, 2, 4, 8
+KEYS_ONLY, COUNT_ONLY, REVERSE, AT_REVISION, WITH_LEVEL = 1, 2, 4, 8, 16
 """Flags of RANGE. Values are b"" with KEYS_ONLY, and there are no rows with COUNT_ONLY."""
 VALUE, VERSION, CREATE, MOD, LEASE = range(5)
 EQUAL, NOT_EQUAL, LESS, GREATER = range(4)
-KEEP_LEASE = -1
+KEEP_LEASE = KEEP_VALUE = -1
 AFTER_ID = 1 << 62
 """Flag in the limit of LEASES: the other bits are the id after which the list begins."""
 
@@ -178,6 +185,7 @@ class Operation(Record):
         lease        the id of the key's lease, 0 or -1; without it, a transaction keeps the lease
         limits       [limit|nil, …]
         compares then else    the lists of a transaction
+        guards counts writes answers messages    the lists of EFFECTS
 
     Any other argument is an integer from 0 on.
     """
@@ -212,6 +220,7 @@ OPERATIONS = {row.code: row for row in (
     Operation(CONFIGURE, "configure", "limits", "", 1),
     Operation(COMPACT, "compact", "revision", "compacted", 1),
     Operation(END_SESSION, "end session", "", "", 1),
+    Operation(EFFECTS, "effects", "guards counts writes answers messages growth", "", 3),
     Operation(GET, "get", "key", "value create mod version lease", 1, in_txn=True),
     Operation(RANGE, "range", "start end limit flags", "more total rows", 1, in_txn=True),
     Operation(LEASE_GET, "lease get", "id", "ttl remaining keys", 1),

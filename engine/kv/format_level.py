@@ -9,6 +9,7 @@ what is new in a level has no effect on any replica before the group has reached
     1      0.1, 0.2
     2      0.3       the entry below, longer transactions, and the identities of groups
                      (`engine.shards.group.log_commands`)
+    3      0.3       the effects of Redis commands (`engine.kv.state.effects`), and containers
 
 The level is also the version of the group's snapshots and of the file `member` in each data
 directory, so a release that does not know it opens neither.
@@ -29,7 +30,8 @@ from engine.errors import RefusedError
 from engine.kv.commands import OPERATIONS, Command, operations_in
 
 FIRST_LEVEL = 1
-CURRENT_LEVEL = 2
+EFFECTS_LEVEL = 3
+CURRENT_LEVEL = 3
 """Highest level that this release knows."""
 FORMAT_LEVEL = "format_level"
 """Name of the level among the figures of a status; releases before 0.3 do not report it."""

@@ -13,6 +13,7 @@ from typing import Any, TypeGuard
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
+from engine.kv.containers import KIND_NAMES, is_container_id
 
 Check = Callable[[object], bool]
 Operations = dict[int, tuple[Check, ...]]
@@ -64,6 +65,52 @@ def _branch(value: object) -> bool:
     return type(value) is tuple and all(well_formed_command(item, TXN_OPERATIONS) for item in value)
 
 
+def _has_only(value: Any, *kinds: type) -> bool:
+    return type(value) is tuple and set(map(type, value)).issubset(kinds)
+
+
+def _rows_of(*kinds: type) -> Check:
+    """Return the check of a list of lists, whose fields have these types."""
+    return lambda value: (
+        type(value) is tuple
+        and all(type(row) is tuple and tuple(map(type, row)) == kinds for row in value)
+    )
+
+
+def _guards(value: object) -> bool:
+    if type(value) is not tuple or len(value) != 2:
+        return False
+    return _has_only(value[0], bytes) and _has_only(value[1], int)
+
+
+def _write(write: object) -> bool:
+    if type(write) is not tuple or len(write) != 7:
+        return False
+    key, kind, value, ttl, at, rows, values = write
+    if not (type(key) is bytes and type(kind) is int and _lease(ttl) and _non_negative(at)):
+        return False
+    if kind <= 0:
+        return kind >= commands.KEEP_VALUE and _bytes_or_nil(value) and rows == values == ()
+    is_container = kind < len(KIND_NAMES) and type(value) is bytes and is_container_id(value)
+    has_rows = _has_only(rows, bytes) and _has_only(values, bytes, type(None))
+    return is_container and has_rows and len(rows) == len(values)
+
+
+def _writes(value: object) -> bool:
+    if type(value) is not tuple or not all(map(_write, value)):
+        return False
+    return len({write[0] for write in value}) == len(value)
+
+
+_answer_rows = _rows_of(bytes, int, bytes)
+
+
+def _answers(value: Any) -> bool:
+    return _answer_rows(value) and all(
+        len(row[0]) == commands.SESSION_BYTES and 0 < row[1] < 1 << 63 for row in value
+    )
+
+
 _CHECKS: dict[str, Check] = {
     **dict.fromkeys(("key", "start", "value", "addition"), _bytes),
     **dict.fromkeys(("end", "expected"), _bytes_or_nil),
@@ -71,6 +118,11 @@ _CHECKS: dict[str, Check] = {
     "lease": _lease,
     "limits": _limits,
     "compares": _compares,
+    "guards": _guards,
+    "counts": _rows_of(bytes, bytes, int),
+    "writes": _writes,
+    "answers": _answers,
+    "messages": _rows_of(bytes, bytes),
 }
 """Checks of the arguments that are not plain integers, by their names in `commands.OPERATIONS`."""
 

@@ -18,6 +18,7 @@ UNKNOWN_OUTCOME = (
 )
 CLUSTER_DOWN = b"-CLUSTERDOWN no leader responded; nothing was executed\r\n"
 PARTLY_WRITTEN = "UNKNOWN only some of the keys may have been written; repeat the command"
+CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
 TRY_AGAIN = "TRYAGAIN other clients keep writing these keys; nothing was executed"
 
 
@@ -34,6 +35,26 @@ class VerbatimString(bytes):
     """Text for people: a verbatim string in RESP3, a bulk string in RESP2."""
 
 
+class SetReply(list["Reply"]):
+    """A set in RESP3, an array in RESP2."""
+
+
+class Pairs(list[tuple["Reply", "Reply"]]):
+    """An array of pairs in RESP3, and one flat array in RESP2, such as members with scores."""
+
+
+class PairMap(dict[bytes, "Reply"]):
+    """A map in RESP3, and an array of pairs in RESP2."""
+
+
+class Push(list["Reply"]):
+    """A message to a subscriber: a push in RESP3, an array in RESP2."""
+
+
+class NullArray:
+    """The null that RESP2 has for arrays."""
+
+
 class EncodedReply(bytes):
     """A reply that is already encoded."""
 
@@ -42,8 +63,19 @@ class CommandError(Exception):
     """An error reply."""
 
 
-Reply = int | bytes | str | CommandError | Sequence["Reply"] | Mapping[bytes, "Reply"] | None
+Reply = (
+    float
+    | bytes
+    | str
+    | CommandError
+    | NullArray
+    | Sequence["Reply"]
+    | Mapping[bytes, "Reply"]
+    | None
+)
 
+OK, NULL_ARRAY = SimpleString("OK"), NullArray()
+WRONG_TYPE = CommandError("WRONGTYPE Operation against a key holding the wrong kind of value")
 SYNTAX_ERROR = CommandError("ERR syntax error")
 NOT_AN_INTEGER = CommandError("ERR value is not an integer or out of range")
 
@@ -55,10 +87,13 @@ def check_limit(what: str, size: int, limit: int, unit: str) -> None:
 
 
 def encode_reply(value: Reply, resp3: bool) -> bytes:
-    """Encode None, int, bytes, str, list, tuple, dict, or an instance of the classes above."""
+    """Encode None, int, float, bytes, str, list, tuple, dict, or one of the classes above."""
     out: list[bytes] = []
     _append_reply(out, value, resp3)
     return b"".join(out)
+
+
+_MARKERS: dict[type, bytes] = {list: b"*", tuple: b"*", SetReply: b"~", Push: b">"}
 
 
 def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
@@ -87,10 +122,23 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         for pair in value.items():
             for item in pair:
                 _append_reply(out, item, resp3)
-    elif kind in (list, tuple):
-        out.append(b"*%d\r\n" % len(value))
+    elif kind in _MARKERS:
+        out.append(b"%b%d\r\n" % (_MARKERS[kind] if resp3 else b"*", len(value)))
         for item in value:
-            _append_reply(out, item, resp3)
+            if type(item) is bytes:
+                out.append(b"$%d\r\n%b\r\n" % (len(item), item))
+            else:
+                _append_reply(out, item, resp3)
+    elif kind is float and resp3:
+        out.append(b",%.17g\r\n" % value)
+    elif kind is float:
+        _append_reply(out, b"%.17g" % value, resp3)
+    elif kind is Pairs:
+        _append_reply(out, list(value) if resp3 else [one for two in value for one in two], resp3)
+    elif kind is PairMap:
+        _append_reply(out, dict(value) if resp3 else list(value.items()), resp3)
+    elif kind is NullArray:
+        out.append(null_array(resp3))
     else:
         raise TypeError(f"{value!r} cannot be encoded as a reply")
 
@@ -144,6 +192,8 @@ def store_error(response: tuple[Any, ...]) -> str:
     """Return the error message for a store response that is not OK."""
     if response[0] == ERROR_REPLY:
         return str(response[1])
+    if response[0] == commands.WRONG_KIND:
+        return str(WRONG_TYPE)
     if response[0] in (commands.SESSION_EXPIRED, commands.STALE):
         return "UNKNOWN the gateway's session has expired: the command may have been executed"
     if known := STORE_ERRORS.get(response[:2]):

@@ -15,6 +15,7 @@ cdef enum:
     GET = 32
     HEAD = 24          # bytes of a record's header: create, mod, version
     LEASE = 8
+    KIND = 0x7F        # bits in the last byte of the header, which are 0 for a string
     REQUESTS_MAX = 1024
     INTEGER = 9        # maximum bytes of a packed integer
 
@@ -96,6 +97,8 @@ cdef bytes _execute(
         if found == NULL:
             _put_missing(answers, revision)
             continue
+        if table_record(found)[HEAD - 1] & KIND:
+            return None
         size = <int64_t> key_size + found.record_size
         if not fresh and (size > bytes_max or rows_max <= 0):
             put(answers, b"\x92\x05\xa6answer", 9)

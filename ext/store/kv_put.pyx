@@ -47,7 +47,8 @@ cdef struct Request:
     uint64_t hash  # of the key
 
 
-cdef uint64_t INTEGER_MAX = (<uint64_t> 1 << 63) - 1
+# Greatest version of a string without a lease: the highest byte has the kind and the lease flag.
+cdef uint64_t VERSION_MAX = (<uint64_t> 1 << 56) - 1
 
 
 cdef const uint8_t *_byte(const uint8_t *at, const uint8_t *end, uint8_t byte) noexcept:
@@ -140,7 +141,7 @@ cdef bint _can_execute(
             growth += request.key_size
         else:
             at = table_record(table_slot_entry(slot[0]))
-            if little(at + 16, 8) > INTEGER_MAX - count:
+            if little(at + 16, 8) > VERSION_MAX - count:
                 return False
             growth -= table_slot_entry(slot[0]).record_size
         more += max(<int64_t> 0, growth)

@@ -178,7 +178,7 @@ def apply_to_both(
 def state_of(machine: KvStateMachine) -> dict[str, Any]:
     """Return the whole state of a state machine in the format of `reference_state`."""
     table = machine.key_table.records
-    rows = {key: (*unpack_head(table[key]), unpack_value(table[key])) for key in table}
+    rows = {key: (*unpack_head(table[key])[:4], unpack_value(table[key])) for key in table}
     sessions = []
     for name in machine.sessions.sweep_order:
         row = machine.sessions.rows[name]
@@ -186,7 +186,7 @@ def state_of(machine: KvStateMachine) -> dict[str, Any]:
         kept = [last % ENDED, used, unpacked(row[ROW_HEAD_BYTES:]), last >= ENDED]
         sessions.append([name, *kept])
     history = [
-        (revision, key, (*unpack_head(row), unpack_value(row)) if row else None)
+        (revision, key, (*unpack_head(row)[:4], unpack_value(row)) if row else None)
         for revision, _, key, row in machine.history.events[machine.history.head :]
     ]
     return {

@@ -69,7 +69,7 @@ def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
             rows = [(id_, ttl, _shift_deadline(deadline, offset)) for id_, ttl, deadline in content]
             yield pack_chunk(LEASES, rows)
         else:
-            yield pack_chunk(END, (content[0], 0, 0, content[3]))
+            yield pack_chunk(END, (content[0], 0, 0, *content[3:]))
 
 
 def _shift_deadline(deadline: Nanos, offset: Nanos) -> Nanos:

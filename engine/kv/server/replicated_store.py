@@ -18,6 +18,7 @@ class ReplicatedStore(Protocol):
     idle_time: Nanos
     digest: int
     format_level: int
+    outbox: list[tuple[bytes, bytes]] | None
 
     @property
     def revision(self) -> int: ...

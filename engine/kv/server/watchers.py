@@ -38,7 +38,7 @@ from engine.kv.server.watch_index import (
     WatchIndex,
 )
 from engine.kv.state.event_history import DELETE, Compacted, HistoryEvent
-from engine.kv.state.key_table import unpack_head, unpack_value
+from engine.kv.state.key_table import unpack_head, visible_fields
 from engine.kv.state.old_revisions import changed_records
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import StoreState
@@ -465,8 +465,8 @@ def _wire_event(event: HistoryEvent) -> WireEvent:
     revision, kind, key, record = event
     if kind == DELETE:
         return revision, key, True, b"", 0, 0
-    head = unpack_head(record)
-    return revision, key, False, unpack_value(record), head.create, head.version
+    value, create, _, version, _ = visible_fields(record)
+    return revision, key, False, value, create, version
 
 
 # --- proof that a watch has missed nothing, from the keys instead of the history ------------------

@@ -1,9 +1,10 @@
 """Replicated state of the store, without I/O.
 
 `state_machine.py` applies log entries and answers reads. `store_state.py` has the state and its
-primitive changes; it consists of `key_table.py`, `leases.py`, `sessions.py`, `event_history.py` and
-`limits.py`. `writes.py`, `reads.py` and `txn.py` implement the commands, and `snapshot_codec.py`
-the snapshot format. `old_revisions.py` finds the records that keys had at an earlier revision.
+primitive changes; it consists of `key_table.py`, `row_table.py`, `leases.py`, `sessions.py`,
+`event_history.py` and `limits.py`. `writes.py`, `reads.py`, `txn.py` and `effects.py` implement the
+commands, and `snapshot_codec.py` the snapshot format. `old_revisions.py` finds the records that
+keys had at an earlier revision.
 
 The state and each of its tables list their invariants, and assert them in `check`. That takes time
 in proportion to the state, so only simulations and tests call it.

@@ -5,8 +5,9 @@ copies it, so callers that need only its head or its length read only that. Gram
 
     record = create:u64 mod:u64 version:u64 lease:u64? value
 
-The lease is present if the highest bit of the version (`LEASE_FLAG`) is set. Worked example: value
-`v`, created in revision 1, last written in 3, for the second time, without a lease::
+The lease is present if the highest bit of the version (`LEASE_FLAG`) is set. The other bits of that
+byte are the kind of `engine.kv.containers`. Worked example: value `v`, created in revision 1, last
+written in 3, for the second time, without a lease::
 
     01 00 00 00 00 00 00 00  03 00 00 00 00 00 00 00  02 00 00 00 00 00 00 00  76
 
@@ -21,6 +22,7 @@ import struct
 from collections.abc import Iterator, Sequence
 
 from engine.kernels.key_table import OrderedHashTable
+from engine.kv.containers import KIND_SHIFT, STRING, VERSION_MASK
 from engine.record import Record
 
 HEAD = struct.Struct("<QQQ")
@@ -30,8 +32,6 @@ _LEASE_FLAG_BYTE = 0x80  # in the last byte of the head
 HEAD_BYTES_MAX = 32
 """Maximum number of bytes before the value of a record."""
 
-MISSING = b""
-"""Preserved record of a key that did not exist."""
 STEP_KEYS = 2048
 """Number of keys that one snapshot step examines."""
 _SPAN_KEYS = 256
@@ -44,12 +44,16 @@ class Head(Record):
     mod: int
     version: int
     lease: int
+    kind: int = STRING
 
 
 ABSENT = Head(0, 0, 0, 0)
 
 
-def pack_record(create: int, mod: int, version: int, lease: int, value: bytes) -> bytes:
+def pack_record(
+    create: int, mod: int, version: int, lease: int, value: bytes, kind: int = STRING
+) -> bytes:
+    version |= kind << KIND_SHIFT
     if lease:
         head = HEAD.pack(create, mod, version | LEASE_FLAG)
         return b"".join((head, lease.to_bytes(8, "little"), value))
@@ -59,15 +63,22 @@ def pack_record(create: int, mod: int, version: int, lease: int, value: bytes) -
 def unpack_head(record: bytes) -> Head:
     create, mod, version = HEAD.unpack_from(record)
     if version < LEASE_FLAG:
-        return Head(create, mod, version, 0)
+        return Head(create, mod, version & VERSION_MASK, 0, version >> KIND_SHIFT)
     lease = int.from_bytes(record[HEAD_BYTES:HEAD_BYTES_MAX], "little")
-    return Head(create, mod, version - LEASE_FLAG, lease)
+    return Head(create, mod, version & VERSION_MASK, lease, version - LEASE_FLAG >> KIND_SHIFT)
 
 
 def unpack_value(record: bytes) -> bytes:
     if record[HEAD_BYTES - 1] < _LEASE_FLAG_BYTE:
         return record[HEAD_BYTES:]
     return record[HEAD_BYTES_MAX:]
+
+
+def visible_fields(record: bytes) -> tuple[bytes, int, int, int, int]:
+    """Return value, create, mod, version and lease as clients get them: a container has an empty
+    value, and its kind in the version."""
+    create, mod, version, lease, kind = unpack_head(record)
+    return b"" if kind else unpack_value(record), create, mod, version | kind << KIND_SHIFT, lease
 
 
 class KeyTable:
@@ -98,6 +109,11 @@ class KeyTable:
         """Return the head of a key's record, or `ABSENT`."""
         head = self.records.read_prefix(key, HEAD_BYTES_MAX)
         return ABSENT if head is None else unpack_head(head)
+
+    def mod(self, key: bytes) -> int:
+        """Return the revision of a key's last change, or 0 if it does not exist."""
+        head = self.records.read_prefix(key, 16)
+        return 0 if head is None else int.from_bytes(head[8:], "little")
 
     def value(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it does not exist."""
@@ -157,7 +173,7 @@ class KeyTable:
         """Preserve the record of a key that is about to change for the active snapshots."""
         for snapshot in self.snapshots:
             if key >= snapshot.cursor:
-                snapshot.preserve(key, MISSING if old is None else old)
+                snapshot.preserve(key, old)
 
     def end_snapshots(self) -> None:
         for snapshot in list(self.snapshots):
@@ -173,11 +189,12 @@ class SnapshotIterator:
         self.ended = False
         self._key_table = key_table
         self._preserved = OrderedHashTable()
+        """Old records with one more byte, since rows may be empty; b"" if the key was missing."""
 
-    def preserve(self, key: bytes, old: bytes) -> None:
+    def preserve(self, key: bytes, old: bytes | None) -> None:
         """Preserve a record unless an earlier one of the same key is preserved already."""
         if key not in self._preserved:
-            self._preserved[key] = old
+            self._preserved[key] = b"" if old is None else old + b"\0"
 
     def read_chunk(self, bytes_max: int) -> tuple[list[bytes], list[bytes]] | None:
         """Return the next keys and their records, limited in bytes and in number. The lists may be
@@ -189,30 +206,29 @@ class SnapshotIterator:
                 return None
             self.cursor = keys[-1] + b"\0"
             return keys, records
-        current = dict(zip(keys, records, strict=True))
+        current: dict[bytes, bytes | None] = dict(zip(keys, records, strict=True))
         merged = self._merge_preserved(current, keys[-1] if more else None, bytes_max)
         self.cursor = merged[-1][0] + b"\0"
-        existing = [pair for pair in merged if pair[1]]
+        existing = [(key, record) for key, record in merged if record is not None]
         return [key for key, _ in existing], [record for _, record in existing]
 
     def _merge_preserved(
-        self, found: dict[bytes, bytes], upto: bytes | None, bytes_max: int
-    ) -> list[tuple[bytes, bytes]]:
+        self, found: dict[bytes, bytes | None], upto: bytes | None, bytes_max: int
+    ) -> list[tuple[bytes, bytes | None]]:
         """Merge the current records, which were read up to a key, with the preserved ones, of which
-        there is at least one. Keys that were created after the start have `MISSING` as their
-        record."""
+        there is at least one. Keys that were created after the start have None as their record."""
         keys, records, more = self._preserved.scan(self.cursor, STEP_KEYS, bytes_max)
         if more:
             upto = keys[-1] if upto is None else min(upto, keys[-1])
-        found.update(zip(keys, records, strict=True))
+        found.update(zip(keys, [old[:-1] if old else None for old in records], strict=True))
         preserved_keys, size = set(keys), 0
-        merged: list[tuple[bytes, bytes]] = []
+        merged: list[tuple[bytes, bytes | None]] = []
         for key in sorted(found):
             if size >= bytes_max or (upto is not None and key > upto):
                 break
             record = found[key]
             merged.append((key, record))
-            size += len(key) + len(record) if record else 0
+            size += 0 if record is None else len(key) + len(record)
             if key in preserved_keys:
                 del self._preserved[key]
         return merged

@@ -214,7 +214,7 @@ class LeaseTable:
         return found_keys
 
     def drop_if_empty(self, lease: int) -> None:
-        """Remove an ending lease if no key is attached to it."""
+        """Remove a lease if no key is attached to it."""
         if lease not in self._keys:
             deadline = self.rows.pop(lease) >> _TTL_BITS
             self._buckets[deadline >> BUCKET_BITS].ids.remove(lease)

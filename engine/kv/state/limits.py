@@ -27,7 +27,7 @@ class Limits(Record):
     history_bytes: int = 32 << 20
     """Size of the keys and records in the event history."""
     state_bytes: int = 8 << 30
-    """Size of the keys, the records and the session table."""
+    """Size of the keys, the records, the rows of containers and the session table."""
     session_timeout: Nanos = 3600 * SECOND
     """Time after which an unused session expires."""
 

@@ -9,8 +9,9 @@ from itertools import islice
 
 from engine.kv import commands
 from engine.kv.commands import Answer
+from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.state.event_history import Compacted
-from engine.kv.state.key_table import unpack_head, unpack_value
+from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, visible_fields
 from engine.kv.state.leases import LeaseEntry
 from engine.kv.state.old_revisions import changed_records
 from engine.kv.state.store_state import Arguments, StoreState
@@ -39,9 +40,20 @@ def get(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answ
     record = state.key_table.records.get(key)
     if record is None:
         return commands.NOT_FOUND, state.revision
+    if kind := unpack_head(record).kind:
+        return commands.WRONG_KIND, state.revision, kind
     if not budget.reserve(len(key) + len(record)):
         return commands.TOO_LARGE, "answer"
-    return commands.OK, state.revision, unpack_value(record), *unpack_head(record)
+    return commands.OK, state.revision, *visible_fields(record)
+
+
+def _range_row(state: StoreState, key: bytes, old: bytes | None, flags: int) -> Answer:
+    """Return the row of RANGE for a key, from its current record or an old one."""
+    records = state.key_table.records
+    if flags & commands.KEYS_ONLY:
+        head = (old or records.read_prefix(key, HEAD_BYTES_MAX) or b"")[:HEAD_BYTES_MAX]
+        return key, b"", *visible_fields(head)[1:]
+    return key, *visible_fields(old or records[key])
 
 
 def key_range(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
@@ -57,16 +69,11 @@ def key_range(state: StoreState, budget: ResponseBudget, arguments: Arguments) -
     else:
         keys = key_table.keys_at(first, first + count)
     rows: list[Answer] = []
-    table, keys_only, reserve = key_table.records, flags & commands.KEYS_ONLY, budget.reserve
     for key in keys:
-        if keys_only:
-            head, value = key_table.head(key), b""
-        else:
-            record = table[key]
-            head, value = unpack_head(record), unpack_value(record)
-        if not reserve(len(key) + len(value)):
+        row = _range_row(state, key, None, flags)
+        if not budget.reserve(len(key) + len(row[1])):
             break
-        rows.append((key, value, *head))
+        rows.append(row)
     return commands.OK, state.revision, len(rows) < total, total, rows
 
 
@@ -76,7 +83,8 @@ def range_at_any_revision(
     """Read a range outside a transaction, where it may name a revision."""
     revision = commands.revision_to_read((commands.RANGE, *arguments))
     if revision is None:
-        return key_range(state, budget, arguments)
+        has_level = arguments[3] & commands.WITH_LEVEL and state.level >= EFFECTS_LEVEL
+        return key_range(state, budget, arguments) + ((state.level,) if has_level else ())
     if revision > state.revision:
         return commands.FUTURE, state.revision
     start, end, limit, flags = arguments
@@ -94,14 +102,10 @@ def range_at_any_revision(
     keys = merge(unchanged, sorted(old, reverse=reverse), reverse=reverse)
     rows: list[Answer] = []
     for key in islice(keys, min(limit or total, commands.ROWS_MAX)):
-        if flags & commands.KEYS_ONLY:
-            head, value = unpack_head(old[key]) if key in old else state.key_table.head(key), b""
-        else:
-            record = old.get(key) or table[key]
-            head, value = unpack_head(record), unpack_value(record)
-        if not budget.reserve(len(key) + len(value)):
+        row = _range_row(state, key, old.get(key), flags)
+        if not budget.reserve(len(key) + len(row[1])):
             break
-        rows.append((key, value, *head))
+        rows.append(row)
     return commands.OK, state.revision, len(rows) < total, total, rows, revision
 
 

@@ -73,13 +73,19 @@ class SessionTable:
     def classify(self, session: bytes, sequence: int, time: Nanos, sessions_max: int) -> str:
         """Classify a request as `NEW`, `REPEATED` (a duplicate request), `STALE` (older than the
         last one), `EXPIRED`, or `FULL` if there are `sessions_max` sessions."""
+        found = self.peek(session, sequence, time)
+        if found != NEW or session in self.rows:
+            return found
+        count = SWEEP_ROWS_NEW_SESSION
+        self.bytes -= remove_expired_rows(self.sweep_order, self.rows, self.horizon, count)
+        return NEW if len(self.rows) < sessions_max else FULL
+
+    def peek(self, session: bytes, sequence: int, time: Nanos) -> str:
+        """Classify a request without a change of the table, and as if it had room."""
         row = self.rows.get(session)
         if row is None:
-            if not self.horizon <= session_birth(session) <= time + BIRTH_AHEAD_MAX:
-                return EXPIRED
-            count = SWEEP_ROWS_NEW_SESSION
-            self.bytes -= remove_expired_rows(self.sweep_order, self.rows, self.horizon, count)
-            return NEW if len(self.rows) < sessions_max else FULL
+            is_valid = self.horizon <= session_birth(session) <= time + BIRTH_AHEAD_MAX
+            return NEW if is_valid else EXPIRED
         last_sequence, last_used = ROW_HEAD.unpack_from(row)
         if last_used < self.horizon:
             return EXPIRED

@@ -8,15 +8,16 @@ Grammar: a chunk is one byte for its kind, and one msgpack array::
     sessions = 3 [[session, …], [row, …]]             in the order of the sweep
     history  = 4 [[revision, kind, key, record], …]
     keys     = 5 [[key, …], [record, …]]              in order
-    end      = 6 [leases, sessions, events, keys]     their numbers
+    rows     = 7 [[row, …], [value, …]]               of `row_table`, in order; from version 3 on
+    end      = 6 [leases, sessions, events, keys, rows?]     their numbers; rows if there are any
 
 The chunks are in this order. There is one head and one end, and any number of the others. Records
 and rows are those of `key_table` and `sessions`; the lease of a key is part of its record.
 
 Worked example: the end of a state with one key is 06 94 00 00 00 01.
 
-Keys are read with a `SnapshotIterator`. The other tables, whose rows never change, are copied when
-the snapshot begins.
+Keys and the rows of containers are each read with a `SnapshotIterator`. The other tables, whose
+rows never change, are copied when the snapshot begins.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ from engine.kv.state.store_state import StoreState
 
 VERSION = FIRST_LEVEL
 """Lowest version; that of a snapshot is the format level of its state."""
-HEAD, LEASES, SESSIONS, HISTORY, KEYS, END = range(1, 7)
+HEAD, LEASES, SESSIONS, HISTORY, KEYS, END, ROWS = range(1, 8)
+_ORDER = (0, HEAD, LEASES, SESSIONS, HISTORY, KEYS, ROWS, END)
 CHUNK_BYTES = 1 << 17
 """Size at which a chunk is complete; only a chunk with a long value is much larger."""
 _ROWS = 1024
@@ -55,11 +57,13 @@ def unpack_chunk(chunk: bytes) -> Any:
     return msgpack.unpackb(chunk[1:], use_list=False, max_ext_len=0)
 
 
-def encode_snapshot(state: StoreState, snapshot: SnapshotIterator) -> Iterator[bytes]:
+def encode_snapshot(
+    state: StoreState, key_iterator: SnapshotIterator, row_iterator: SnapshotIterator
+) -> Iterator[bytes]:
     """Yield the chunks of a snapshot. The first one is b"": the state is captured by then and may
     change.
 
-    `snapshot` must have been started just before; it ends with the last chunk, or when the
+    The iterators must have been started just before; they end with the last chunk, or when the
     generator is closed. Chunks may be b"".
     """
     leases = state.leases.rows.copy()
@@ -76,7 +80,7 @@ def encode_snapshot(state: StoreState, snapshot: SnapshotIterator) -> Iterator[b
         state.leases.greatest_id,
         tuple(state.limits),
     )
-    keys = 0
+    counts = {KEYS: 0, ROWS: 0}
     try:
         yield b""
         yield pack_chunk(HEAD, head)
@@ -88,13 +92,19 @@ def encode_snapshot(state: StoreState, snapshot: SnapshotIterator) -> Iterator[b
             yield pack_chunk(SESSIONS, (names, [rows[name] for name in names]))
         for batch in _split_events(events):
             yield pack_chunk(HISTORY, batch)
-        while found := _next_keys(snapshot):
-            keys += len(found[0])
-            # A step returns no keys if all that it examined were created after the start.
-            yield pack_chunk(KEYS, found) if found[0] else b""
-        yield pack_chunk(END, (len(leases), len(sessions), len(events), keys))
+        for kind, iterator in (KEYS, key_iterator), (ROWS, row_iterator):
+            while found := _next_keys(iterator):
+                counts[kind] += len(found[0])
+                # A step returns no keys if all that it examined were created after the start.
+                yield pack_chunk(kind, found) if found[0] else b""
+        yield pack_chunk(END, _end(len(leases), len(sessions), len(events), *counts.values()))
     finally:
-        snapshot.end()
+        key_iterator.end()
+        row_iterator.end()
+
+
+def _end(*counts: int) -> tuple[int, ...]:
+    return counts if counts[-1] else counts[:-1]
 
 
 def _next_keys(snapshot: SnapshotIterator) -> tuple[list[bytes], list[bytes]] | None:
@@ -137,9 +147,8 @@ class SnapshotLoader:
         try:
             kind = chunk[0]
             self._offset += len(chunk)
-            if not max(HEAD, self.last_kind) <= kind <= END or (kind == HEAD) == bool(
-                self.last_kind
-            ):
+            may_follow = kind and kind in _ORDER[_ORDER.index(self.last_kind) :]
+            if not may_follow or (kind == HEAD) == bool(self.last_kind):
                 raise self._damage(f"a chunk of kind {kind} follows one of kind {self.last_kind}")
             self.last_kind = kind
             self._load(kind, unpack_chunk(chunk))
@@ -166,9 +175,13 @@ class SnapshotLoader:
             state.history.extend(content)
         elif kind == KEYS:
             self._load_keys(*content)
+        elif kind == ROWS:
+            state.row_table.extend(*content)
+            state.row_table.find_garbage()
         else:
             sessions, keys = len(state.sessions.rows), len(state.key_table.records)
-            found = len(state.leases.rows), sessions, len(state.history), keys
+            rows = len(state.row_table.records)
+            found = _end(len(state.leases.rows), sessions, len(state.history), keys, rows)
             if content != found:
                 raise self._damage(f"it should contain {content} and contains {found}")
             rebuild_replaced(state)
@@ -188,6 +201,8 @@ class SnapshotLoader:
         state.history.restore(())
         state.history.compacted = compacted
         state.key_table.clear()
+        state.row_table.clear()
+        state.row_table.find_garbage()
 
     def _load_keys(self, keys: tuple[bytes, ...], records: tuple[bytes, ...]) -> None:
         for key, record in zip(keys, records, strict=True):

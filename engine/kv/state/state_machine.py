@@ -59,7 +59,7 @@ class KvStateMachine(StoreState):
         super().__init__(group)
         self._packer = msgpack.Packer()
         self._pack: Callable[[object], bytes] = self._packer.pack
-        self._snapshot: SnapshotIterator | None = None
+        self._snapshot: tuple[SnapshotIterator, ...] = ()
 
     # --- entries ----------------------------------------------------------------------------------
 
@@ -85,6 +85,8 @@ class KvStateMachine(StoreState):
         self.sessions.advance_time(self.time, self.limits.session_timeout)
         if self.leases.rows:
             self.expire_leases()
+        if self.row_table.has_garbage:
+            self.row_table.sweep()
         self._apply_frames(frames, answers)
         self.trim_history()
 
@@ -153,7 +155,7 @@ class KvStateMachine(StoreState):
         return self._pack(REJECTED_RESPONSES[classification])
 
     def _execute(self, op: int, arguments: Arguments, budget: ResponseBudget, large: bool) -> bytes:
-        if large:
+        if large and op != commands.EFFECTS:  # those stand for many requests
             answer: Answer = (commands.TOO_LARGE, "request")
         elif op == commands.TXN:
             answer = txn(self, budget, arguments)
@@ -165,7 +167,10 @@ class KvStateMachine(StoreState):
 
     def next_deadline(self) -> Nanos | None:
         """Return the deadline of the lease that ends next. From then on the leader must append
-        entries, empty ones if necessary, until this is later than the replicated time."""
+        entries, empty ones if necessary, until this is later than the replicated time. Garbage is
+        due at once."""
+        if self.row_table.has_garbage:
+            return self.time
         lease = self.leases.next_to_expire() if self.leases.rows else None
         return None if lease is None else lease.deadline
 
@@ -197,15 +202,17 @@ class KvStateMachine(StoreState):
     def snapshot_chunks(self) -> Iterator[bytes]:
         """Yield a snapshot of the current state in chunks, while entries are applied. An incomplete
         earlier snapshot raises RuntimeError when it is continued."""
-        if self._snapshot is not None:
-            self._snapshot.end()
-        self._snapshot = self.key_table.start_snapshot()
-        return _started(snapshot_codec.encode_snapshot(self, self._snapshot))
+        for iterator in self._snapshot:
+            iterator.end()
+        self._snapshot = self._start_snapshots()
+        return _started(snapshot_codec.encode_snapshot(self, *self._snapshot))
 
     def export_chunks(self) -> Iterator[bytes]:
         """Yield a snapshot as `snapshot_chunks` does, but independent of any other one."""
-        snapshot = self.key_table.start_snapshot()
-        return _started(snapshot_codec.encode_snapshot(self, snapshot))
+        return _started(snapshot_codec.encode_snapshot(self, *self._start_snapshots()))
+
+    def _start_snapshots(self) -> tuple[SnapshotIterator, SnapshotIterator]:
+        return self.key_table.start_snapshot(), self.row_table.start_snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state by that of a snapshot. Raises DamagedData."""
@@ -215,6 +222,8 @@ class KvStateMachine(StoreState):
         """Take over the state of another state machine, which must not be used afterwards."""
         self.key_table.end_snapshots()
         self.key_table.records = other.key_table.records
+        self.row_table.end_snapshots()
+        self.row_table = other.row_table
         vars(self.leases).update(vars(other.leases))
         vars(self.sessions).update(vars(other.sessions))
         vars(self.history).update(vars(other.history))
@@ -223,9 +232,9 @@ class KvStateMachine(StoreState):
         self.limits, self.format_level = other.limits, other.format_level
 
     def state_hash(self) -> Iterator[int]:
-        """Yield a running CRC32C over all keys and records in order, as they are now; the last
-        value is the hash. Operators compare it between replicas of the same revision."""
-        return _started(_hash_keys(self.key_table.start_snapshot()))
+        """Yield a running CRC32C over all keys, records and rows in order, as they are now; the
+        last value is the hash. Operators compare it between replicas at the same entry."""
+        return _started(_hash_tables(self._start_snapshots()))
 
 
 def _started(iterator: Iterator[T]) -> Iterator[T]:
@@ -235,14 +244,16 @@ def _started(iterator: Iterator[T]) -> Iterator[T]:
     return iterator
 
 
-def _hash_keys(snapshot: SnapshotIterator) -> Iterator[int]:
+def _hash_tables(snapshots: tuple[SnapshotIterator, ...]) -> Iterator[int]:
     crc = 0
     try:
         yield crc
-        while rows := snapshot.read_chunk(HASH_BYTES):
-            for pair in zip(*rows, strict=True):
-                crc = crc32c(b"".join(pair), crc)
-            yield crc
+        for snapshot in snapshots:
+            while rows := snapshot.read_chunk(HASH_BYTES):
+                for pair in zip(*rows, strict=True):
+                    crc = crc32c(b"".join(pair), crc)
+                yield crc
         yield crc
     finally:
-        snapshot.end()
+        for snapshot in snapshots:
+            snapshot.end()

@@ -8,20 +8,24 @@ while a snapshot is partly loaded:
 
 * For each key, 0 < create <= mod <= revision, and it has at most one version for each revision.
 * A key is attached to the lease that its record names, and to no other.
+* Each container has rows, and all other rows are marked as garbage.
 * The last event of a key in the history has its current record, and a key that was written after
   the compacted revision has an event.
 """
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Any
 
 from engine.kernels.kv_put import ReplacedRecords
+from engine.kv.containers import STRING
 from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.state.event_history import DELETE, PUT, EventHistory
-from engine.kv.state.key_table import HEAD_BYTES, HEAD_BYTES_MAX, KeyTable, pack_record
+from engine.kv.state.key_table import HEAD_BYTES, HEAD_BYTES_MAX, Head, KeyTable, pack_record
 from engine.kv.state.leases import LeaseEntry, LeaseTable
 from engine.kv.state.limits import Limits
+from engine.kv.state.row_table import RowTable
 from engine.kv.state.sessions import SessionTable
 from engine.record import Record
 from engine.sansio import Nanos
@@ -57,19 +61,22 @@ class StoreState:
         replicated, and only shortens the remaining time that a read reports for a lease."""
         self.digest = 0
         self.format_level = FIRST_LEVEL
-        """Format level of an unsharded store. A shard stays at the first one, since it moves
-        between groups of different levels."""
+        """Format level of an unsharded store. A shard stays at the first one until it has
+        effects, since it moves between groups of different levels."""
         self.group_level = FIRST_LEVEL
         """Format level of the group that holds this state as a shard."""
         self.old_lock_keys: tuple[bytes, ...] | None = None
         """List of that group, which only reads use: see `engine.shards.group.old_locks`."""
         self.limits = Limits()
         self.key_table = KeyTable()
+        self.row_table = RowTable()
         self.leases = LeaseTable()
         self.sessions = SessionTable()
         self.history = EventHistory()
         self.replaced = ReplacedRecords()
         """Records that the events of the history overwrote or deleted: see `old_revisions`."""
+        self.outbox: list[tuple[bytes, bytes]] | None = None
+        """Receives channel and text of published messages. It is not replicated."""
 
     def __repr__(self) -> str:
         return f"<revision {self.revision}, digest {self.digest:08x}>"
@@ -79,16 +86,24 @@ class StoreState:
         """Return the format level that decides which operations this state carries out."""
         return max(self.format_level, self.group_level)
 
-    def put(self, revision: int, key: bytes, value: bytes, lease: int) -> int:
-        """Write a key and return its new version. The lease must exist."""
+    def put(
+        self,
+        revision: int,
+        key: bytes,
+        value: bytes,
+        lease: int,
+        kind: int = STRING,
+        kept: Container[bytes] = (),
+    ) -> int:
+        """Write a key and return its new version. The lease must exist. A container that the key
+        held loses its rows, unless its ID is in `kept`."""
         head = self.key_table.head(key)
         version = head.version + 1
-        if head.lease != lease:
-            if head.lease:
-                self.leases.detach(head.lease, key)
-            if lease:
-                self.leases.attach(lease, key)
-        record = pack_record(head.create or revision, revision, version, lease, value)
+        if head.kind or head.lease:
+            self._release(key, head, lease, kept)
+        if lease and head.lease != lease:
+            self.leases.attach(lease, key)
+        record = pack_record(head.create or revision, revision, version, lease, value, kind)
         if head.version:
             self.replaced.add(revision, key, self.key_table.records[key])
         self.key_table.write(key, record)
@@ -96,18 +111,32 @@ class StoreState:
         self.revision = revision
         return version
 
-    def remove(self, revision: int, key: bytes) -> bool:
-        """Delete a key and return whether it existed."""
+    def remove(self, revision: int, key: bytes, kept: Container[bytes] = ()) -> bool:
+        """Delete a key and return whether it existed; see `put` for `kept`."""
         head = self.key_table.head(key)
         if not head.version:
             return False
-        if head.lease:
-            self.leases.detach(head.lease, key)
+        if head.kind or head.lease:
+            self._release(key, head, 0, kept)
         self.replaced.add(revision, key, self.key_table.records[key])
         self.key_table.remove(key)
         self.history.add(revision, DELETE, key, b"")
         self.revision = revision
         return True
+
+    def _release(self, key: bytes, head: Head, new_lease: int, kept: Container[bytes]) -> None:
+        """Give up the rows and the lease of a record that is about to be replaced."""
+        if head.kind and (container := self.key_table.value(key) or b"") not in kept:
+            self.row_table.release(container)
+        if head.lease not in (0, new_lease):
+            self.leases.detach(head.lease, key)
+            if self.row_table.own_lease(head.lease) is not None:
+                self._drop_lease_if_empty(head.lease)
+
+    def _drop_lease_if_empty(self, lease: int) -> None:
+        if lease in self.leases.rows and not self.leases.key_count(lease):
+            self.leases.drop_if_empty(lease)
+            self.row_table.forget_lease(lease)
 
     def end_lease(self, lease: LeaseEntry, limit: int) -> int:
         """Delete up to `limit` keys of a lease in one revision, and the lease itself once it has
@@ -116,7 +145,7 @@ class StoreState:
         keys = self.leases.next_keys(lease.id, limit)
         for key in keys:
             self.remove(revision, key)
-        self.leases.drop_if_empty(lease.id)
+        self._drop_lease_if_empty(lease.id)
         return len(keys)
 
     def expire_leases(self) -> None:
@@ -131,7 +160,8 @@ class StoreState:
     @property
     def size(self) -> int:
         """Return the size that `Limits.state_bytes` limits."""
-        return self.key_table.records.total_bytes + self.sessions.bytes
+        tables = self.key_table.records.total_bytes + self.row_table.records.total_bytes
+        return tables + self.sessions.bytes
 
     def growth(self, key: bytes, value_bytes: int, lease: int) -> int:
         """Return by how many bytes the state would grow with a value of this size."""
@@ -144,7 +174,7 @@ class StoreState:
             self.revision,
             self.time,
             len(self.key_table.records),
-            self.key_table.size,
+            self.key_table.size + self.row_table.size,
             len(self.sessions.rows),
             self.leases.own_count,
             self.history.compacted,
@@ -167,10 +197,13 @@ class StoreState:
             assert (records.get(key) or b"") == record, f"the last event of {key!r} is stale"
         leased: dict[int, list[bytes]] = {}
         for key in records:
-            create, mod, version, lease = self.key_table.head(key)
+            create, mod, version, lease, _ = self.key_table.head(key)
             assert 0 < create <= mod <= self.revision, f"{key!r} has wrong revisions"
             assert 0 < version <= mod - create + 1, f"{key!r} has a wrong version"
             assert mod <= history.compacted or key in latest, f"{key!r} has no event"
             if lease:
                 leased.setdefault(lease, []).append(key)
         self.leases.check(leased)
+        table = self.key_table
+        containers = [table.value(key) or b"" for key in records if table.head(key).kind]
+        self.row_table.check(containers, self.leases.rows)

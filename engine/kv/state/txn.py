@@ -70,6 +70,8 @@ def writes_keys_once(branch: Sequence[Command]) -> bool:
 def compare_holds(state: StoreState, compare: Command) -> bool:
     key, target, operator, operand = compare
     if target == commands.VALUE:
+        if state.key_table.head(key).kind:  # a container equals no value
+            return bool(operator == commands.NOT_EQUAL)
         current: Any = state.key_table.value(key)
     else:
         head = state.key_table.head(key)
@@ -94,6 +96,8 @@ def reject_reason(state: StoreState, branch: Sequence[Command]) -> Answer | None
         rejection: Answer | None = None
         if op in _RANGE_OPERATIONS and op in TXN_WRITE_HANDLERS:
             rejection = writes.range_reject_reason(state, command[1:3])
+        elif op == commands.APPEND and state.key_table.head(key).kind:
+            rejection = writes.wrong_kind(state, key)
         elif (size := writes.value_bytes_after(state, command)) is not None:
             current_lease = state.key_table.head(key).lease
             lease = command[_LEASE_POSITIONS[op]] if op in _LEASE_POSITIONS else commands.KEEP_LEASE

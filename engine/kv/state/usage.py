@@ -18,7 +18,7 @@ class Usage(Record):
     """Memory of a replica's data in bytes."""
 
     size: int
-    """Keys, records and sessions, which the quota limits."""
+    """Keys, records, rows and sessions, which the quota limits."""
     overhead: int
     """Tables, leases, and the event history of shards that are not served."""
     history: int
@@ -54,7 +54,7 @@ def usage_of(served: Iterable[StoreState], moving: Iterable[StoreState]) -> Usag
 
 def _overhead(state: StoreState) -> int:
     return (
-        KEY_OVERHEAD * len(state.key_table.records)
+        KEY_OVERHEAD * (len(state.key_table.records) + len(state.row_table.records))
         + SESSION_OVERHEAD * len(state.sessions.rows)
         + LEASE_OVERHEAD * len(state.leases.rows)
     )

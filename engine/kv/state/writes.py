@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from engine.kv import commands
 from engine.kv.commands import Answer, Command
+from engine.kv.state.effects import apply_effects
 from engine.kv.state.leases import CLIENT_LEASE_ID_MAX, TTL_MS_MAX
 from engine.kv.state.limits import with_changes
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX, Arguments, StoreState
@@ -57,6 +58,12 @@ def reject_reason(
     return None
 
 
+def wrong_kind(state: StoreState, key: bytes) -> Answer | None:
+    """Return the answer to an operation that needs a string, if the key holds a container."""
+    kind = state.key_table.head(key).kind
+    return (commands.WRONG_KIND, state.revision, kind) if kind else None
+
+
 def put(state: StoreState, arguments: Arguments) -> Answer:
     key, value, lease = arguments
     rejection = reject_reason(state, key, len(value), lease)
@@ -75,7 +82,7 @@ def apply_put(state: StoreState, revision: int, arguments: Arguments) -> Answer:
 def append(state: StoreState, arguments: Arguments) -> Answer:
     key, value = arguments
     size = state.key_table.value_bytes(key) + len(value)
-    rejection = reject_reason(state, key, size, commands.KEEP_LEASE)
+    rejection = wrong_kind(state, key) or reject_reason(state, key, size, commands.KEEP_LEASE)
     return rejection or apply_append(state, state.revision + 1, arguments)
 
 
@@ -128,6 +135,8 @@ def compare_failed(state: StoreState, key: bytes) -> Answer:
 
 def cas_value(state: StoreState, arguments: Arguments) -> Answer:
     key, expected, value, lease = arguments
+    if expected is not None and (rejection := wrong_kind(state, key)):
+        return rejection
     if state.key_table.value(key) != expected:
         return compare_failed(state, key)
     return put(state, (key, value, lease))
@@ -224,6 +233,7 @@ WRITE_HANDLERS: dict[int, Callable[[StoreState, Arguments], Answer]] = {
     commands.CONFIGURE: configure,
     commands.COMPACT: compact,
     commands.END_SESSION: end_session,
+    commands.EFFECTS: apply_effects,
 }
 """Handlers of all write commands except transactions (`txn`)."""
 TXN_WRITE_HANDLERS: dict[int, Callable[[StoreState, int, Arguments], Answer]] = {

@@ -28,7 +28,7 @@ from collections.abc import Iterator
 from engine.errors import DamagedData
 from engine.kernels.checksum import crc32c
 from engine.kernels.request_frames import decode_entry, group_by_shard, shard_of_frame
-from engine.kv.format_level import FIRST_LEVEL, level_after
+from engine.kv.format_level import EFFECTS_LEVEL, FIRST_LEVEL, level_after
 from engine.kv.sharding import (
     NO_GROUP,
     SHARDS_MAX,
@@ -112,6 +112,8 @@ class GroupState:
         """Shards that have changed since the caller last cleared this set."""
         self.applied_commands: list[LogCommand] = []
         """Commands that were applied since the caller last cleared this list."""
+        self.outbox: list[tuple[bytes, bytes]] | None = []
+        """See `StoreState.outbox`. Only shards that are served publish messages."""
         self._deadlines: dict[int, Nanos] = {}
         """Time of this group at which the next lease of each shard ends."""
 
@@ -179,9 +181,7 @@ class GroupState:
 
     def _on_shard_changed(self, shard: int, served: ServedShard) -> None:
         self.changed_shards.add(shard)
-        if served.machine.leases.rows:
-            deadline = served.machine.next_deadline()
-            assert deadline is not None
+        if (deadline := served.machine.next_deadline()) is not None:
             self._deadlines[shard] = deadline - served.offset
         elif shard in self._deadlines:
             del self._deadlines[shard]
@@ -284,7 +284,7 @@ class GroupState:
 
     def add_served(self, shard: int, machine: KvStateMachine, offset: Nanos) -> None:
         """Serve a shard from now on."""
-        machine.old_lock_keys = self.old_lock_keys
+        machine.old_lock_keys, machine.outbox = self.old_lock_keys, self.outbox
         served = self.serving[shard] = ServedShard(machine, offset)
         self._on_shard_changed(shard, served)
 
@@ -452,10 +452,27 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
     for row in store.replaced.after(0):
         machines[shard_of(row[1], command.shard_count)].replaced.add(*row)
     _split_leases(store, machines)
+    if store.format_level >= EFFECTS_LEVEL:
+        _split_rows(store, machines)
     for shard, machine in enumerate(machines):
         machine.trim_history()
         state._serve(shard, machine, 0)
     return state
+
+
+def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
+    """Give the rows of each container and lease to the shard that has it, and drop the garbage."""
+    rows = store.row_table
+    for machine in machines:
+        machine.format_level, table = EFFECTS_LEVEL, machine.key_table
+        if not rows.records:
+            continue
+        for key in table.records:
+            if table.head(key).kind:
+                machine.row_table.copy_rows(rows, table.value(key) or b"")
+        for lease in machine.leases.rows:
+            if (at := rows.own_lease(lease)) is not None:
+                machine.row_table.add_own_lease(lease, at)
 
 
 def _split_leases(store: KvStateMachine, machines: list[KvStateMachine]) -> None:

@@ -59,6 +59,8 @@ class ArrivingShard:
         if time == SNAPSHOT_CHUNK:
             for chunk in parts:
                 self.loader.load(chunk)
+            if self.machine.format_level > self.machine.group_level:  # some members would refuse it
+                raise DamagedData("copy of a shard", self.position, "it needs a higher level")
         elif self.loader.complete and time >= 0:
             apply_to_shard(self.machine, time, list(parts))
         else:

@@ -108,12 +108,12 @@ class Leader:
 
 def test_level_is_reserved_everywhere_before_its_entry_exists():
     leader = Leader()
-    assert leader.step_after((2, 2, 1)) == ([], [("2", ReserveLevel(1)), ("3", ReserveLevel(1))])
+    assert leader.step_after((2, 3, 1)) == ([], [("2", ReserveLevel(1)), ("3", ReserveLevel(1))])
     assert (leader.reserved_level, leader.recipients()) == (1, ["2", "3"])
-    assert leader.step_after((3, 9, 1)) == ([], [("2", ReserveLevel(2)), ("3", ReserveLevel(2))])
-    assert (leader.reserved_level, leader.recipients()) == (2, ["2"])
-    assert leader.step_after((2, 2, 2)) == ([], [("3", ReserveLevel(2))])
-    assert leader.step_after((3, 9, 2)) == ([encode_level(2)], [])
+    assert leader.step_after((3, 9, 1)) == ([], [("2", ReserveLevel(3)), ("3", ReserveLevel(3))])
+    assert (leader.reserved_level, leader.recipients()) == (3, ["2"])
+    assert leader.step_after((2, 3, 3)) == ([], [("3", ReserveLevel(3))])
+    assert leader.step_after((3, 9, 3)) == ([encode_level(3)], [])
     assert (leader.step_after(), leader.recipients()) == (([], []), ["2", "3"])
 
 

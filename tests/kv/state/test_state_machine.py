@@ -419,7 +419,7 @@ def test_snapshot_step_is_bounded_during_writes(monkeypatch: pytest.MonkeyPatch)
 
     def counted(self: SnapshotIterator, bytes_max: int) -> Any:
         nonlocal steps
-        steps += 1
+        steps += self._key_table is machine.key_table
         return step(self, bytes_max)
 
     monkeypatch.setattr(SnapshotIterator, "read_chunk", counted)
@@ -478,7 +478,7 @@ def test_a_store_by_itself() -> None:
     store = KeyTable()
     for key in (b"b", b"a"):
         store.write(key, pack_record(1, 2, 3, 4, b"v"))
-    assert store.head(b"a") == (1, 2, 3, 4)
+    assert store.head(b"a") == (1, 2, 3, 4, 0)
     assert (store.value(b"a"), store.value_bytes(b"a"), store.size) == (b"v", 1, 2 * 34)
     assert (store.head(b"c"), store.value(b"c"), store.value_bytes(b"c")) == ((0,) * 4, None, 0)
 

@@ -202,7 +202,7 @@ class StoreInvariantChecker(WriteChecker):
                 self.events.append(Event(revision, key, True, b"", 0, 0))
             else:
                 value, head = unpack_value(record), unpack_head(record)
-                records.append((value, *head))
+                records.append((value, *head[:4]))
                 self.events.append(Event(revision, key, False, value, head.create, head.version))
                 self._on_token_written(token_of(value), revision)
             revisions.append(revision)

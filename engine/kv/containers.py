@@ -1,0 +1,68 @@
+"""Containers: keys that hold a hash, a list, a set, a sorted set or a stream instead of a string.
+
+The record of such a key has its *kind*, and its value is the container's *ID*: 8 bytes, of which
+the first is at least 0x80. The members are *rows* in a second ordered table, whose keys begin with
+that ID. So a change of one member takes the same time in a container of any size, and renaming or
+deleting a container touches only its key. Every change of a row also rewrites the key, whose
+revision therefore covers all members.
+
+Grammar of rows after the ID, big-endian so that they sort as their numbers do::
+
+    kind        row                          value
+    hash        field                        value
+    set         member                       nothing
+    list        position:u64 fraction        element; only the order of the rows matters
+    sorted set  "m" member                   score
+                "s" score member             nothing
+    stream      nothing                      last:id added:u64 greatest deleted:id
+                id                           msgpack [field, value, …]
+
+    id    = milliseconds:u64 sequence:u64
+    score = the bits of a double; the sign is inverted if it is positive, and otherwise all bits
+
+Worked example: member `a` with score 1 has the rows 6d 61 and 73 bf f0 00 00 00 00 00 00 61.
+"""
+
+from __future__ import annotations
+
+import struct
+
+STRING, HASH, LIST, SET, SORTED_SET, STREAM = range(6)
+KIND_NAMES = ("string", "hash", "list", "set", "zset", "stream")
+"""Names of the kinds, as in the reply to TYPE."""
+KIND_SHIFT = 56
+"""Position of the kind in the version of a record, of a row of RANGE and of a watch event."""
+VERSION_MASK = (1 << KIND_SHIFT) - 1
+
+ID_BYTES = 8
+ID_MIN, ID_MAX = 1 << 63, (1 << 64) - 2
+
+FIRST_POSITION = 1 << 63
+POSITION_STEP = 1 << 16
+"""Position of the first element of a new list, and the distance of those that are pushed."""
+BY_MEMBER, BY_SCORE = b"m", b"s"
+STREAM_HEAD = struct.Struct(">16sQ16s")
+
+_DOUBLE, _BITS = struct.Struct(">d"), struct.Struct(">Q")
+_SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
+
+
+def is_container_id(value: bytes) -> bool:
+    return len(value) == ID_BYTES and ID_MIN <= int.from_bytes(value) <= ID_MAX
+
+
+def end_of_rows(container: bytes) -> bytes:
+    """Return the key that follows all rows of a container."""
+    return (int.from_bytes(container) + 1).to_bytes(ID_BYTES)
+
+
+def pack_score(score: float) -> bytes:
+    """Encode a score, which must not be NaN. The two zeros are the same score."""
+    (bits,) = _BITS.unpack(_DOUBLE.pack(score + 0.0))
+    return _BITS.pack(bits ^ (_ALL_BITS if bits >= _SIGN else _SIGN))
+
+
+def unpack_score(packed: bytes) -> float:
+    (bits,) = _BITS.unpack(packed)
+    score: float = _DOUBLE.unpack(_BITS.pack(bits ^ (_SIGN if bits >= _SIGN else _ALL_BITS)))[0]
+    return score

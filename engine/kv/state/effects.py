@@ -1,0 +1,93 @@
+"""EFFECTS: the outcome of commands that the leader has run, applied completely or not at all.
+
+The log has no Redis commands, only what they did. So new commands and corrected replies never
+change its format. The effects are safe whoever proposes them, and however late: they apply only if
+all that the commands have read is unchanged, and if no session has seen their requests. Grammar::
+
+    arguments = guards counts writes answers messages growth
+    guards    = [[key, …], [mod, …]]          last revision of each key that was read; 0 if absent
+    counts    = [[start, end, count], …]      number of keys in each range that was listed
+    writes    = [[key, kind, value, ttl, at, [row, …], [value|nil, …]], …]
+    answers   = [[session, sequence, answer], …]
+    messages  = [[channel, message], …]
+
+In a write, the value nil deletes the key, and the kind `KEEP_VALUE` changes only its expiry. `ttl`
+is 0 for no lease, -1 to keep the lease, or else the milliseconds of a new one that belongs to the
+key; with `at`, that one also ends at this Unix time. Rows are those of `engine.kv.containers`, and
+nil deletes one. All writes share one revision. `growth` is the number of bytes that they add, for
+the quota. Messages are published, and not stored.
+"""
+
+from __future__ import annotations
+
+from engine.kv import commands
+from engine.kv.commands import KEEP_LEASE, KEEP_VALUE, Answer
+from engine.kv.format_level import EFFECTS_LEVEL
+from engine.kv.state.leases import TTL_MS_MAX
+from engine.kv.state.sessions import NEW
+from engine.kv.state.store_state import Arguments, StoreState
+
+
+def apply_effects(state: StoreState, arguments: Arguments) -> Answer:
+    guards, counts, writes, answers, messages, growth = arguments
+    if not (guards_hold(state, guards, counts) and _are_new(state, answers)):
+        return commands.COMPARE_FAILED, state.revision, 0, 0
+    if growth > 0 and state.size + growth > state.limits.state_bytes:
+        return commands.TOO_LARGE, "space"
+    if _lacks_leases(state, writes):
+        return commands.TOO_MANY, "leases"
+    if writes:
+        state.format_level = max(state.format_level, EFFECTS_LEVEL)
+        _write(state, writes)
+    for session, sequence, answer in answers:
+        state.sessions.record(session, sequence, state.time, answer, False)
+    if messages and state.outbox is not None:
+        state.outbox.extend(messages)
+    return commands.OK, state.revision
+
+
+def guards_hold(state: StoreState, guards: Arguments, counts: Arguments) -> bool:
+    """Return whether the keys and ranges are as they were read."""
+    table = state.key_table
+    for start, end, count in counts:
+        first, last = table.positions(start, end)
+        if last - first != count:
+            return False
+    return list(map(table.mod, guards[0])) == list(guards[1])
+
+
+def _are_new(state: StoreState, answers: Arguments) -> bool:
+    classify, time, limit = state.sessions.classify, state.time, state.limits.sessions
+    return all(classify(session, number, time, limit) == NEW for session, number, _ in answers)
+
+
+def _lacks_leases(state: StoreState, writes: Arguments) -> bool:
+    room = state.limits.leases - len(state.leases.rows)
+    if len(writes) <= room:
+        return False
+    added = sum([write[3] > 0 and not state.key_table.head(write[0]).lease for write in writes])
+    return added > max(room, 0)
+
+
+def _write(state: StoreState, writes: Arguments) -> None:
+    revision, table, row_table = state.revision + 1, state.key_table, state.row_table
+    kept = {write[2] for write in writes if write[1] > 0}  # a renamed container keeps its rows
+    for key, kind, value, ttl, at, rows, values in writes:
+        if value is None or (kind == KEEP_VALUE and key not in table.records):
+            state.remove(revision, key, kept)
+            continue
+        if ttl > 0:
+            lease = state.leases.grant(0, min(ttl, TTL_MS_MAX), state.time).id
+            row_table.add_own_lease(lease, at)
+        else:
+            lease = table.head(key).lease if ttl == KEEP_LEASE else 0
+        if kind == KEEP_VALUE:
+            old_kind, old_value = table.head(key).kind, table.value(key) or b""
+            state.put(revision, key, old_value, lease, old_kind, (old_value,))
+            continue
+        state.put(revision, key, value, lease, kind, kept)
+        for row, row_value in zip(rows, values, strict=True):
+            if row_value is not None:
+                row_table.write(value + row, row_value)
+            elif value + row in row_table.records:
+                row_table.remove(value + row)

@@ -1,0 +1,110 @@
+"""Second ordered table of the state: the rows of containers (`engine.kv.containers`), and what the
+state itself records from format level 3 on.
+
+Those records have keys below 0x80, big-endian::
+
+    "D" at:u64 lease:u64    nothing        the lease also ends at this Unix time in milliseconds
+    "G" container           nothing        garbage: a container without a key, which still has rows
+    "L" lease:u64           at:u64 or nothing    a key's own lease, which ends when it has no key
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from engine.kv.containers import ID_BYTES, end_of_rows
+from engine.kv.state.key_table import KeyTable
+
+DEADLINE, GARBAGE, OWN_LEASE = b"D", b"G", b"L"
+FIRST_CONTAINER = b"\x80"
+DROP_ROWS_MAX = 32
+"""Number of rows of a container that are removed together with its key."""
+SWEEP_ROWS_MAX = 2000
+"""Number of rows of garbage that one entry removes, which takes about a millisecond."""
+_ANY_SIZE = 1 << 62
+
+
+class RowTable(KeyTable):
+    """Table of rows, which are stored as they are instead of as records."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.has_garbage = False
+
+    def keys_between(self, start: bytes, end: bytes, count_max: int = _ANY_SIZE) -> list[bytes]:
+        """Return the first keys from `start` to before `end`."""
+        first = self.records.bisect(start)
+        return self.records.keys(first, min(self.records.bisect(end), first + count_max))
+
+    def _keys_of(self, tag: bytes, count_max: int = _ANY_SIZE) -> list[bytes]:
+        return self.keys_between(tag, bytes((tag[0] + 1,)), count_max)
+
+    def copy_rows(self, other: RowTable, container: bytes) -> None:
+        """Add the rows that a container has in another table."""
+        keys = other.keys_between(container, end_of_rows(container))
+        self.extend(keys, [other.records[key] for key in keys])
+
+    # --- garbage ----------------------------------------------------------------------------------
+
+    def release(self, container: bytes) -> None:
+        """Remove the rows of a container that has lost its key, now or with the next entries."""
+        if self._remove_rows(container, DROP_ROWS_MAX + 1) > DROP_ROWS_MAX:
+            self.write(GARBAGE + container, b"")
+            self.has_garbage = True
+
+    def sweep(self) -> None:
+        """Remove as many rows of garbage as one entry may."""
+        left = SWEEP_ROWS_MAX
+        for key in self._keys_of(GARBAGE, SWEEP_ROWS_MAX // DROP_ROWS_MAX):
+            left -= self._remove_rows(key[1:], left)
+            if not left:
+                break
+            self.remove(key)
+        self.find_garbage()
+
+    def find_garbage(self) -> None:
+        """Update `has_garbage`, after rows were loaded."""
+        self.has_garbage = bool(self._keys_of(GARBAGE, 1))
+
+    def _remove_rows(self, container: bytes, count_max: int) -> int:
+        keys = self.keys_between(container, end_of_rows(container), count_max)
+        for key in keys:
+            self.remove(key)
+        return len(keys)
+
+    # --- leases of keys ---------------------------------------------------------------------------
+
+    def add_own_lease(self, lease: int, at: int) -> None:
+        """Record a key's own lease. `at` is the Unix time at which it ends, or 0 if only its time
+        to live counts."""
+        self.write(OWN_LEASE + lease.to_bytes(8), at.to_bytes(8) if at else b"")
+        if at:
+            self.write(DEADLINE + at.to_bytes(8) + lease.to_bytes(8), b"")
+
+    def own_lease(self, lease: int) -> int | None:
+        """Return `at` of `add_own_lease`, or None for any other lease."""
+        at = self.records.get(OWN_LEASE + lease.to_bytes(8))
+        return None if at is None else int.from_bytes(at)
+
+    def forget_lease(self, lease: int) -> None:
+        """Remove the rows of a lease, if it has any."""
+        if (at := self.own_lease(lease)) is not None:
+            self.remove(OWN_LEASE + lease.to_bytes(8))
+            if at:
+                self.remove(DEADLINE + at.to_bytes(8) + lease.to_bytes(8))
+
+    def first_deadlines(self, count_max: int) -> list[tuple[int, int]]:
+        """Return Unix time and ID of the leases with the earliest such times."""
+        keys = self._keys_of(DEADLINE, count_max)
+        return [(int.from_bytes(key[1:9]), int.from_bytes(key[9:])) for key in keys]
+
+    def check(self, containers: Iterable[bytes], leases: Iterable[int]) -> None:
+        """Assert that all rows belong to these containers and leases, or to garbage."""
+        garbage = {key[1:] for key in self._keys_of(GARBAGE)}
+        assert self.has_garbage == bool(garbage), "garbage is not noticed"
+        used = {key[:ID_BYTES] for key in self.records.keys(self.records.bisect(FIRST_CONTAINER))}
+        assert used - garbage == set(containers), "rows differ from the containers that have keys"
+        own = {int.from_bytes(key[1:]) for key in self._keys_of(OWN_LEASE)}
+        assert own <= set(leases), "a row has outlived its lease"
+        timed = {(self.own_lease(lease), lease) for lease in own if self.own_lease(lease)}
+        assert timed == set(self.first_deadlines(_ANY_SIZE)), "deadlines differ from their leases"

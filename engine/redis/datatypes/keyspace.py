@@ -1,0 +1,468 @@
+"""Keys as commands see them: the state of a shard, with the changes of a batch on top.
+
+Changed keys are kept in a dictionary. Changed rows are written into the state's own table instead,
+which finds ranks and ranges in C, and are taken out again by `suspend`. The caller must do that
+before anything else uses the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from engine.bounded_input import over_limit
+from engine.kernels.key_table import OrderedHashTable
+from engine.kernels.request_frames import slot_of
+from engine.kv import commands
+from engine.kv.commands import KEEP_LEASE, KEEP_VALUE
+from engine.kv.containers import ID_BYTES, STRING, end_of_rows
+from engine.kv.state.effects import guards_hold
+from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value
+from engine.kv.state.leases import TTL_MS_MAX
+from engine.kv.state.store_state import StoreState
+from engine.record import Record
+from engine.redis.databases import key_prefix, key_ranges
+from engine.redis.replies import CROSS_SLOT, WRONG_TYPE, CommandError, store_error
+
+KEYS_MAX = 20_000
+CHANGES_MAX = 100_000
+ROWS_READ_MAX = 250_000
+BYTES_MAX = 8 << 20
+"""Limits of one transaction: keys that it uses, rows that it changes and reads, and the bytes that
+it writes. They bound the time for which a replica does nothing else."""
+READ_BYTES_MAX = 64 << 20
+WRITE_OVERHEAD, ROW_OVERHEAD = 48, 10
+"""Bytes that a key and a row need in the effects, beside their content."""
+ANY_SLOT, NO_SLOT = -1, -2
+"""Values of `Keyspace.slot`: the store is not sharded; the transaction has named no key."""
+_ABSENT = -1
+
+
+class AbortError(Exception):
+    """The transaction must have no effect, and gets this error as its only reply."""
+
+
+class OtherShardError(Exception):
+    """A transaction without declared keys uses `key`, and belongs to the shard of that one."""
+
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+
+
+class Expiry(Record):
+    """Unix time in milliseconds at which a key expires. One that `is_absolute` was given as such,
+    and also passes while the store is down."""
+
+    at: int
+    is_absolute: bool
+
+
+KEEP_EXPIRY = Expiry(-1, False)
+
+
+class _Entry(Record):
+    """State of a key. `value` is None for a string whose stored value is unchanged, and the ID for
+    a container. `expiry` is `KEEP_EXPIRY` while the key has its stored lease."""
+
+    kind: int
+    value: bytes | None
+    expiry: Expiry | None
+
+
+_DELETED = _Entry(_ABSENT, None, None)
+
+
+class Container:
+    """Rows of one container, in order; see `engine.kv.containers`. `len` is their number."""
+
+    __slots__ = ("_end", "_id", "_name", "_space", "_table", "kind")
+
+    def __init__(self, space: Keyspace, name: bytes, kind: int, container: bytes) -> None:
+        self._space, self._name, self.kind, self._id = space, name, kind, container
+        self._end = end_of_rows(container)
+        self._table = space.state.row_table.records
+
+    def __len__(self) -> int:
+        return self._table.bisect(self._end) - self._table.bisect(self._id)
+
+    def get(self, row: bytes) -> bytes | None:
+        """Return the value of a row, or None if it does not exist."""
+        value = self._table.get(self._id + row)
+        if value is not None:
+            self._space.count_read(1, len(value))
+        return value
+
+    def set(self, row: bytes, value: bytes) -> bool:
+        """Write a row, and return whether it is new."""
+        return self._space.change_row(self._name, self._id + row, value) is None
+
+    def remove(self, row: bytes) -> bytes | None:
+        """Remove a row, and return its value, or None if it does not exist. The key is deleted
+        with its last row, when the command ends."""
+        key = self._id + row
+        return self._space.change_row(self._name, key, None) if key in self._table else None
+
+    def rank(self, row: bytes) -> int:
+        """Return the number of rows that are less than this one."""
+        return self._table.bisect(self._id + row) - self._table.bisect(self._id)
+
+    def rows(self, first: int, last: int) -> list[bytes]:
+        """Return the rows with the ranks from `first` to before `last`, which must exist."""
+        return self.items(first, last)[0]
+
+    def items(self, first: int, last: int) -> tuple[list[bytes], list[bytes]]:
+        """Return the same rows as `rows`, and their values."""
+        if last <= first:
+            return [], []
+        self._space.count_read(last - first, 0)
+        position = self._table.bisect(self._id) + first
+        (start,) = self._table.keys(position, position + 1)
+        keys, values, _ = self._table.scan(start, last - first, READ_BYTES_MAX + 1)
+        self._space.count_read(0, sum(map(len, keys)) + sum(map(len, values)))
+        return [key[ID_BYTES:] for key in keys], values
+
+    def edge(self, *, last: bool) -> bytes | None:
+        """Return the first or the last row, or None if there is none."""
+        position = self._table.bisect(self._end) - 1 if last else self._table.bisect(self._id)
+        for key in self._table.keys(position, position + 1) if position >= 0 else ():
+            if key.startswith(self._id):
+                return key[ID_BYTES:]
+        return None
+
+
+class Keyspace:
+    """Keys of one shard for a batch of transactions.
+
+    `now` is the Unix time in milliseconds, and `time` the replicated one. IDs of new containers
+    begin at `next_id`. Methods that expect a kind of key raise `WRONG_TYPE`, and all raise
+    AbortError at a limit.
+    """
+
+    def __init__(self, state: StoreState, now: int, time: int, next_id: int) -> None:
+        self.state, self.now, self._time, self.next_id = state, now, time, next_id
+        self.guards: dict[bytes, int] = {}
+        """Stored revision of each key that was used, by its name with the database."""
+        self.counts: list[tuple[bytes, bytes, int]] = []
+        self.messages: list[tuple[bytes, bytes]] = []
+        self.written: dict[bytes, _Entry] = {}
+        self.size = 0
+        """Bytes of the effects; what was written twice counts twice."""
+        self._table: OrderedHashTable = state.row_table.records
+        self._stored: dict[bytes, _Entry] = {}
+        self._key_undo: list[tuple[bytes, _Entry | None]] = []
+        self._row_undo: list[tuple[bytes, bytes | None]] = []
+        self._suspended: dict[bytes, bytes | None] | None = None
+        self._shrunk: set[bytes] = set()
+        self._row_bytes, self._checked_revision = self._table.total_bytes, state.revision
+        self._touched: bytes | None = None
+        """Container whose key the running command has rewritten last."""
+        self._guards_before = self._rows_before = self._size_before = 0
+        self.begin(0, ANY_SLOT)
+
+    # --- for commands -----------------------------------------------------------------------------
+
+    def kind(self, key: bytes) -> int | None:
+        """Return the kind of a key (`engine.kv.containers`), or None if it does not exist."""
+        kind = self._entry(self.prefix + key).kind
+        return None if kind == _ABSENT else kind
+
+    def value(self, key: bytes) -> bytes | None:
+        """Return the value of a string, or None if the key does not exist."""
+        name = self.prefix + key
+        kind, value, _ = self._entry(name)
+        if kind > STRING:
+            raise WRONG_TYPE.with_traceback(None)
+        if kind == STRING and value is None:
+            value = unpack_value(self.state.key_table.records[name])
+        self.count_read(0, len(value or b""))
+        return value
+
+    def put(self, key: bytes, value: bytes, expiry: Expiry | None = KEEP_EXPIRY) -> None:
+        """Make a key of any kind a string. An expiry that has passed deletes it."""
+        name = self.prefix + key
+        old = self._entry(name)
+        self.check_value(len(value))
+        self._write(name, _Entry(STRING, value, old.expiry if expiry is KEEP_EXPIRY else expiry))
+
+    def delete(self, key: bytes) -> bool:
+        """Delete a key of any kind, and return whether it existed."""
+        name = self.prefix + key
+        existed = self._entry(name).kind != _ABSENT
+        if existed:
+            self._write(name, _DELETED)
+        return existed
+
+    def expiry(self, key: bytes) -> Expiry | None:
+        """Return the expiry of a key, or None if it has none or does not exist."""
+        name = self.prefix + key
+        expiry = self._entry(name).expiry
+        if expiry is not KEEP_EXPIRY:
+            return expiry
+        lease = self.state.leases.by_id[self.state.key_table.head(name).lease]
+        if at := self.state.row_table.own_lease(lease.id):
+            return Expiry(at, True)
+        return Expiry(self.now + max(1, lease.remaining(self._time)), False)
+
+    def set_expiry(self, key: bytes, expiry: Expiry | None) -> None:
+        """Change the expiry of a key that exists. One that has passed deletes the key."""
+        name = self.prefix + key
+        kind, value, _ = self._entry(name)
+        self._write(name, _Entry(kind, value, expiry))
+
+    def container(self, key: bytes, kind: int) -> Container | None:
+        """Return the container of a key, or None if the key does not exist."""
+        name = self.prefix + key
+        found, value, _ = self._entry(name)
+        if found == kind and value is not None:
+            return Container(self, name, kind, value)
+        if found != _ABSENT:
+            raise WRONG_TYPE.with_traceback(None)
+        return None
+
+    def create(self, key: bytes, kind: int) -> Container:
+        """Return the container of a key, or a new one. Give it a row: one that stays empty is
+        deleted when the command ends, but counts as a change for WATCH."""
+        found = self.container(key, kind)
+        if found is not None:
+            return found
+        name, table = self.prefix + key, self._table
+        while True:
+            container = self.next_id.to_bytes(ID_BYTES)
+            self.next_id += 1
+            if table.bisect(container) == table.bisect(self.next_id.to_bytes(ID_BYTES)):
+                break
+        self._write(name, _Entry(kind, container, None))
+        self._shrunk.add(name)
+        return Container(self, name, kind, container)
+
+    def rename(self, source: bytes, target: bytes) -> None:
+        """Move a key that exists, with its expiry, to another name."""
+        kind, value, _ = self._entry(self.prefix + source)
+        value, expiry = value if kind else self.value(source), self.expiry(source)
+        if expiry is not None and expiry.at <= self.now:  # only the log ends a key
+            expiry = expiry._replace(at=self.now + 1)
+        self.delete(source)
+        self._entry(self.prefix + target)
+        self._write(self.prefix + target, _Entry(kind, value, expiry))
+
+    def select(self, database: int) -> None:
+        """Use the keys of another database."""
+        self.database, self.prefix = database, key_prefix(database)
+
+    def keys(self, start: bytes, end: bytes) -> list[bytes]:
+        """Return the keys from `start` to before `end` in order; b"" is past the last one."""
+        if self.slot != ANY_SLOT:
+            raise CommandError("ERR a script cannot list the keys of a sharded store")
+        table, names = self.state.key_table, set[bytes]()
+        for low, high in key_ranges(self.database, start, end):
+            first, last = table.positions(low, high)
+            _check("use", last - first, KEYS_MAX, "keys")
+            self.counts.append((low, high, last - first))
+            names.update(table.keys_at(first, last))
+            names.update([name for name in self.written if low <= name < (high or name + b"\0")])
+        found = [name for name in sorted(names) if self._entry(name).kind != _ABSENT]
+        return [name[len(self.prefix) :] for name in found]
+
+    def publish(self, channel: bytes, message: bytes) -> None:
+        """Publish a message together with the writes."""
+        self._count_written(len(channel) + len(message) + ROW_OVERHEAD)
+        self.messages.append((channel, message))
+
+    def check_value(self, size: int) -> None:
+        """Raise AbortError if a value or a member of this size cannot be stored."""
+        if size > (limit := self.state.limits.value_bytes):
+            raise AbortError(store_error((commands.TOO_LARGE, "value", size, limit)))
+
+    # --- keys and rows ----------------------------------------------------------------------------
+
+    def _entry(self, name: bytes) -> _Entry:
+        if self.slot != ANY_SLOT and slot_of(name) != self.slot:
+            raise OtherShardError(name) if self.slot == NO_SLOT else AbortError(CROSS_SLOT)
+        entry = self.written.get(name) or self._stored.get(name)
+        if entry is not None:
+            return entry
+        _check("use", len(self.guards) - self._guards_before + 1, KEYS_MAX, "keys")
+        self._count_written(len(name) + ROW_OVERHEAD)
+        record = self.state.key_table.records.read_prefix(name, HEAD_BYTES_MAX + ID_BYTES)
+        if record is None:
+            self.guards[name], entry = 0, _DELETED
+        else:
+            _, self.guards[name], _, lease, kind = unpack_head(record)
+            entry = _Entry(
+                kind, unpack_value(record) if kind else None, KEEP_EXPIRY if lease else None
+            )
+        self._stored[name] = entry
+        return entry
+
+    def _write(self, name: bytes, entry: _Entry) -> None:
+        if len(name) > (limit := self.state.limits.key_bytes):
+            raise AbortError(store_error((commands.TOO_LARGE, "key", len(name), limit)))
+        if (
+            entry.expiry is not None
+            and entry.expiry is not KEEP_EXPIRY
+            and entry.expiry.at <= self.now
+        ):
+            entry = _DELETED
+        old = self.written.get(name)
+        self._key_undo.append((name, old))
+        self.written[name] = entry
+        freed = -len(name) - WRITE_OVERHEAD if old is None else len(old.value or b"")
+        self._count_written(len(entry.value or b"") - freed)
+
+    def change_row(self, name: bytes, key: bytes, value: bytes | None) -> bytes | None:
+        """Write or remove a row of the container at `name`, and return its old value."""
+        table = self._table
+        if value is None:
+            self._shrunk.add(name)
+        else:
+            self.check_value(max(len(value), len(key) - 3 * ID_BYTES))
+        self._count_written(len(key) + len(value or b"") + ROW_OVERHEAD)
+        _check("change", len(self._row_undo) - self._rows_before + 1, CHANGES_MAX, "members")
+        if name != self._touched:
+            self._touched = name
+            self._write(name, self._entry(name))
+        old = table.get(key)
+        self._row_undo.append((key, old))
+        _set_row(table, key, value)
+        return old
+
+    def count_read(self, rows: int, size: int) -> None:
+        """Count rows and bytes that the transaction reads."""
+        self._rows_read += rows
+        self._bytes_read += size
+        if self._rows_read > ROWS_READ_MAX or self._bytes_read > READ_BYTES_MAX:
+            _check("read", self._rows_read, ROWS_READ_MAX, "members")
+            _check("read", self._bytes_read, READ_BYTES_MAX, "bytes")
+
+    def _count_written(self, size: int) -> None:
+        self.size += size
+        if (size := self.size - self._size_before) > BYTES_MAX:
+            figures = over_limit("it", size, BYTES_MAX)
+            raise AbortError(
+                f"ERR the transaction writes too much ({figures}); nothing was executed"
+            )
+
+    # --- for the executor -------------------------------------------------------------------------
+
+    def begin(self, database: int, slot: int) -> None:
+        """Begin a transaction, whose keys must be in `slot`."""
+        self.select(database)
+        self.slot, self._touched = slot, None
+        self._guards_before, self._rows_before = len(self.guards), len(self._row_undo)
+        self._size_before, self._rows_read, self._bytes_read = self.size, 0, 0
+
+    def end_command(self) -> None:
+        """Delete the containers that a command has left empty."""
+        self._touched = None
+        while self._shrunk:
+            name = self._shrunk.pop()
+            kind, value, _ = self.written.get(name, _DELETED)
+            if kind > STRING and value and not Container(self, name, kind, value):
+                self._write(name, _DELETED)
+
+    def savepoint(self) -> tuple[int, ...]:
+        return len(self._key_undo), len(self._row_undo), len(self.messages), self.size
+
+    def roll_back(self, savepoint: tuple[int, ...]) -> None:
+        """Undo the changes since a savepoint. Keys that were read stay guarded."""
+        keys, rows, messages, self.size = savepoint
+        self._size_before = min(self._size_before, self.size)
+        while len(self._key_undo) > keys:
+            name, old = self._key_undo.pop()
+            if old is None:
+                del self.written[name]
+            else:
+                self.written[name] = old
+        while len(self._row_undo) > rows:
+            _set_row(self._table, *self._row_undo.pop())
+        del self.messages[messages:]
+        self._shrunk.clear()
+        self._touched = None
+
+    def written_since(self, savepoint: tuple[int, ...]) -> list[bytes]:
+        """Return the names of the keys that were written since a savepoint, in that order."""
+        return [name for name, _ in self._key_undo[savepoint[0] :]]
+
+    def kind_of_name(self, name: bytes) -> int:
+        """Return the kind of a key that was written."""
+        return self.written[name].kind
+
+    def revision_of(self, key: bytes) -> int | None:
+        """Return the revision of a key: 0 if it is missing, None if the batch has written it."""
+        name = self.prefix + key
+        self._entry(name)
+        return None if name in self.written else self.guards[name]
+
+    def growth(self) -> tuple[int, int]:
+        """Return the bytes and the leases that the changes add to the state."""
+        state, size, leases = self.state, self._table.total_bytes - self._row_bytes, 0
+        for name, (kind, value, expiry) in self.written.items():
+            if kind == _ABSENT:
+                size -= state.key_table.records.record_size(name) + 1
+            elif value is not None:
+                size += state.growth(name, len(value), expiry is not None)
+            leases += expiry is not None and self._stored[name].expiry is None
+        return size, leases
+
+    def suspend(self) -> dict[bytes, bytes | None]:
+        """Take the changed rows out of the state, and return those that differ from it."""
+        if self._suspended is None:
+            table, self._suspended = self._table, {}
+            for key, stored in dict(reversed(self._row_undo)).items():
+                if (value := table.get(key)) != stored:
+                    self._suspended[key] = value
+                    _set_row(table, key, stored)
+        return self._suspended
+
+    def resume(self) -> bool:
+        """Put the changed rows back. Returns False instead if what was read has changed."""
+        state = self.state
+        if state.row_table.records is not self._table:  # a snapshot was installed
+            return False
+        if state.revision != self._checked_revision:
+            if not guards_hold(state, (self.guards, self.guards.values()), tuple(self.counts)):
+                return False
+            self._checked_revision = state.revision
+        rows, self._suspended, self._row_bytes = self._suspended, None, self._table.total_bytes
+        for key, value in (rows or {}).items():
+            _set_row(self._table, key, value)
+        return True
+
+    def writes(self) -> Sequence[tuple[Any, ...]]:
+        """Suspend the keyspace, and return the writes for `engine.kv.state.effects`."""
+        changes: dict[bytes, tuple[list[bytes], list[bytes | None]]] = {}
+        for key, value in self.suspend().items():
+            rows, values = changes.setdefault(key[:ID_BYTES], ([], []))
+            rows.append(key[ID_BYTES:])
+            values.append(value)
+        writes: list[tuple[Any, ...]] = []
+        for name, (kind, value, expiry) in self.written.items():
+            ttl = at = 0
+            if expiry is KEEP_EXPIRY:
+                ttl = KEEP_LEASE
+            elif expiry is not None:
+                ttl = min(expiry.at - self.now, TTL_MS_MAX)
+                at = expiry.at if expiry.is_absolute or ttl == TTL_MS_MAX else 0
+            if kind == _ABSENT:
+                writes.append((name, STRING, None, 0, 0, (), ()))
+            elif value is None:
+                writes.append((name, KEEP_VALUE, b"", ttl, at, (), ()))
+            else:
+                changed = changes.get(value, ((), ())) if kind else ((), ())
+                writes.append((name, kind, value, ttl, at, *changed))
+        return writes
+
+
+def _set_row(table: OrderedHashTable, key: bytes, value: bytes | None) -> None:
+    if value is None:
+        del table[key]
+    else:
+        table[key] = value
+
+
+def _check(verb: str, count: int, limit: int, unit: str) -> None:
+    if count > limit:
+        raise AbortError(
+            f"ERR a command, transaction or script may {verb} at most {limit:,} {unit}: work in "
+            "parts; nothing was executed"
+        )
