@@ -1,0 +1,86 @@
+"""Numbers and ranges in the arguments of commands, read as Redis reads them."""
+
+from __future__ import annotations
+
+import math
+import re
+
+from engine.redis.datatypes.long_double import FLOAT, parse_long_double, round_long_double
+from engine.redis.replies import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
+
+INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
+NOT_A_FLOAT = "ERR value is not a valid float"
+_INTEGER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
+
+
+def syntax_error() -> CommandError:
+    """Return the shared error without the frames of its last use."""
+    return SYNTAX_ERROR.with_traceback(None)
+
+
+def parse_integer(text: bytes, error: str = "", minimum: int = INT64_MIN) -> int:
+    """Return a 64-bit integer of at least `minimum`. Raises CommandError, with the text `error` if
+    that is given."""
+    if _INTEGER.fullmatch(text):
+        number = int(text)
+        if minimum <= number <= INT64_MAX:
+            return number
+    raise CommandError(error) if error else NOT_AN_INTEGER.with_traceback(None)
+
+
+def parse_count(text: bytes) -> int:
+    """Return the number of elements to pop. Raises CommandError."""
+    return parse_integer(text, "ERR value is out of range, must be positive", 0)
+
+
+def parse_signed_count(text: bytes) -> int:
+    """Return an integer that can be negated. Raises CommandError."""
+    number = parse_integer(text)
+    if number == INT64_MIN:
+        raise CommandError(
+            f"ERR value is out of range, value must between {-INT64_MAX} and {INT64_MAX}"
+        )
+    return number
+
+
+def parse_float(text: bytes, error: str = NOT_A_FLOAT) -> float:
+    """Return a double in any notation of C's `strtod`. Raises CommandError for NaN, and for a
+    number that is too large or too small for a double."""
+    if (match := FLOAT.fullmatch(text)) is None:
+        raise CommandError(error)
+    try:
+        number = float.fromhex(text.decode()) if match["hex"] else float(text)
+    except (OverflowError, ValueError):
+        raise CommandError(error) from None
+    digits = match["hex"] or match["decimal"]
+    if digits and (math.isinf(number) or (not number and digits.strip(b"0."))):
+        raise CommandError(error)
+    return number
+
+
+def parse_timeout(text: bytes) -> int:
+    """Return the seconds of a blocking command as milliseconds, rounded up; 0 is no limit. Raises
+    CommandError."""
+    if text.isdigit() and len(text) < 16:
+        return int(text) * 1000
+    seconds = parse_long_double(text, "ERR timeout is not a float or out of range")
+    if seconds is not None:
+        milliseconds = math.ceil(round_long_double(seconds * 1000))
+        if 0 <= milliseconds <= INT64_MAX:
+            return milliseconds
+    raise CommandError("ERR timeout is negative")  # which Redis also says if it is too large
+
+
+def add_integers(old: int, by: int) -> int:
+    """Return the sum. Raises CommandError if it needs more than 64 bits."""
+    if not INT64_MIN <= old + by <= INT64_MAX:
+        raise CommandError("ERR increment or decrement would overflow")
+    return old + by
+
+
+def index_range(start: int, stop: int, length: int) -> tuple[int, int]:
+    """Return the ranks from `first` to before `last` for two inclusive indexes, which count from
+    the end if negative. An empty range is (0, 0)."""
+    first = max(start + length, 0) if start < 0 else start
+    last = min(stop + length if stop < 0 else stop, length - 1) + 1
+    return (first, last) if first < last else (0, 0)
