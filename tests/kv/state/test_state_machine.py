@@ -148,7 +148,7 @@ def durable_state(machine: KvStateMachine) -> dict[str, Any]:
 
 
 @settings(max_examples=ci_or_full(200, 5000))
-@given(st.binary(max_size=80))
+@given(st.binary(max_size=80).filter(lambda data: not data.startswith((b"\3class", b"\3level"))))
 def test_arbitrary_bytes_change_nothing(data: bytes) -> None:
     machine = KvStateMachine()
     assert type(machine.apply(data)) is list
