@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Callable
 
+from engine.redis.datatypes.command import Args
 from engine.redis.datatypes.long_double import FLOAT, parse_long_double, round_long_double
 from engine.redis.replies import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
 
@@ -84,3 +86,43 @@ def index_range(start: int, stop: int, length: int) -> tuple[int, int]:
     first = max(start + length, 0) if start < 0 else start
     last = min(stop + length if stop < 0 else stop, length - 1) + 1
     return (first, last) if first < last else (0, 0)
+
+
+def timeout_at(position: int) -> Callable[[Args], int | None]:
+    """Return `find_timeout` for a command whose word at `position` is seconds. With invalid ones it
+    does not wait, and gets its error when it runs."""
+
+    def find_timeout(args: Args) -> int | None:
+        try:
+            return parse_timeout(args[position])
+        except CommandError:
+            return None
+
+    return find_timeout
+
+
+def parse_choice(text: bytes, choices: tuple[bytes, bytes]) -> bool:
+    """Return whether a word is the second of two, in any case. Raises CommandError if it is
+    neither."""
+    if (word := text.upper()) not in choices:
+        raise syntax_error()
+    return word == choices[1]
+
+
+def parse_key_count(text: bytes) -> int:
+    return parse_integer(text, "ERR numkeys should be greater than 0", 1)
+
+
+def parse_multi_pop(args: Args, position: int, ends: tuple[bytes, bytes]) -> tuple[Args, bool, int]:
+    """Return the keys, whether the second end is meant, and the count of a command like LMPOP,
+    whose word at `position` is the number of keys. Raises CommandError."""
+    after = position + 1 + parse_key_count(args[position])
+    if after >= len(args):
+        raise syntax_error()
+    is_second, count, options = parse_choice(args[after], ends), 1, args[after + 1 :]
+    if len(options) > 1 and options[0].upper() == b"COUNT":
+        count = parse_integer(options[1], "ERR count should be greater than 0", 1)
+        options = options[2:]
+    if options:
+        raise syntax_error()
+    return args[position + 1 : after], is_second, count
