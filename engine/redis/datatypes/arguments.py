@@ -63,8 +63,8 @@ def parse_float(text: bytes, error: str = NOT_A_FLOAT) -> float:
 def parse_timeout(text: bytes) -> int:
     """Return the seconds of a blocking command as milliseconds, rounded up; 0 is no limit. Raises
     CommandError."""
-    if text.isdigit() and len(text) < 16:
-        return int(text) * 1000
+    if len(text) < 16 and text.replace(b".", b"", 1).isdigit():
+        return math.ceil(float(text) * 1000)
     seconds = parse_long_double(text, "ERR timeout is not a float or out of range")
     if seconds is not None:
         milliseconds = math.ceil(round_long_double(seconds * 1000))
