@@ -1,0 +1,116 @@
+"""Rows of a sorted set, and ranges of them.
+
+Of the rows of n members, the first n are in the order of the members and the others in the order of
+the scores. So every range by rank, score or member is a range of rows, which two searches find.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Callable, Iterable
+from typing import TypeAlias
+
+from engine.kv.containers import BY_MEMBER, BY_SCORE, SORTED_SET, pack_score, unpack_score
+from engine.redis.datatypes.arguments import index_range, parse_integer
+from engine.redis.datatypes.keys import replace_container
+from engine.redis.datatypes.keyspace import Container, Keyspace
+from engine.redis.datatypes.long_double import FLOAT
+from engine.redis.replies import CommandError
+
+SCORE_BYTES = 8
+MEMBER_START = len(BY_SCORE) + SCORE_BYTES
+"""Position of the member in a row by score."""
+_AFTER_MEMBERS = BY_SCORE
+
+Scored: TypeAlias = tuple[bytes, bytes]
+"""A member and its packed score."""
+FindRanks: TypeAlias = Callable[[Container], tuple[int, int]]
+"""Returns the rank of the first row of a range, and the rank after its last, which is not less."""
+
+
+def member_count(zset: Container) -> int:
+    return len(zset) // 2
+
+
+def read_members(zset: Container, first: int, last: int) -> list[Scored]:
+    """Return the members of a range of rows of either order."""
+    rows, scores = zset.items(first, last)
+    if rows and scores[0]:
+        return [(row[1:], score) for row, score in zip(rows, scores, strict=True)]
+    return [(row[MEMBER_START:], row[1:MEMBER_START]) for row in rows]
+
+
+def remove_members(zset: Container, members: Iterable[Scored]) -> None:
+    for member, score in members:
+        zset.remove(BY_MEMBER + member)
+        zset.remove(BY_SCORE + score + member)
+
+
+def store_members(space: Keyspace, key: bytes, members: list[Scored]) -> int:
+    """Replace a key of any kind by a sorted set, or delete it. Returns the number of members."""
+    rows = [BY_MEMBER + member for member, _ in members]
+    rows += [BY_SCORE + score + member for member, score in members]
+    values = [score for _, score in members] + [b""] * len(members)
+    replace_container(space, key, SORTED_SET, (rows, values))
+    return len(members)
+
+
+def unpack_scores(members: Iterable[Scored]) -> list[tuple[bytes, float]]:
+    return [(member, unpack_score(score)) for member, score in members]
+
+
+# --- ranges: the functions raise CommandError -----------------------------------------------------
+
+
+def parse_rank_range(start: bytes, stop: bytes, reverse: bool = False) -> FindRanks:
+    indexes = parse_integer(start), parse_integer(stop)
+
+    def find_ranks(zset: Container) -> tuple[int, int]:
+        count = member_count(zset)
+        first, last = index_range(*indexes, count)
+        return (2 * count - last, 2 * count - first) if reverse else (count + first, count + last)
+
+    return find_ranks
+
+
+def parse_score_range(low: bytes, high: bytes) -> FindRanks:
+    return _between(_score_row(low, is_end=False), _score_row(high, is_end=True))
+
+
+def parse_lex_range(low: bytes, high: bytes) -> FindRanks:
+    """The range is in the order of the members even if their scores differ, for which Redis does
+    not define a result."""
+    return _between(_member_row(low, is_end=False), _member_row(high, is_end=True))
+
+
+def _between(start: bytes, end: bytes) -> FindRanks:
+    return lambda zset: (zset.rank(start), zset.rank(end)) if start < end else (0, 0)
+
+
+def _score_row(bound: bytes, *, is_end: bool) -> bytes:
+    is_exclusive = bound[:1] == b"("
+    packed = pack_score(_parse_bound(bound[is_exclusive:]))
+    if is_exclusive != is_end:
+        packed = (int.from_bytes(packed) + 1).to_bytes(SCORE_BYTES)
+    return BY_SCORE + packed
+
+
+def _parse_bound(text: bytes) -> float:
+    """Unlike a score, a bound may be empty, begin with white space, and overflow."""
+    if not (text := text.partition(b"\0")[0]):
+        return 0.0
+    if match := FLOAT.fullmatch(text.lstrip()):
+        with contextlib.suppress(OverflowError):
+            return float.fromhex(text.decode()) if match["hex"] else float(text)
+        return -math.inf if match[0].startswith(b"-") else math.inf
+    raise CommandError("ERR min or max is not a float")
+
+
+def _member_row(bound: bytes, *, is_end: bool) -> bytes:
+    if bound[:1] in (b"(", b"["):
+        is_exclusive = bound[:1] == b"("
+        return BY_MEMBER + bound[1:] + (b"\0" if is_exclusive != is_end else b"")
+    if bound not in (b"-", b"+"):
+        raise CommandError("ERR min or max not valid string range item")
+    return BY_MEMBER if bound == b"-" else _AFTER_MEMBERS
