@@ -16,14 +16,15 @@ CLIENT_REQUEST, CLIENT_RESPONSE = 160, 161
 FRAME_BYTES_MAX = 12 << 20
 """Limit of a frame. It is forwarded to other replicas whole, together with other data. The limit of
 the store for a request is usually much lower."""
-WRITE, READ, LOCAL = range(3)
+WRITE, READ, LOCAL, EXECUTE = range(4)
 """Modes of a request frame: appended to the log; answered after a linearizable read; answered from
-the state of this replica, which may lag behind."""
+the state of this replica, which may lag behind; Redis commands for the leader to run, from format
+level 3 on (`engine.redis.executor.requests`)."""
 
 
 @register_message(CLIENT_REQUEST)
 class ClientRequest(Record):
-    """Frame of independent requests; `mode` is `WRITE`, `READ` or `LOCAL`."""
+    """Frame of independent requests; `mode` is `WRITE`, `READ`, `LOCAL` or `EXECUTE`."""
 
     mode: int
     frame: bytes

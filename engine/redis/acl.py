@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from engine.redis.commands.command_table import Command, find_command
+from engine.redis.commands.command_table import find_command
+from engine.redis.datatypes.command import Command
 from engine.redis.replies import CommandError
 from engine.redis.users import WRITE, User, UserList
 
@@ -47,14 +48,14 @@ def find_unauthenticated_command(args: Sequence[bytes]) -> Command:
 
 
 def find_read_only_command(args: Sequence[bytes]) -> Command:
-    """Look up a command as `find_command` does; raise CommandError if it may write keys.
+    """Look up a command as `find_command` does; raise CommandError if it may write or publish.
 
     A command that accesses keys is refused unless it is marked as read-only. So are those that
     affect the scripts of other clients.
     """
     command = find_command(args)
     accesses_keys = command.run is not None or command.first_key or "movablekeys" in command.flags
-    accesses_keys = accesses_keys or "write" in command.flags
+    accesses_keys = accesses_keys or "write" in command.flags or command.name == "publish"
     if accesses_keys and command.name != "watch" and "readonly" not in command.flags:
         name = command.name
     elif command.name == "script" and args[1].lower() in (b"flush", b"kill"):

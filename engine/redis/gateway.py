@@ -1,51 +1,54 @@
 """Redis gateway of a replica; to the event loop it is one more listener for clients.
 
-Commands on the fast path are handled by `engine.kernels.resp` and never reach this module. Of the
-others, some need one request to the store (`simple_commands`), some read before they write
-(`optimistic_batches`), some go through many keys (`scan`), some run scripts (`script_commands`),
-and most are about the connection (`connection_commands`). The commands of a connection are executed
-one after the other.
+Commands on the fast path are handled by `engine.kernels.resp` and never reach this module. Other
+commands on keys become jobs for the executor at the leader, and consecutive ones of a connection
+travel together as its *pipeline*. Some commands go through many keys (`scan`), and many are about
+the connection (`connection_commands`). The commands of a connection take effect in their order.
 """
 
 from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, cast
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.kernels.request_frames import slot_of
 from engine.kernels.resp import CommandBatch, ProtocolError
 from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.commands import TOO_LARGE
 from engine.kv.messages import ClientResponse
 from engine.redis import replies
 from engine.redis.acl import Acl
-from engine.redis.commands import keyspace_commands, multi
-from engine.redis.commands.command_table import EVAL_COMMANDS, Command, unknown_command
+from engine.redis.cluster_nodes import ClusterNodes
+from engine.redis.commands import keyspace_commands, multi, pubsub
+from engine.redis.commands.command_table import EVAL_COMMANDS, unknown_command
 from engine.redis.commands.connection_commands import run_connection_command
 from engine.redis.commands.pending_command import ResponseReceiver
 from engine.redis.commands.scan import ScanCommands
 from engine.redis.commands.script_commands import ScriptCommands
-from engine.redis.commands.simple_commands import StoreRequest
+from engine.redis.databases import key_prefix
+from engine.redis.datatypes.command import Command
+from engine.redis.datatypes.keyspace import KEYS_MAX
+from engine.redis.executor.executor import Executor
 from engine.redis.internal_errors import INTERNAL_ERROR, report_exception
-from engine.redis.lua.process import LuaProcess
 from engine.redis.net.inline_commands import split_args
-from engine.redis.net.networking import Client, RespListener
-from engine.redis.replies import CommandError, EncodedReply, Reply
-from engine.redis.store.request_buffers import new_request_buffer
+from engine.redis.net.networking import OUTPUT_HARD_LIMIT, Client, RespListener
+from engine.redis.replies import CommandError, EncodedReply, Reply, check_limit
+from engine.redis.store.divided_command import DIVISIBLE, SHORT_MGET_KEYS, DividedCommand
+from engine.redis.store.group_connections import GroupConnections, MemberConnections
+from engine.redis.store.jobs import Job, Pipeline, words_size
 from engine.redis.store.store_access import StoreAccess
-from engine.redis.store.store_part import StorePart
-from engine.redis.store.whole_store import WholeStore
 from engine.redis.users import UserList
 from engine.runtime.tcp_ports import format_address
-from engine.sansio import SECOND, Event, Link, Nanos, RequestBatch, earliest
+from engine.sansio import NEVER, SECOND, Event, Link, Nanos, RequestBatch
 
 if TYPE_CHECKING:
     from engine.kv.server.request_handler import KvRequestHandler
     from engine.replica.replica_process import ReplicaProcess
+    from engine.shards.group.request_handler import ShardRequestHandler
 
 ROLE = "redis"
 LINK = Link(ROLE)
@@ -58,6 +61,10 @@ NOT_SHARDED_YET = "LOADING this store is about to become a part of a sharded sto
 HTTP_REQUEST = re.compile(rb"(GET|PUT|HEAD|DELETE) /|(POST|OPTIONS|CONNECT|PATCH) ")
 """Beginning of an HTTP request. A web page could send one to make a browser run commands, so such
 connections are closed."""
+
+
+class _DeferredError(Exception):
+    """A command has to wait until the pipeline of its connection is answered."""
 
 
 class Gateway:
@@ -73,6 +80,7 @@ class Gateway:
 
     roles = frozenset({ROLE})
     replica: ReplicaProcess
+    store: StoreAccess
 
     def __init__(
         self,
@@ -87,15 +95,8 @@ class Gateway:
         awaits_shards: bool = False,
         announce: tuple[str, int] | None = None,
     ) -> None:
-        self.request_buffer, self._token = new_request_buffer(), token
-        self._lua = LuaProcess()
-        self._scripts = ScriptCommands(self, self._lua)
-        whole_store = WholeStore(
-            self.request_buffer, member_endpoints, token, self._on_batch_done, self._lua.run
-        )
-        self.store: StoreAccess = whole_store
-        self._attach_store = whole_store.attach
-        self.scan_commands = ScanCommands(self)
+        self._member_endpoints, self._token = member_endpoints, token
+        self.scripts = ScriptCommands(self)
         self.listener = listener_factory(
             address,
             self._on_connect,
@@ -116,7 +117,15 @@ class Gateway:
     def attach(self, replica: ReplicaProcess) -> None:
         """Set the replica that this gateway serves for."""
         self.replica = replica
-        self._attach_store(replica)
+        self._executor = cast("Executor", self.request_handler.start_executor())
+        self._use_store(MemberConnections(replica, self._token, self._member_endpoints))
+
+    def _use_store(self, connections: GroupConnections) -> None:
+        self.store = StoreAccess(
+            self.replica, connections, self._executor.lua, self._on_batch_done, self._on_returned
+        )
+        self.scan_commands, self.pubsub = ScanCommands(self), pubsub.PubSub(self)
+        self._executor.count_subscribers = self.pubsub.count_subscribers
 
     @property
     def request_handler(self) -> KvRequestHandler:
@@ -125,7 +134,8 @@ class Gateway:
     # --- listener interface -----------------------------------------------------------------------
 
     def pollables(self) -> tuple[FrameSocket | int, ...]:
-        return (self.listener.fileno(), self._lua.fileno(), *self.store.pollables())
+        others = self.store.connections.pollables() if hasattr(self, "store") else ()
+        return (self.listener.fileno(), *others)
 
     @property
     def counts(self) -> dict[str, int]:
@@ -134,8 +144,11 @@ class Gateway:
             "clients": len(self.listener.clients),
             "commands": self.commands,
             **self.listener.counts,
-            **self.store.counts,
-            **self._lua.counts,
+            "leases": 0,  # scripts written for 0.2 read these two
+            "revoked": 0,
+            **self.store.forwarder.counts,
+            **self.store.lua.counts,
+            **self.pubsub.counts,
         }
 
     @property
@@ -149,8 +162,10 @@ class Gateway:
         """Return the time at which to poll again if nothing arrives."""
         if self._must_use_shards:
             return 0
-        timer_at = self._timer_at if self.listener.connection_count else None
-        return earliest(self.store.next_wakeup, self._lua.next_wakeup, timer_at)
+        wake_at = self.store.next_wakeup(time.monotonic_ns())
+        if self._timer_at is not None and self.listener.connection_count:
+            wake_at = min(wake_at, self._timer_at)
+        return None if wake_at == NEVER else wake_at
 
     @property
     def warning(self) -> str:
@@ -165,7 +180,6 @@ class Gateway:
         if self._must_use_shards:
             self._use_shards()
         self.store.receive(now)
-        self._lua.poll(now)
         if self._timer_at is not None and now >= self._timer_at:
             self._on_timer(now)
         self.listener.read_ready(now / SECOND)
@@ -191,8 +205,8 @@ class Gateway:
 
     def close(self, linger_ms: int = 0) -> None:
         self.listener.close()
-        self._lua.close()
-        self.store.close()
+        if hasattr(self, "store"):
+            self.store.connections.close()
 
     def _on_batch_done(
         self,
@@ -224,22 +238,14 @@ class Gateway:
     def _use_shards(self) -> None:
         """Serve a store that has become a sharded one. Clients that are connected have to connect
         again, since their commands may have been sent to the unsharded store."""
-        from engine.redis.store.sharded_store import ShardedStore
-
         for client in list(self.listener.clients.values()):
             self.listener.drop(client, graceful=True)
-        self.store.close()
-        self.request_buffer = new_request_buffer()
-        self.store = ShardedStore(
-            self.replica,
-            self.request_buffer,
-            self._token,
-            self._on_batch_done,
-            self._lua.run,
-            self.announced or self.address,
-            redirects=self._redirects,
-        )
-        self.scan_commands = ScanCommands(self)
+        self.store.connections.close()
+        self._use_store(GroupConnections(self.replica, self._token))
+        address = self.announced or self.address
+        cast("ShardRequestHandler", self.request_handler).redis_address = address
+        if self._redirects:
+            self.store.nodes = ClusterNodes(self.replica, self.store.connections, address)
 
     # --- connections -----------------------------------------------------------------------------
 
@@ -247,7 +253,7 @@ class Gateway:
         if self._awaits_shards and not self.store.is_sharded:
             self.reject_input(client, NOT_SHARDED_YET)
             return
-        self.store.on_client_connected()
+        self.store.connections.on_client_connected(time.monotonic_ns())
         if self.acl is not None:
             self.acl.require_auth(client)
 
@@ -262,7 +268,10 @@ class Gateway:
         if self.acl is not None:
             self.acl.on_disconnect(client)
         client.end_transaction()
-        client.postponed_batch = None
+        client.postponed_batch = client.deferred = None
+        self.pubsub.forget(client)
+        if client.pipeline is not None:
+            self.store.end_wait(client.pipeline)
 
     def process_input(self, client: Client) -> None:
         """Execute the commands of a connection until one has to wait."""
@@ -271,24 +280,30 @@ class Gateway:
             self.store.add_batch(client.postponed_batch)
             client.postponed_batch = None
         while not (client.busy or client.discard_input or stream.closed or client.output_full):
+            command: list[bytes] | bytes | None = client.deferred
+            client.deferred = None
             try:
-                command = stream.next_command(self.request_buffer)
+                command = command or stream.next_command(self.store.buffer)
             except ProtocolError as error:
                 self.reject_input(client, f"ERR Protocol error: {error}")
-                return
+                break
             if command is None:
-                self.store.on_input_handled()
-                return
+                break
             try:
                 self._handle_input(client, command)
             except Exception:
-                self.finish_command(client, report_exception())
+                self.reply(client, report_exception())
+                client.close_after_reply = client.discard_input = True
+                client.busy = client.pipeline is not None
+        if stream.pending_count:
+            self.store.on_plain_commands()
+        if client.pipeline is not None:
+            self._send_pipeline(client, client.pipeline)
 
     def reject_input(self, client: Client, message: str) -> None:
         """Reply with an error and close the connection: the rest of its input cannot be parsed."""
-        client.stream.reply(replies.encode_error(message))
+        self.write(client, replies.encode_error(message))
         client.close_after_reply = client.discard_input = True
-        self.listener.mark_writable(client)
 
     def _handle_input(self, client: Client, data: list[bytes] | bytes) -> None:
         if isinstance(data, bytes):
@@ -306,62 +321,152 @@ class Gateway:
             self._process_command(client, data)
 
     def _process_command(self, client: Client, args: list[bytes]) -> None:
-        if args[0].lower() in (b"post", b"host:"):
-            self.listener.drop(client)
-            return
         try:
             if (size := sum(map(len, args))) > COMMAND_BYTES_MAX:
                 raise CommandError(
                     replies.store_error((TOO_LARGE, "request", size, COMMAND_BYTES_MAX))
                 )
-            command = client.find_command(args)
-            if command.sharded and not self.store.is_sharded:
-                raise unknown_command(args)
-            if command.name in EVAL_COMMANDS:
-                script = self._scripts.resolve(client, command, args)
-                if client.queue is None:
-                    self._scripts.evaluate(client, script, args)
-                else:
-                    multi.queue_command(self, client, script, args)
-            elif client.queue is not None and command.name not in multi.NEVER_QUEUED:
-                multi.queue_command(self, client, command, args)
-            elif command.name == "script":
-                self._scripts.script(client, args)
-            elif command.run is not None:
-                self._run_key_command(client, command, args)
-            elif command.name in self.scan_commands.commands:
-                self.scan_commands.commands[command.name](client, args)
-            elif command.name in keyspace_commands.COMMANDS:
-                keyspace_commands.COMMANDS[command.name](self, client, args)
-            elif command.name in multi.COMMANDS:
-                multi.COMMANDS[command.name](self, client, args)
-            else:
-                self.reply(client, run_connection_command(self, client, command.name, args))
+            self._dispatch(client, client.find_command(args), args)
+        except _DeferredError:
+            client.deferred, client.busy = args, True
         except CommandError as error:
-            if client.queue is not None:
-                client.queue_failed = True
-            self.reply(client, error)
-        client.stream.no_fast_path = client.queue is not None
+            if args[0].lower() in (b"post", b"host:"):
+                self.listener.drop(client)
+            client.queue_failed = client.queue is not None
+            self.reply(client, error.with_traceback(None))
+        if client.pipeline is not None and client.pipeline.is_closed:
+            client.busy = True
+        self._choose_path(client)
 
-    def _run_key_command(self, client: Client, command: Command, args: Sequence[bytes]) -> None:
+    def _choose_path(self, client: Client) -> None:
+        """Keep plain commands off the fast path while they need more than it does."""
+        is_special = client.queue is not None or client.pipeline is not None or client.database
+        client.stream.no_fast_path = bool(is_special or client.subscription_count)
+
+    def _dispatch(self, client: Client, command: Command, args: list[bytes]) -> None:
+        name = command.name
+        if client.subscription_count and not client.stream.resp3:
+            pubsub.check_allowed(name)
+        if command.sharded and not self.store.is_sharded:
+            raise unknown_command(args)
+        if client.queue is not None and name not in multi.NEVER_QUEUED:
+            multi.queue_command(self, client, command, args)
+        elif command.run is not None:
+            self._run_key_command(client, command, args)
+        elif name in EVAL_COMMANDS:
+            self.scripts.evaluate(client, command, args)
+        elif name in multi.COMMANDS:
+            multi.COMMANDS[name](self, client, args)
+        elif name in self.pubsub.commands:
+            self.pubsub.commands[name](client, args)
+        elif name == "script":
+            self.scripts.script(client, args)
+        elif name in self.scan_commands.commands:
+            self.await_pipeline(client)
+            self.scan_commands.commands[name](client, args)
+        elif name in keyspace_commands.COMMANDS:
+            self.await_pipeline(client)
+            keyspace_commands.COMMANDS[name](self, client, args)
+        else:
+            if name not in ("ping", "echo", "select"):
+                self.await_pipeline(client)
+            self.reply(client, run_connection_command(self, client, name, args))
+
+    # --- pipelines --------------------------------------------------------------------------------
+
+    def _run_key_command(self, client: Client, command: Command, args: list[bytes]) -> None:
+        store, database, is_write = self.store, client.database, "write" in command.flags
+        if len(args) > 2 and command.name in DIVISIBLE and self._divide(client, command, args):
+            return
+        shard, slot = store.locate(database, command.keys(args) if store.is_sharded else ())
+        task = database, client.stream.resp3, slot, (args,), None
+        job = Job(task, shard, words_size(args), is_write)
+        if command.find_timeout is not None and (timeout := command.find_timeout(args)) is not None:
+            self.await_pipeline(client)
+            job.timeout = timeout
+        elif store.is_sharded and "wakes" in command.flags:
+            self.await_other_shards(client, shard)
+        self.add_job(client, job).is_closed |= job.timeout is not None
+
+    def _divide(self, client: Client, command: Command, args: list[bytes]) -> bool:
+        """Run a command in parts if it needs that, and return whether it does."""
+        store, prefix = self.store, key_prefix(client.database)
+        check_limit("a command may have", len(args) - 1, KEYS_MAX, "keys")
+        if store.nodes is not None:
+            store.locate(client.database, args[1:])
+        is_long = command.name == "mget" and len(args) > 1 + SHORT_MGET_KEYS
+        if not is_long and (not store.is_sharded or store.nodes is not None):
+            return False
+        pipeline = self._pipeline_of(client)
+        pipeline.slots.append(
+            DividedCommand(
+                pipeline,
+                (client.database, client.stream.resp3, 0, (args,), None),
+                "write" in command.flags,
+                lambda key: store.shard_of_slot(slot_of(prefix + key)),
+            )
+        )
+        return True
+
+    def _pipeline_of(self, client: Client) -> Pipeline:
+        if client.pipeline is None:
+            client.pipeline = Pipeline(client, time.monotonic_ns())
+        return client.pipeline
+
+    def add_job(self, client: Client, job: Job) -> Pipeline:
+        """Add a job to the client's pipeline, and return that."""
+        pipeline = client.pipeline or self._pipeline_of(client)
+        pipeline.slots.append(job)
+        pipeline.add(job)
+        return pipeline
+
+    def await_pipeline(self, client: Client) -> None:
+        """Start the current command again once all earlier ones are answered, if any is not."""
+        if client.pipeline is not None:
+            raise _DeferredError
+
+    def await_other_shards(self, client: Client, shard: int) -> None:
+        """Like `await_pipeline`, for earlier commands in other shards: whoever a command wakes
+        must find what was written before it."""
+        pipeline = client.pipeline if self.store.is_sharded else None
+        if pipeline is not None and any(job.shard != shard for job in pipeline.unsent):
+            raise _DeferredError
+
+    def _send_pipeline(self, client: Client, pipeline: Pipeline) -> None:
         client.busy = True
-        try:
-            self.store.run_command(command, args, partial(self.finish_command, client))
-        except CommandError:
-            client.busy = False
-            raise
+        if not pipeline.in_flight and not client.output_full and not client.stream.closed:
+            self.store.send_jobs(pipeline)
+        if pipeline.wait is not None and client.close_after_reply:  # nobody may get an element
+            client.discard_input = True
+            self.store.end_wait(pipeline)
 
-    # --- used by command handlers -----------------------------------------------------------------
+    def _on_returned(self, pipeline: Pipeline) -> None:
+        """Send the replies that are next in order, and go on with the connection."""
+        client, slots = pipeline.client, pipeline.slots
+        while slots and (reply := slots[0].reply) is not None:
+            client.stream.reply(reply)
+            slots.popleft()
+        if not slots:
+            client.pipeline, client.busy = None, False
+            self._choose_path(client)
+        elif sum([len(slot.reply or b"") for slot in slots]) > OUTPUT_HARD_LIMIT:
+            self.listener.drop(client)
+        self.listener.mark_writable(client)
+        self.process_input(client)
+
+    # --- replies ----------------------------------------------------------------------------------
 
     def reply(self, client: Client, value: Reply) -> None:
-        """Send a reply."""
-        client.stream.reply(replies.encode_reply(value, client.stream.resp3))
-        self.listener.mark_writable(client)
+        """Send a reply, after those of the pipeline."""
+        self.write(client, replies.encode_reply(value, client.stream.resp3))
 
-    def run_request(self, client: Client, part: StorePart, request: StoreRequest) -> None:
-        """Send requests to a part of the store, and finish the command with their result."""
-        client.busy = True
-        part.run_request(request, partial(self.finish_command, client))
+    def write(self, client: Client, encoded: bytes) -> None:
+        """Send an encoded reply, after those of the pipeline."""
+        if client.pipeline is None:
+            client.stream.reply(encoded)
+            self.listener.mark_writable(client)
+        else:
+            client.pipeline.add_reply(encoded)
 
     def finish_command(self, client: Client, value: Reply) -> None:
         """Send the reply of the command that was being executed, and go on with the next."""
@@ -375,4 +480,5 @@ class Gateway:
         if value is INTERNAL_ERROR:
             client.close_after_reply = client.discard_input = True
         client.busy = False
+        self._choose_path(client)
         self.process_input(client)

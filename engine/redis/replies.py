@@ -18,13 +18,22 @@ UNKNOWN_OUTCOME = (
 )
 CLUSTER_DOWN = b"-CLUSTERDOWN no leader responded; nothing was executed\r\n"
 PARTLY_WRITTEN = "UNKNOWN only some of the keys may have been written; repeat the command"
+NEEDS_UPGRADE = (
+    b"-ERR this needs a newer release on all replicas of the group, and all must have answered "
+    b"since: run `engine kv upgrade`, and start or remove replicas that are down\r\n"
+)
 CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
 TRY_AGAIN = "TRYAGAIN other clients keep writing these keys; nothing was executed"
 
 
 REPLY_BYTES_MAX = 64 << 20
-"""Maximum bytes of the values in one reply."""
+"""Maximum bytes of the reply to MGET, which is read in parts."""
 REPLY_TOO_LONG = "ERR the reply would be longer than 64 MiB"
+TASK_BYTES_MAX = 9 << 20
+"""Maximum bytes that one command, transaction or script writes and replies: they share a frame."""
+TASK_REPLY_TOO_LONG = (
+    "ERR the reply and the writes would be longer than 9 MiB: work in parts; nothing was executed"
+)
 
 
 class SimpleString(str):
@@ -141,13 +150,6 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append(null_array(resp3))
     else:
         raise TypeError(f"{value!r} cannot be encoded as a reply")
-
-
-def reply_size(value: object) -> int:
-    """Return the total bytes of the values in a reply."""
-    if isinstance(value, bytes):
-        return len(value)
-    return sum([reply_size(item) for item in value]) if type(value) is list else 0
 
 
 def null_array(resp3: bool) -> bytes:

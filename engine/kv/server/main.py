@@ -8,6 +8,7 @@ Its request handler is a `ShardRequestHandler`, since any store may be sharded l
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, closing
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -21,6 +22,7 @@ from engine.storage.member_dir import relative_to_cwd
 
 if TYPE_CHECKING:
     from engine.kv.cluster_file import ClusterFile, HostReplica
+    from engine.kv.server.replicated_store import CommandExecutor
     from engine.kv.server.request_handler import KvRequestHandler
     from engine.kv.state.state_machine import KvStateMachine
     from engine.replica.config import ReplicaConfig
@@ -69,15 +71,24 @@ def serve_replica(
         else:
             handler = ShardRequestHandler(state, quarantine)
             handler.listed_controllers = controllers
+        handler.create_executor = lambda handler: executors.enter_context(_executor_of(handler))
         if restart is not None:
             handler.maintenance.restarts = RestartHandler(restart.check)
         return handler
 
     try:
-        serve(config, options.gateway_factory, create_handler, options.quota)
+        with ExitStack() as executors:
+            serve(config, options.gateway_factory, create_handler, options.quota)
     except RestartRequested as request:
         assert restart is not None
         replace_process(restart.start(request.addresses))
+
+
+def _executor_of(handler: KvRequestHandler) -> closing[CommandExecutor]:
+    """Create the executor of Redis commands. A leader needs it even without a gateway."""
+    from engine.redis.executor.executor import Executor
+
+    return closing(Executor(handler))
 
 
 def serve_host_replica(

@@ -1,5 +1,6 @@
 """Interfaces between the request handler of a replica and what it replicates: a whole store
-(`KvStateMachine`, `Watchers`), or the shards of a group (`engine.shards`)."""
+(`KvStateMachine`, `Watchers`), or the shards of a group (`engine.shards`); and the executor of
+Redis commands."""
 
 from __future__ import annotations
 
@@ -8,7 +9,10 @@ from typing import Protocol
 
 from engine.kv.messages import Watch, WatchEvents, WatchProgress
 from engine.kv.state.store_state import StateInfo
+from engine.raft.messages import RaftEvent
 from engine.sansio import Link, Nanos
+
+EXECUTOR = "executor"
 
 
 class ReplicatedStore(Protocol):
@@ -43,3 +47,19 @@ class WatchServer(Protocol):
     def on_disconnect(self, link: Link) -> None: ...
     def cancel_all(self) -> list[tuple[Link, list[int]]]: ...
     def notifications(self) -> Iterator[tuple[Link, WatchEvents | WatchProgress]]: ...
+
+
+class CommandExecutor(Protocol):
+    """Runs frames of mode `EXECUTE` at the leader; see `engine.redis.executor.executor` for the
+    methods. It proposes their effects as writes of links with the role `EXECUTOR`."""
+
+    wake_at: Nanos
+    has_writes: bool
+
+    def add(self, link: Link, frame: bytes) -> None: ...
+    def step(self, now: Nanos) -> list[RaftEvent]: ...
+    def prepare(self, batch: list[tuple[Link, bytes]]) -> list[tuple[Link, bytes]]: ...
+    def on_applied(self, link: Link, answer: bytes) -> int: ...
+    def on_rejected(self, link: Link, reason: str, leader: int, *, unknown: bool) -> None: ...
+    def on_disconnect(self, link: Link) -> None: ...
+    def close(self) -> None: ...

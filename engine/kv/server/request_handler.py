@@ -25,6 +25,7 @@ from engine.kv.hosts.first_start import GetStartState, running_state
 from engine.kv.messages import (
     CLIENT_REQUEST,
     CLIENT_RESPONSE,
+    EXECUTE,
     FRAME_BYTES_MAX,
     LOCAL,
     READ,
@@ -43,12 +44,19 @@ from engine.kv.messages import (
 )
 from engine.kv.server.admission import Admission
 from engine.kv.server.corruption_check import DIGEST_INTERVAL, CorruptionChecker
+from engine.kv.server.deadlines import Deadlines
 from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
 from engine.kv.server.limit_figures import add_limit_figures
 from engine.kv.server.maintenance import Maintenance
 from engine.kv.server.memory_watch import MemoryReport
+from engine.kv.server.published import PublishedMessages
 from engine.kv.server.read_only import allowed_frame, newer_operation_refusal, refusal_frame
-from engine.kv.server.replicated_store import ReplicatedStore, WatchServer
+from engine.kv.server.replicated_store import (
+    EXECUTOR,
+    CommandExecutor,
+    ReplicatedStore,
+    WatchServer,
+)
 from engine.kv.server.revocations import Revocations
 from engine.kv.server.slowlog import SlowLog
 from engine.kv.server.watchers import Watchers, WatchMessage
@@ -117,6 +125,11 @@ class KvRequestHandler(RequestHandler):
         self.levels = LevelNegotiation(self)
         self.admission = Admission(self)
         self.revocations = Revocations()
+        self.deadlines = Deadlines(self)
+        self.published, state_machine.outbox = PublishedMessages(), []
+        self.create_executor: Callable[[KvRequestHandler], CommandExecutor] | None = None
+        self.executor: CommandExecutor | None = None
+        """Created at the first Redis command: most stores never need its code."""
         self.slowlog = SlowLog()
         self.read_batching = AdaptiveBatching()
         self.outcomes |= {"reads": 0, "local_reads": 0, "watched_events": 0}
@@ -171,12 +184,26 @@ class KvRequestHandler(RequestHandler):
             elif mode == LOCAL:
                 self.outcomes["local_reads"] += 1
                 self._answer("read_requests", [(link, frame)], [self.store.read(frame)])
+            elif mode == EXECUTE and (executor := self.start_executor()) is not None:
+                executor.add(link, frame)
             else:
                 self.malformed += 1
         self.slowlog.on_arrivals(len(self._queued_requests), len(self._pending_reads))
 
+    def start_executor(self) -> CommandExecutor | None:
+        """Return the executor, or None if this replica cannot have one."""
+        if self.executor is None and self.create_executor is not None:
+            self.executor = self.create_executor(self)
+        return self.executor
+
+    def queue_writes(self, frames: Frames) -> None:
+        """Queue frames for the next entry, on behalf of the executor."""
+        self._queued_requests += frames
+
     def build_proposals(self, batch: Frames) -> Iterator[Propose]:
         self.slowlog.entry_proposed()
+        if self.executor is not None and self.executor.has_writes:
+            batch = self.executor.prepare(batch)
         admission, position = self.admission, 0
         while position < len(batch):
             time = self.replicated_time(self.replica.environment.now())
@@ -242,6 +269,8 @@ class KvRequestHandler(RequestHandler):
     def on_disconnect(self, link: Link) -> None:
         self.watchers.on_disconnect(link)
         self.maintenance.on_disconnect(link)
+        if self.executor is not None:
+            self.executor.on_disconnect(link)
 
     def periodic_events(self, now: Nanos) -> list[RaftEvent]:
         """Start a read-index round for waiting reads, and append an entry if leases need
@@ -258,9 +287,13 @@ class KvRequestHandler(RequestHandler):
             self._answer_reads()
         if self._pending_reads and self.reads_due_at(now) <= now:
             raft_events.append(RequestReadIndex(self.start_read_round()))
+        if self.executor is not None:
+            raft_events += self.executor.step(now)
         raft: Raft = self.replica.raft
         if raft.leader != raft.node_id:
             return raft_events
+        if now >= self.deadlines.check_at or self.deadlines.caught_up_term != raft.term:
+            raft_events += self.deadlines.step(now)
         if now >= self.levels.due_at:
             raft_events += self.levels.step(now)
         if self._expiry_due(now):
@@ -285,6 +318,8 @@ class KvRequestHandler(RequestHandler):
 
     @property
     def has_responses(self) -> bool:
+        if self.executor is not None and not self.executor.wake_at:
+            return True
         return bool(self._sends or self._confirmed_reads)
 
     def reads_due_at(self, now: Nanos) -> Nanos:
@@ -319,7 +354,9 @@ class KvRequestHandler(RequestHandler):
         if raft.leader == raft.node_id and (deadline := self._next_deadline()) is not None:
             _, start_time, local_start = self._time_base
             due_at = max(self._next_expiry(deadline), local_start + deadline - start_time)
-            wakeup = earliest(wakeup, due_at)
+            wakeup = earliest(wakeup, min(due_at, self.deadlines.wake_at))
+        if self.executor is not None and self.executor.wake_at != NEVER:
+            wakeup = earliest(wakeup, self.executor.wake_at)
         return wakeup
 
     def has_work(self, now: Nanos) -> bool:
@@ -406,6 +443,8 @@ class KvRequestHandler(RequestHandler):
         """Answer confirmed reads, up to `ITERATION_ANSWER_BYTES`."""
         store = self.store
         if store.next_deadline() is not None and self._is_leader:
+            if self.deadlines.are_overdue():
+                return
             store.idle_time = self.replicated_time(self.replica.environment.now()) - store.time
         answers = answer_frames(store.read, self._confirmed_reads, ITERATION_ANSWER_BYTES)
         store.idle_time = 0
@@ -431,6 +470,10 @@ class KvRequestHandler(RequestHandler):
             )
         return requests
 
+    def answer_frames(self, frames: Frames, answers: list[bytes], *, are_writes: bool) -> None:
+        """Send answers on behalf of the executor."""
+        self._answer("write_requests" if are_writes else "read_requests", frames, answers)
+
     def _on_dropped(self, frames: Frames) -> None:
         """Refuse the frames that were dropped for an operation of a higher format level."""
         for link, frame in frames:
@@ -448,6 +491,11 @@ class KvRequestHandler(RequestHandler):
         return self._response_header
 
     def reply_rejected(self, requests: Frames, reason: str, leader: int, *, unknown: bool) -> None:
+        if self.executor is not None and self.executor.has_writes:
+            for link, _ in requests:
+                if link.role == EXECUTOR:
+                    self.executor.on_rejected(link, reason, leader, unknown=unknown)
+            requests = [request for request in requests if request[0].role != EXECUTOR]
         self.outcomes["unknown" if unknown else "rejected"] += len(requests)
         now = self.replica.environment.now()
         if self.disk_recovery.majority_is_lost(self.replica.raft, now):
@@ -465,6 +513,8 @@ class KvRequestHandler(RequestHandler):
 
     def apply_entry(self, index: int, entry: Entry) -> list[bytes]:
         answers = self.store.apply(entry.body) if entry.kind == COMMAND else []
+        if self.store.outbox or self.published.has_gap:
+            self.published.add(index, self.store.outbox, self.replica.environment.now())
         if index % self.digest_interval == 0:
             self._exchange_digests(index)
         return answers
@@ -505,17 +555,26 @@ class KvRequestHandler(RequestHandler):
         self.outcomes["submitted"] += len(requests)
         if len(answers) != len(requests):
             answers = self.admission.client_answers(answers, len(requests))
-        add_limit_figures(self, requests, answers)
+        frames, replies, executed = requests, answers, 0
+        if self.executor is not None and self.executor.has_writes:
+            frames, replies = [], []
+            for request, answer in zip(requests, answers, strict=True):
+                if request[0].role == EXECUTOR:
+                    executed += self.executor.on_applied(request[0], answer)
+                else:
+                    frames.append(request)
+                    replies.append(answer)
+        add_limit_figures(self, frames, replies)
         deadline = self.store.next_deadline()
         if deadline is not None and deadline <= self.store.time:  # a lease is ending
-            ready = self.revocations.hold(requests, answers, self.served_machines())
+            ready = self.revocations.hold(frames, replies, self.served_machines())
             self._answer("write_requests", *ready)
             answered = -1
         else:
-            answered = self._answer("write_requests", requests, answers)
+            answered = self._answer("write_requests", frames, replies) + executed
         synced_index, now = self.replica.raft.synced_index, self.replica.environment.now()
         self.slowlog.on_writes_ended(requests, answers, synced_index, now, answered)
-        return len(requests)
+        return len(frames) + executed
 
     def fail_pending(self) -> None:
         for proposal in self._pending_proposals:
@@ -526,6 +585,11 @@ class KvRequestHandler(RequestHandler):
     def served_machines(self) -> Mapping[int, KvStateMachine]:
         """Return the state machines that serve requests, by shard."""
         return {UNSHARDED: self.state_machine}
+
+    def served_shard(self, shard: int) -> tuple[KvStateMachine, Nanos] | None:
+        """Return the state machine of a shard and its time minus that of the group, or None if
+        this group does not serve it."""
+        return self.state_machine, 0
 
     def moving_machines(self) -> Sequence[KvStateMachine]:
         """Return the copies of shards that arrive or have left."""
@@ -541,7 +605,11 @@ class KvRequestHandler(RequestHandler):
 
     def restore(self, state: KvStateMachine) -> None:
         self.state_machine.replace_state(state)
-        self.admission.memory.is_reading_snapshot = False
+        self.on_restored()
+
+    def on_restored(self) -> None:
+        """Forget what the entries in a snapshot may have changed."""
+        self.admission.memory.is_reading_snapshot, self.published.has_gap = False, True
         self.fail_pending()
 
     def status(self, number: int) -> Status:

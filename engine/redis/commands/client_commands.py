@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 from engine.redis import acl
 from engine.redis.commands.command_table import COMMANDS, unknown_subcommand
-from engine.redis.commands.strings import parse_integer
-from engine.redis.replies import SYNTAX_ERROR, CommandError, Reply, SimpleString, VerbatimString
+from engine.redis.datatypes.arguments import parse_integer
+from engine.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, SimpleString, VerbatimString
 from engine.runtime.tcp_ports import format_address
 
 if TYPE_CHECKING:
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from engine.redis.net.networking import Client
 
 Args = Sequence[bytes]
-OK = SimpleString("OK")
 HELP = {
     "GETNAME": "Return the name of this connection.",
     "ID": "Return the ID of this connection.",
@@ -31,7 +30,7 @@ HELP = {
     "HELP": "Print this help.",
 }
 CLIENT_TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
-HAVE_SUBCOMMANDS = ("acl", "client", "cluster", "command", "config", "script")
+HAVE_SUBCOMMANDS = ("acl", "client", "cluster", "command", "config", "pubsub", "script")
 _FIRST_WORDS = re.compile(rb"(?:\*\d+\r\n\$\d+\r\n)?([a-z]+)(?:(?:\r\n\$\d+\r\n| )([a-z-]+))?")
 
 
@@ -96,7 +95,8 @@ def _select_clients(clients: list[Client], options: Args) -> list[Client]:
         if options[1].lower() not in CLIENT_TYPES:
             unknown = options[1][:128].decode("utf-8", "surrogateescape")
             raise CommandError(f"ERR Unknown client type '{unknown}'")
-        return clients if options[1].lower() == b"normal" else []
+        kinds = [b"pubsub" if client.subscription_count else b"normal" for client in clients]
+        return [one for one, kind in zip(clients, kinds, strict=True) if kind == options[1].lower()]
     if options[0].upper() == b"ID" and len(options) > 1:
         try:
             ids = dict.fromkeys(map(parse_integer, options[1:]))
@@ -118,10 +118,11 @@ def _describe(client: Client) -> bytes:
         "name": client.name.decode(),
         "age": int(now - client.connected_at),
         "idle": int(now - client.active_at),
-        "flags": "x" if in_multi else "N",
-        "db": 0,
-        "sub": 0,
-        "psub": 0,
+        "flags": "P" * bool(client.subscription_count) + "x" * in_multi + "b" * client.is_waiting
+        or "N",
+        "db": client.database,
+        "sub": len(client.subscriptions[0]),
+        "psub": len(client.subscriptions[1]),
         "ssub": 0,
         "multi": len(client.queue or ()) if in_multi else -1,
         "watch": len(client.watched),

@@ -6,8 +6,9 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 from engine.redis.commands.client_commands import help_reply
-from engine.redis.commands.command_table import COMMANDS, Command, unknown_subcommand
-from engine.redis.commands.scan import check_pattern, glob_matches
+from engine.redis.commands.command_table import BY_CATEGORY, COMMANDS, unknown_subcommand
+from engine.redis.datatypes.command import Command
+from engine.redis.datatypes.patterns import check_pattern, glob_matches
 from engine.redis.replies import SYNTAX_ERROR, CommandError, Reply, SimpleString
 
 if TYPE_CHECKING:
@@ -24,8 +25,7 @@ HELP = {
     "HELP": "Print this help.",
 }
 _NAMED_CATEGORIES = {
-    "keyspace": "dbsize del exists expire expireat expiretime flushall flushdb keys persist "
-    "pexpire pexpireat pexpiretime pttl randomkey rename renamenx scan touch ttl type unlink",
+    "keyspace": "dbsize flushall flushdb keys randomkey scan",
     "dangerous": "config flushall flushdb info keys",
     "connection": "asking auth client command echo hello ping quit readonly readwrite reset select",
     "transaction": "discard exec multi unwatch watch",
@@ -78,22 +78,21 @@ def _categories(command: Command) -> list[str]:
     """Return the ACL categories that Redis has for a command."""
     flags = command.flags.split()
     found = [name for name, names in _NAMED_CATEGORIES.items() if command.name in names.split()]
-    if command.first_key and not found:
-        found.append("string")
+    found += [name for name, commands in BY_CATEGORY.items() if command in commands]
     if "readonly" in flags and "scripting" not in found:
         found.append("read")
-    found += [flag for flag in ("write", "admin") if flag in flags]
+    found += [flag for flag in ("write", "admin", "pubsub", "blocking") if flag in flags]
     return [*found, "fast" if "fast" in flags else "slow"]
 
 
 def _describe(command: Command) -> list[Reply]:
-    flags = [SimpleString(flag) for flag in command.flags.split()]
+    flags = [SimpleString(flag) for flag in command.flags.split() if flag != "wakes"]
     categories = [SimpleString(f"@{name}") for name in _categories(command)]
     key_positions = [command.first_key, command.last_key, command.key_step]
     return [command.name.encode(), command.arity, flags, *key_positions, categories, [], [], []]
 
 
-def _find_keys(command: Command | None, args: Args) -> list[bytes]:
+def _find_keys(command: Command | None, args: Args) -> Reply:
     """Return the reply to COMMAND GETKEYS for the words of a command. Raises CommandError."""
     if command is None:
         raise CommandError("ERR Invalid command specified")
@@ -101,4 +100,4 @@ def _find_keys(command: Command | None, args: Args) -> list[bytes]:
         raise CommandError("ERR The command has no key arguments")
     if len(args) < abs(command.arity) or 0 < command.arity < len(args):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    return command.keys(args)
+    return list(command.keys(args))

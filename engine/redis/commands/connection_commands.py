@@ -12,16 +12,17 @@ from engine.redis.commands import info
 from engine.redis.commands.client_commands import check_printable, run_client_command
 from engine.redis.commands.cluster_commands import run_cluster_command
 from engine.redis.commands.command_info import run_command_info
-from engine.redis.commands.command_table import unknown_subcommand, wrong_argument_count
-from engine.redis.commands.strings import parse_integer
-from engine.redis.replies import SYNTAX_ERROR, CommandError, Reply, SimpleString, VerbatimString
+from engine.redis.commands.command_table import unknown_subcommand
+from engine.redis.databases import parse_database
+from engine.redis.datatypes.arguments import parse_integer
+from engine.redis.datatypes.command import wrong_argument_count
+from engine.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, SimpleString, VerbatimString
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
     from engine.redis.net.networking import Client
 
 Args = Sequence[bytes]
-OK = SimpleString("OK")
 
 
 def run_connection_command(gateway: CommandGateway, client: Client, name: str, args: Args) -> Reply:
@@ -29,15 +30,19 @@ def run_connection_command(gateway: CommandGateway, client: Client, name: str, a
     return _HANDLERS[name](gateway, client, args)
 
 
-def _ping(_: CommandGateway, __: Client, args: Args) -> Reply:
+def _ping(_: CommandGateway, client: Client, args: Args) -> Reply:
     if len(args) > 2:
         raise wrong_argument_count("ping")
+    if client.subscription_count and not client.stream.resp3:
+        return [b"pong", args[1] if len(args) > 1 else b""]
     return args[1] if len(args) > 1 else SimpleString("PONG")
 
 
-def _select(_: CommandGateway, __: Client, args: Args) -> Reply:
-    if parse_integer(args[1]) != 0:
-        raise CommandError("ERR DB index is out of range")
+def _select(gateway: CommandGateway, client: Client, args: Args) -> Reply:
+    database = parse_database(args[1])
+    if database and gateway.store.nodes is not None:
+        raise CommandError("ERR SELECT is not allowed in cluster mode")
+    client.database = database
     return OK
 
 
@@ -53,7 +58,8 @@ def _quit(gateway: CommandGateway, client: Client, args: Args) -> Reply:
 
 def _reset(gateway: CommandGateway, client: Client, args: Args) -> Reply:
     client.end_transaction()
-    client.stream.resp3, client.name = False, b""
+    gateway.pubsub.forget(client)
+    client.stream.resp3, client.name, client.database = False, b"", 0
     if gateway.acl is not None:
         gateway.acl.require_auth(client)
     return SimpleString("RESET")
@@ -167,6 +173,7 @@ _HANDLERS: dict[str, Callable[[CommandGateway, Client, Args], Reply]] = {
     "acl": _acl,
     "hello": _hello,
     "client": run_client_command,
+    "pubsub": lambda gateway, client, args: gateway.pubsub.describe(args),
     "info": _info,
     "config": _config,
     "command": run_command_info,

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from engine import __version__
+from engine.redis.databases import DATABASES
 from engine.redis.net.networking import BULK_MAX
 
 if TYPE_CHECKING:
@@ -48,13 +49,15 @@ def _sections(gateway: CommandGateway) -> dict[str, dict[str, object]]:
         "Clients": {
             "connected_clients": counts["clients"],
             "maxclients": gateway.listener.clients_max,
-            "blocked_clients": 0,
+            "blocked_clients": gateway.store.blocked_count,
         },
-        "Memory": {"used_memory_dataset": figures.bytes},
+        "Memory": {"used_memory_dataset": figures.bytes, "maxmemory_policy": "noeviction"},
         "Persistence": {"loading": 0, "aof_enabled": 1},
         "Stats": {
             "total_connections_received": counts["connections"],
             "rejected_connections": counts["refused"],
+            "pubsub_channels": counts["channels"],
+            "pubsub_patterns": counts["patterns"],
             "slow_path_commands": counts["commands"],
             "frames": counts["frames"],
             "frames_repeated": counts["repeated"],
@@ -86,7 +89,7 @@ def config_values(gateway: CommandGateway) -> dict[str, str]:
         "appendonly": "yes",
         "appendfsync": "always",
         "save": "",
-        "databases": "1",
+        "databases": str(DATABASES),
         "maxclients": str(gateway.listener.clients_max),
         "maxmemory": "0",
         "maxmemory-policy": "noeviction",

@@ -6,11 +6,15 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from engine.kv import commands
-from engine.kv.commands import KEYS_ONLY, OK
+from engine.kv.commands import COUNT_ONLY, KEYS_ONLY, OK
+from engine.kv.containers import KIND_SHIFT
 from engine.kv.messages import READ
 from engine.record import Record
 from engine.redis.replies import CommandError, EncodedReply, Reply, store_error
 from engine.redis.store.store_part import StorePart
+
+Ranges = Sequence[tuple[bytes, bytes]]
+"""Ranges of keys in order, as `engine.redis.databases.key_ranges` returns them."""
 
 
 class KeyPosition(Record):
@@ -23,9 +27,11 @@ class KeyPosition(Record):
 
 
 class KeyPage(Record):
-    """Page of keys in key order, and the position of the next page, None after the last key."""
+    """Page of keys in order with their kinds, and the position of the next page, None after the
+    last key."""
 
     keys: list[bytes]
+    kinds: list[int]
     following: KeyPosition | None
 
     @property
@@ -37,39 +43,51 @@ class KeyPage(Record):
 PageCallback = Callable[[KeyPage | CommandError | EncodedReply], None]
 
 
-def read_keys(
-    position: KeyPosition, bounds: tuple[bytes, bytes], count: int, on_page: PageCallback
-) -> None:
-    """Read up to `count` keys of one part, within `bounds`, from `position` on."""
-    start, end = bounds
-    start = max(start, position.key)
+def ranges_within(ranges: Ranges, start: bytes, end: bytes) -> Ranges:
+    """Return what ranges have from `start` to before `end`; b"" is past the last key."""
+    cut = [(max(low, start), min(high, end) or high or end) for low, high in ranges]
+    return [(low, high) for low, high in cut if low < high or not high]
+
+
+def read_keys(position: KeyPosition, ranges: Ranges, count: int, on_page: PageCallback) -> None:
+    """Read up to `count` keys of one part, within `ranges`, from `position` on."""
 
     def on_responses(responses: list[Any] | EncodedReply) -> None:
         if isinstance(responses, EncodedReply):
             on_page(responses)
-        elif responses[0][0] != OK:
-            on_page(CommandError(store_error(responses[0])))
-        else:
-            _, _, more, _, rows = responses[0]
-            keys = [row[0] for row in rows]
-            on_page(KeyPage(keys, _next_position(position, start, keys, more)))
+            return
+        rows, more = [], False
+        for response in responses:
+            if response[0] != OK:
+                on_page(CommandError(store_error(response)))
+                return
+            if not more:
+                rows += response[4]
+                more = response[2] or len(rows) > count
+        keys, kinds = (
+            [row[0] for row in rows[:count]],
+            [row[4] >> KIND_SHIFT for row in rows[:count]],
+        )
+        on_page(KeyPage(keys, kinds, _next_position(position, keys, more)))
 
-    page = [commands.key_range(start, end, count, KEYS_ONLY)]
-    position.parts[position.part].call(READ, page, on_responses)
+    # A range that is empty stands for none, so that the page always comes later.
+    rest = ranges_within(ranges, position.key, b"") or [(b"0", b"0")]
+    requests = [commands.key_range(*one, count, KEYS_ONLY) for one in rest]
+    position.parts[position.part].call(READ, requests, on_responses)
 
 
-def _next_position(
-    position: KeyPosition, start: bytes, keys: list[bytes], more: bool
-) -> KeyPosition | None:
+def _next_position(position: KeyPosition, keys: list[bytes], more: bool) -> KeyPosition | None:
     if more:
-        return position._replace(key=commands.next_key(keys[-1]) if keys else start)
+        return position._replace(key=commands.next_key(keys[-1]) if keys else position.key)
     if position.part + 1 < len(position.parts):
         return KeyPosition(position.parts, position.part + 1)
     return None
 
 
-def count_keys(parts: Sequence[StorePart], on_count: Callable[[Reply], None]) -> None:
-    """Count the keys of these parts. `on_count` receives the number, or an error reply."""
+def count_keys(
+    parts: Sequence[StorePart], ranges: Ranges, on_count: Callable[[Reply], None]
+) -> None:
+    """Count the keys of these ranges. `on_count` receives the number, or an error reply."""
     missing, total = len(parts), 0
     error: CommandError | EncodedReply | None = None
 
@@ -81,9 +99,9 @@ def count_keys(parts: Sequence[StorePart], on_count: Callable[[Reply], None]) ->
         elif responses[0][0] != OK:
             error = CommandError(store_error(responses[0]))
         else:
-            total += responses[0][3]
+            total += sum([response[3] for response in responses])
         if not missing:
             on_count(total if error is None else error)
 
     for part in parts:
-        part.call(READ, [commands.key_range(b"", b"", 0, commands.COUNT_ONLY)], on_responses)
+        part.call(READ, [commands.key_range(*one, 0, COUNT_ONLY) for one in ranges], on_responses)

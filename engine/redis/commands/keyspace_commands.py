@@ -1,10 +1,10 @@
-"""Commands for all keys: FLUSHALL and FLUSHDB, and in a sharded store RANDOMKEY and the number of
-keys in a slot."""
+"""Commands for all keys: FLUSHALL, FLUSHDB, RANDOMKEY, and the number of keys in a slot."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from engine.kernels.request_frames import slot_of
@@ -12,8 +12,9 @@ from engine.kv import commands
 from engine.kv.commands import OK, SLOTS, TOO_MANY
 from engine.kv.messages import WRITE
 from engine.redis.commands.connection_commands import run_connection_command
-from engine.redis.commands.key_pages import KeyPage, KeyPosition, read_keys
-from engine.redis.commands.strings import parse_integer
+from engine.redis.commands.key_pages import KeyPage, KeyPosition, ranges_within, read_keys
+from engine.redis.databases import key_prefix, key_ranges
+from engine.redis.datatypes.arguments import parse_integer
 from engine.redis.replies import SYNTAX_ERROR, CommandError, EncodedReply, SimpleString, store_error
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 Args = Sequence[bytes]
 
 PAGE_SIZE = 1000
-ALL_KEYS = b"", b""
+ALL_KEYS = [(b"", b"")]
 
 
 def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
@@ -34,21 +35,24 @@ def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
     """
     if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
         raise SYNTAX_ERROR
+    ranges = ALL_KEYS if args[0].lower() == b"flushall" else key_ranges(client.database)
 
     def read(position: KeyPosition | None) -> None:
         if position is None:
             gateway.finish_command(client, SimpleString("OK"))
         else:
-            read_keys(position, ALL_KEYS, PAGE_SIZE, lambda page: delete(position, page))
+            read_keys(position, ranges, PAGE_SIZE, lambda page: delete(position, page))
 
     def delete(position: KeyPosition, page: KeyPage | CommandError | EncodedReply) -> None:
         if not isinstance(page, KeyPage):
             gateway.finish_command(client, page)
         elif page.keys:
             end = b"" if page.ends_part else commands.next_key(page.keys[-1])
-            deletion = commands.delete_range(position.key, end)
+            deletions = [
+                commands.delete_range(*one) for one in ranges_within(ranges, position.key, end)
+            ]
             part = position.parts[position.part]
-            part.call(WRITE, [deletion], lambda responses: on_deleted(position, page, responses))
+            part.call(WRITE, deletions, partial(on_deleted, position, page))
         else:
             read(page.following)
 
@@ -57,10 +61,10 @@ def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
     ) -> None:
         if isinstance(responses, EncodedReply):
             gateway.finish_command(client, responses)
-        elif responses[0][0] == TOO_MANY:  # other clients have filled the range since it was read
+        elif (worst := max(responses))[0] == TOO_MANY:  # others have filled the range since
             read(position)
-        elif responses[0][0] != OK:
-            gateway.finish_command(client, CommandError(store_error(responses[0])))
+        elif worst[0] != OK:
+            gateway.finish_command(client, CommandError(store_error(worst)))
         else:
             read(page.following)
 
@@ -72,17 +76,18 @@ def random_key(gateway: CommandGateway, client: Client, _: Args) -> None:
     """Return one of the first keys of a random shard that has any."""
     parts = list(gateway.store.scanned_parts())
     random.shuffle(parts)
+    ranges, start = key_ranges(client.database), len(key_prefix(client.database))
 
     def on_page(page: KeyPage | CommandError | EncodedReply) -> None:
         if not isinstance(page, KeyPage):
             gateway.finish_command(client, page)
         elif page.keys or page.following is None:
-            gateway.finish_command(client, random.choice(page.keys) if page.keys else None)
+            gateway.finish_command(client, random.choice(page.keys)[start:] if page.keys else None)
         else:
-            read_keys(page.following, ALL_KEYS, PAGE_SIZE, on_page)
+            read_keys(page.following, ranges, PAGE_SIZE, on_page)
 
     client.busy = True
-    read_keys(KeyPosition(parts), ALL_KEYS, PAGE_SIZE, on_page)
+    read_keys(KeyPosition(parts), ranges, PAGE_SIZE, on_page)
 
 
 def cluster(gateway: CommandGateway, client: Client, args: Args) -> None:
@@ -106,7 +111,8 @@ def cluster(gateway: CommandGateway, client: Client, args: Args) -> None:
             read_keys(page.following, ALL_KEYS, PAGE_SIZE, on_page)
 
     client.busy = True
-    read_keys(KeyPosition([gateway.store.part_of_slot(slot)]), ALL_KEYS, PAGE_SIZE, on_page)
+    part = gateway.store.part(gateway.store.shard_of_slot(slot))
+    read_keys(KeyPosition([part]), ALL_KEYS, PAGE_SIZE, on_page)
 
 
 COMMANDS: dict[str, Callable[[CommandGateway, Client, Args], None]] = {

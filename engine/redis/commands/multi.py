@@ -1,21 +1,18 @@
-"""MULTI, EXEC and WATCH: queued commands are executed in one store transaction."""
+"""MULTI, EXEC and WATCH: queued commands are one task for the executor."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from engine.kv import commands
-from engine.kv.commands import KEYS_ONLY
-from engine.kv.messages import READ
 from engine.redis import replies
-from engine.redis.commands.command_table import Command
-from engine.redis.commands.connection_commands import OK, run_connection_command
-from engine.redis.commands.simple_commands import StoreRequest
-from engine.redis.commands.transaction import TRANSACTION_KEYS_MAX, Transaction
-from engine.redis.lua.jobs import LuaCall
-from engine.redis.replies import CommandError, EncodedReply, Reply, check_limit
+from engine.redis.commands.command_table import EVAL_COMMANDS
+from engine.redis.commands.connection_commands import run_connection_command
+from engine.redis.datatypes.command import Args, Command
+from engine.redis.datatypes.keyspace import KEYS_MAX
+from engine.redis.executor.requests import Result
+from engine.redis.replies import OK, CommandError, EncodedReply, Reply, check_limit, encode_reply
+from engine.redis.store.jobs import Job, words_size
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -24,39 +21,36 @@ if TYPE_CHECKING:
 NEVER_QUEUED = {"multi", "exec", "discard", "watch", "reset", "quit"}
 """Commands that are executed at once, even after MULTI."""
 FORBIDDEN_IN_MULTI = {
-    "scan", "keys", "dbsize", "randomkey", "flushall", "flushdb", "hello", "auth", "script"
+    "scan", "keys", "dbsize", "randomkey", "flushall", "flushdb", "hello", "auth", "script",
+    "subscribe", "psubscribe", "unsubscribe", "punsubscribe",
 }  # fmt: skip
-QUEUED_MAX = 4096
-QUEUED_BYTES_MAX = 1 << 20
-"""Maximum bytes of all queued arguments: the writes must fit one store request."""
+QUEUED_MAX = 50_000
+QUEUED_BYTES_MAX = 8 << 20
+"""Maximum bytes of all queued commands with their scripts: they must fit one frame."""
 
 
-def queue_command(
-    gateway: CommandGateway, client: Client, command: Command | LuaCall, args: Sequence[bytes]
-) -> None:
+def queue_command(gateway: CommandGateway, client: Client, command: Command, args: Args) -> None:
     """Queue a command after MULTI. Raises CommandError if it cannot be queued; EXEC then fails."""
     assert client.queue is not None
     if command.name in FORBIDDEN_IN_MULTI:
         raise CommandError(f"ERR '{command.name}' is not supported between MULTI and EXEC")
-    keys = command.keys(args)
-    if keys:
-        gateway.store.find_part(keys)
-    if type(command) is LuaCall and command.name.startswith("evalsha"):
-        # Each text counts once, because the queue keeps it even if the cache drops it.
-        digests = (one.digest for one, _ in client.queue if type(one) is LuaCall)
-        client.queued_bytes += 0 if command.digest in digests else len(command.text)
+    if command.name in EVAL_COMMANDS:
+        args, text = gateway.scripts.resolve(command, args)
+        if text is not None and args[1] not in client.queued_scripts:
+            client.queued_scripts[args[1]] = text
+            client.queued_bytes += len(text)
+    if gateway.store.is_sharded and (keys := command.keys(args)):
+        gateway.store.locate(client.database, keys)
+        client.queued_keys += keys
     client.queue.append((command, args))
-    client.queued_bytes += sum(map(len, args))
-    client.queued_keys.update(keys)
+    client.queued_bytes += words_size(args)
     too_long = "the transaction is too long: it may have"
     check_limit(too_long, len(client.queue), QUEUED_MAX, "commands")
     check_limit(too_long, client.queued_bytes, QUEUED_BYTES_MAX, "bytes")
-    key_count = len(client.queued_keys | client.watched.keys())
-    check_limit("a transaction may have", key_count, TRANSACTION_KEYS_MAX, "keys")
-    client.stream.reply(replies.QUEUED)
+    gateway.write(client, replies.QUEUED)
 
 
-def multi(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> None:
+def multi(gateway: CommandGateway, client: Client, args: Args) -> None:
     if client.queue is not None:
         gateway.reply(client, CommandError("ERR MULTI calls can not be nested"))
         return
@@ -64,86 +58,112 @@ def multi(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> Non
     gateway.reply(client, OK)
 
 
-def discard(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> None:
+def discard(gateway: CommandGateway, client: Client, args: Args) -> None:
     if client.queue is None:
         raise CommandError("ERR DISCARD without MULTI")
     client.end_transaction()
     gateway.reply(client, OK)
 
 
-def exec_(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> None:
-    queued, queue_failed, watched = client.queue, client.queue_failed, client.watched
+def exec_(gateway: CommandGateway, client: Client, args: Args) -> None:
+    queued, scripts, size = client.queue, client.queued_scripts, client.queued_bytes
     if queued is None:
         raise CommandError("ERR EXEC without MULTI")
+    watched = [(database, key, mod) for (database, key), mod in client.watched.items()]
+    try:
+        if client.queue_failed:
+            raise CommandError("EXECABORT Transaction discarded because of previous errors.")
+        keys = [*client.queued_keys, *[key for _, key, _ in watched]]
+        shard, slot = gateway.store.locate(client.database, keys)
+    except CommandError:
+        client.end_transaction()
+        raise
+    gateway.await_other_shards(client, shard)
     client.end_transaction()
-    if queue_failed:
-        raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    key_commands = [(command, args) for command, args in queued if _uses_store(command)]
+    executed = [(command, args) for command, args in queued if _is_executed(gateway, command)]
+    if not watched and all(command.name == "select" for command, _ in executed):
+        gateway.reply(client, [_run_here(gateway, client, *one) for one in queued])
+        return
+    task = client.database, client.stream.resp3, slot, [args for _, args in executed], watched
+    is_write = any("readonly" not in one.flags and one.name != "select" for one, _ in executed)
+    job = Job(task, shard, size + words_size([key for _, key, _ in watched]), is_write)
 
-    def on_done(result: Reply) -> None:
-        if type(result) is list:
-            gateway.finish_command(client, _merge_replies(gateway, client, queued, result))
-        elif result is None:
-            gateway.finish_command(client, EncodedReply(replies.null_array(client.stream.resp3)))
-        else:
-            gateway.finish_command(client, result)
+    def on_result(result: Result) -> None:
+        if isinstance(result, tuple | list):
+            result = _merge_replies(gateway, client, queued, result)
+        assert isinstance(result, bytes)
+        job.reply = result
 
-    if key_commands or watched:
-        transaction = Transaction(key_commands, watched, on_done, time.monotonic_ns())
-        part = gateway.store.find_part(transaction.keys)
-        client.busy = True
-        part.batches.add(transaction)
-    else:
-        gateway.reply(client, _merge_replies(gateway, client, queued, []))
+    job.on_result = on_result
+    pipeline = gateway.add_job(client, job)
+    pipeline.scripts |= scripts
+    # Later commands depend on those that run here, and on the shard that a script will name.
+    pipeline.is_closed |= any(command.run is None for command, _ in queued)
 
 
-def _uses_store(command: Command | LuaCall) -> bool:
-    return isinstance(command, LuaCall) or command.run is not None
+def _is_executed(gateway: CommandGateway, command: Command) -> bool:
+    """Return whether the executor runs a queued command. SELECT runs there and here."""
+    if command.name == "select":
+        return gateway.store.nodes is None
+    return command.run is not None or command.name in EVAL_COMMANDS or command.name == "publish"
+
+
+def _run_here(gateway: CommandGateway, client: Client, command: Command, args: Args) -> Reply:
+    try:
+        return run_connection_command(gateway, client, command.name, args)
+    except CommandError as error:
+        return error
 
 
 def _merge_replies(
     gateway: CommandGateway,
     client: Client,
-    queued: Sequence[tuple[Command | LuaCall, Sequence[bytes]]],
-    key_replies: list[Reply],
-) -> list[Reply]:
-    """Insert the replies of commands without keys between those of the transaction."""
-    remaining = iter(key_replies)
+    queued: Sequence[tuple[Command, Args]],
+    executed: Sequence[bytes],
+) -> bytes:
+    """Return the reply to EXEC: those of the executor, and those of the commands that run here."""
+    remaining = iter(executed)
     merged: list[Reply] = []
     for command, args in queued:
-        if _uses_store(command):
-            merged.append(next(remaining))
-            continue
-        try:
-            merged.append(run_connection_command(gateway, client, command.name, args))
-        except CommandError as error:
-            merged.append(error)
-    return merged
+        reply = next(remaining) if _is_executed(gateway, command) else None
+        if reply is None or command.name == "select":
+            merged.append(_run_here(gateway, client, command, args))
+        elif command.name == "publish":
+            merged.append(gateway.pubsub.count_subscribers(args[1]))
+        else:
+            merged.append(EncodedReply(reply))
+    return encode_reply(merged, client.stream.resp3)
 
 
-def watch(gateway: CommandGateway, client: Client, args: Sequence[bytes]) -> None:
+def watch(gateway: CommandGateway, client: Client, args: Args) -> None:
     if client.queue is not None:
         gateway.reply(client, CommandError("ERR WATCH inside MULTI is not allowed"))
         return
-    keys = [key for key in dict.fromkeys(args[1:]) if key not in client.watched]
-    if (count := len(client.watched) + len(keys)) > TRANSACTION_KEYS_MAX:
-        raise CommandError(f"ERR at most {TRANSACTION_KEYS_MAX} keys can be watched, not {count}")
+    gateway.await_pipeline(client)  # a key that the same batch writes has no revision yet
+    database = client.database
+    keys = [key for key in dict.fromkeys(args[1:]) if (database, key) not in client.watched]
+    all_keys = [*[key for _, key in client.watched], *keys]
+    check_limit("a connection may watch", len(all_keys), KEYS_MAX, "keys")
+    check_limit("watched keys may have", words_size(all_keys), QUEUED_BYTES_MAX // 4, "bytes")
     if not keys:
         gateway.reply(client, OK)
         return
+    shard, slot = gateway.store.locate(database, all_keys)
+    job = Job((database, False, slot, [(b"watch", *keys)], None), shard, words_size(keys), False)
 
-    def on_revisions(responses: list[Any]) -> Reply:
-        for key, (code, _, _, _, rows) in zip(keys, responses, strict=True):
-            assert code == commands.OK
-            client.watched[key] = rows[0][3] if rows else 0
-        return OK
+    def on_result(result: Result) -> None:
+        assert isinstance(result, bytes)
+        job.reply = result
+        if result.startswith(b"*"):
+            for key, line in zip(keys, result.split()[1:], strict=True):
+                client.watched[database, key] = int(line[1:])
+            job.reply = b"+OK\r\n"
 
-    ranges = [commands.key_range(key, None, 1, KEYS_ONLY) for key in keys]
-    part = gateway.store.find_part([*client.watched, *keys])
-    gateway.run_request(client, part, StoreRequest(READ, ranges, on_revisions))
+    job.on_result = on_result
+    gateway.add_job(client, job).is_closed = True
 
 
-COMMANDS: dict[str, Callable[[CommandGateway, Client, Sequence[bytes]], None]] = {
+COMMANDS: dict[str, Callable[[CommandGateway, Client, Args], None]] = {
     "multi": multi,
     "exec": exec_,
     "discard": discard,

@@ -12,9 +12,6 @@ from engine.redis.replies import EncodedReply
 
 ResponsesCallback = Callable[[list[Any] | EncodedReply], None]
 """Receives all responses, or an error reply instead."""
-Submit = Callable[[int, "PendingCommand", list[bytes]], None]
-"""Sends requests to the store in one frame. Arguments: `WRITE` or `READ`, the `PendingCommand`, and
-the packed requests."""
 
 
 class ResponseReceiver(Protocol):

@@ -9,16 +9,17 @@ if its shard moves.
 from __future__ import annotations
 
 import os
-import re
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
-from functools import lru_cache, partial
+from functools import partial
 from typing import TYPE_CHECKING
 
-from engine.kv import commands
+from engine.kv.containers import KIND_NAMES
 from engine.redis.commands.key_pages import KeyPage, KeyPosition, count_keys, read_keys
-from engine.redis.commands.strings import parse_integer
-from engine.redis.replies import SYNTAX_ERROR, CommandError, EncodedReply, check_limit
+from engine.redis.databases import key_prefix, key_ranges
+from engine.redis.datatypes.arguments import parse_integer
+from engine.redis.datatypes.patterns import check_pattern, key_bounds, matching_keys
+from engine.redis.replies import SYNTAX_ERROR, CommandError, EncodedReply
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -29,7 +30,6 @@ CURSORS_MAX = 1 << 14
 GREATEST_CURSOR = (1 << 53) - 1
 """Greatest integer that clients in JavaScript can parse exactly."""
 COUNT_MAX = 1000
-PATTERN_BYTES_MAX = 4096
 SCAN_PAGES_MAX = 32
 """Maximum number of shards that one SCAN reads while it has found fewer keys than requested."""
 KEYS_PAGE_SIZE = 1000
@@ -52,15 +52,18 @@ class ScanCommands:
     def _dbsize(self, client: Client, _: Sequence[bytes]) -> None:
         client.busy = True
         parts = self._gateway.store.scanned_parts()
-        count_keys(parts, partial(self._gateway.finish_command, client))
+        count_keys(
+            parts, key_ranges(client.database), partial(self._gateway.finish_command, client)
+        )
 
     # --- SCAN ------------------------------------------------------------------------------------
 
     def _scan(self, client: Client, args: Sequence[bytes]) -> None:
         if not args[1].isdigit() or len(args[1]) > 20:
             raise CommandError("ERR invalid cursor")
-        pattern, count, strings_wanted = self._parse_options(args)
-        left, bounds, position = min(count, COUNT_MAX), key_bounds(pattern), self._find(args[1])
+        pattern, count, kind = self._parse_options(args)
+        left, position = min(count, COUNT_MAX), self._find(args[1])
+        bounds = key_ranges(client.database, *key_bounds(pattern))
         found: list[bytes] = []
         pages = 0
 
@@ -69,7 +72,7 @@ class ScanCommands:
             if not isinstance(page, KeyPage):
                 self._gateway.finish_command(client, page)
                 return
-            found.extend(matching_keys(pattern, page.keys) if strings_wanted else [])
+            found.extend(_matching(client, pattern, page, kind))
             left, pages = left - len(page.keys), pages + 1
             if page.following and page.ends_part and left > 0 and pages < SCAN_PAGES_MAX:
                 read_keys(page.following, bounds, left, on_page)
@@ -80,9 +83,9 @@ class ScanCommands:
         client.busy = True
         read_keys(position, bounds, left, on_page)
 
-    def _parse_options(self, args: Sequence[bytes]) -> tuple[bytes, int, bool]:
-        """Return the pattern, the count, and whether strings are wanted."""
-        pattern, count, strings_wanted = b"*", 10, True
+    def _parse_options(self, args: Sequence[bytes]) -> tuple[bytes, int, bytes | None]:
+        """Return the pattern, the count, and the kind of the keys that are wanted."""
+        pattern, count, kind = b"*", 10, None
         for index in range(2, len(args), 2):
             option = args[index].upper()
             if option not in (b"MATCH", b"COUNT", b"TYPE") or index + 1 == len(args):
@@ -91,12 +94,12 @@ class ScanCommands:
             if option == b"MATCH":
                 pattern = check_pattern(value)
             elif option == b"TYPE":
-                strings_wanted = value.lower() == b"string"
+                kind = value.lower()
             else:
                 count = parse_integer(value)
                 if count < 1:
                     raise SYNTAX_ERROR
-        return pattern, count, strings_wanted
+        return pattern, count, kind
 
     def _find(self, cursor: bytes) -> KeyPosition:
         """Return the position of a cursor. Raises CommandError."""
@@ -120,7 +123,7 @@ class ScanCommands:
 
     def _keys(self, client: Client, args: Sequence[bytes]) -> None:
         pattern = check_pattern(args[1])
-        bounds = key_bounds(pattern)
+        bounds = key_ranges(client.database, *key_bounds(pattern))
         found: list[bytes] = []
         scanned = 0
 
@@ -130,7 +133,7 @@ class ScanCommands:
                 self._gateway.finish_command(client, page)
                 return
             scanned += len(page.keys)
-            found.extend(matching_keys(pattern, page.keys))
+            found.extend(_matching(client, pattern, page, None))
             if scanned > KEYS_SCANNED_MAX or len(found) > KEYS_FOUND_MAX:
                 limits = f"more than {KEYS_SCANNED_MAX} keys, or {KEYS_FOUND_MAX} matches"
                 self._gateway.finish_command(client, CommandError(f"ERR {limits}: use SCAN"))
@@ -144,85 +147,8 @@ class ScanCommands:
         read_keys(position, bounds, KEYS_PAGE_SIZE, on_page)
 
 
-def key_bounds(pattern: bytes) -> tuple[bytes, bytes]:
-    """Return the first key and the end of the range that contains all matching keys."""
-    prefix = GLOB_CHARACTER.split(pattern, maxsplit=1)[0]
-    if prefix == pattern:
-        return prefix, commands.next_key(prefix)
-    return prefix, commands.prefix_end(prefix) if prefix else b""
-
-
-def check_pattern(pattern: bytes) -> bytes:
-    """Return the pattern. Raises CommandError if it is too long: no key could match, and matching
-    would be slow."""
-    check_limit("a pattern may have", len(pattern), PATTERN_BYTES_MAX, "bytes")
-    return pattern
-
-
-def matching_keys(pattern: bytes, keys: Sequence[bytes]) -> list[bytes]:
-    """Return the keys that match; all of them must be within `key_bounds`."""
-    if pattern[-1:] == b"*" and not GLOB_CHARACTER.search(pattern[:-1]):
-        return list(keys)
-    return [key for key in keys if glob_matches(pattern, key)]
-
-
-def glob_matches(pattern: bytes, key: bytes) -> bool:
-    """Return whether a key matches a Redis glob: * ? [a-z] [^x] and backslashes.
-
-    The time is at most proportional to the product of both lengths, whatever the pattern.
-    """
-    return _compile_glob(pattern).fullmatch(key) is not None
-
-
-GLOB_CHARACTER = re.compile(rb"[*?\[\\]")
-
-
-@lru_cache(16)
-def _compile_glob(pattern: bytes) -> re.Pattern[bytes]:
-    """Translate a glob into a regular expression.
-
-    What is between two stars is searched for in an atomic group: its first match is the best one,
-    and no other is tried.
-    """
-    parts = [b""]
-    index = 0
-    while index < len(pattern):
-        byte = pattern[index : index + 1]
-        index += 1
-        if byte == b"*":
-            parts.append(b"")
-        elif byte == b"?":
-            parts[-1] += b"."
-        elif byte == b"[":
-            character_class, index = _parse_character_class(pattern, index)
-            parts[-1] += character_class
-        else:
-            if byte == b"\\" and index < len(pattern):
-                byte = pattern[index : index + 1]
-                index += 1
-            parts[-1] += re.escape(byte)
-    first, *middle = parts
-    if middle:
-        last = middle.pop()
-        first += b"".join([b"(?>.*?%b)" % part for part in middle]) + b".*" + last
-    return re.compile(first, re.DOTALL)
-
-
-def _parse_character_class(pattern: bytes, index: int) -> tuple[bytes, int]:
-    """Return the regular expression of a character class, and the position behind it."""
-    inverted = pattern[index : index + 1] == b"^"
-    index += inverted
-    listed = b""
-    while index < len(pattern) and pattern[index] != ord("]"):
-        low = high = pattern[index]
-        if low == ord("\\") and index + 1 < len(pattern):
-            index += 1
-            low = high = pattern[index]
-        elif pattern[index + 1 : index + 2] == b"-" and index + 2 < len(pattern):
-            index += 2
-            low, high = sorted((low, pattern[index]))
-        listed += b"\\x%02x-\\x%02x" % (low, high)
-        index += 1
-    if not listed:
-        return b"." if inverted else b"(?!)", index + 1
-    return b"[%b%b]" % (b"^" * inverted, listed), index + 1
+def _matching(client: Client, pattern: bytes, page: KeyPage, kind: bytes | None) -> list[bytes]:
+    """Return the keys of a page that match, as the client's database names them."""
+    start, rows = len(key_prefix(client.database)), zip(page.keys, page.kinds, strict=True)
+    keys = [key[start:] for key, own in rows if kind in (None, KIND_NAMES[own].encode())]
+    return matching_keys(pattern, keys)

@@ -3,40 +3,35 @@ its digest (`scripts`) and the Lua process."""
 
 from __future__ import annotations
 
-import random
-import time
 from collections import OrderedDict
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 
-from engine.extras import install_advice
 from engine.redis.commands.client_commands import help_reply
-from engine.redis.commands.command_table import Command, unknown_subcommand
+from engine.redis.commands.command_table import unknown_subcommand
 from engine.redis.commands.scripts import SCRIPTS, find_known_script, script_digest
-from engine.redis.commands.strings import parse_integer
-from engine.redis.commands.transaction import Transaction, check_script_keys
-from engine.redis.lua.jobs import LuaCall
-from engine.redis.lua.process import LuaProcess
-from engine.redis.replies import CommandError, EncodedReply, Reply, SimpleString
+from engine.redis.datatypes.arguments import parse_integer
+from engine.redis.datatypes.command import Args, Command
+from engine.redis.datatypes.keyspace import ANY_SLOT, NO_SLOT
+from engine.redis.executor.requests import Result
+from engine.redis.replies import OK, CommandError, EncodedReply, Reply
+from engine.redis.store.fallback import Fallback
+from engine.redis.store.jobs import Job, words_size
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
     from engine.redis.net.networking import Client
-
-Args = Sequence[bytes]
 
 SCRIPT_BYTES_MAX = 256 << 10
 CACHE_BYTES_MAX = 16 << 20
 CACHE_SCRIPTS_MAX = 10_000
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
-NEEDS_LUA = "ERR this script needs Lua on the hosts of the replicas"
-COMPILE_ERROR = "ERR Error compiling script"
+COMPILE_ERROR = b"-ERR Error compiling script"
 HELP = {
     "EXISTS <sha1> [<sha1> ...]": "Return for each digest whether this replica has the script.",
     "FLUSH [ASYNC|SYNC]": "Empty the script cache of this replica.",
-    "KILL": "End the script that this replica is running, without an effect.",
+    "KILL": "End a slow script, without an effect.",
     "LOAD <script>": "Add a script to the cache of this replica and return its digest.",
     "HELP": "Print this help.",
 }
@@ -75,57 +70,67 @@ class ScriptCache:
 
 
 class ScriptCommands:
-    """Runs the script commands of a gateway's clients."""
+    """Runs the script commands of a gateway's clients. The leader keeps no scripts for them: each
+    frame has the texts that it needs."""
 
-    def __init__(self, gateway: CommandGateway, lua: LuaProcess) -> None:
-        self._gateway, self._lua = gateway, lua
-        self.cache = ScriptCache()
-        self._found_lupa = False
+    def __init__(self, gateway: CommandGateway) -> None:
+        self._gateway, self.cache = gateway, ScriptCache()
 
-    def resolve(self, client: Client, command: Command, args: Args) -> Command | LuaCall:
-        """Return what a command of `EVAL_COMMANDS` runs. Raises CommandError."""
-        known = find_known_script(args) if command.name in ("eval", "evalsha") else None
-        if known is not None:
-            digest, script = known
-            return command._replace(run=partial(script.call, digest), uses_ttl=script.uses_ttl)
-        key_count = _parse_key_count(args)
-        if command.name.startswith("evalsha"):
-            digest = args[1].decode("latin-1").lower()
-        else:
-            digest = self._add_to_cache(args[1])
-        text = self.cache.get(digest)
-        if text is None:
+    def resolve(self, command: Command, args: Args) -> tuple[Args, bytes | None]:
+        """Return the words of a command of `EVAL_COMMANDS` with the digest of its script, and the
+        text unless the script is a known one. Raises CommandError."""
+        by_digest = command.name.startswith("evalsha")
+        digest = args[1].decode("latin-1").lower() if by_digest else script_digest(args[1])
+        words = [args[0], digest.encode("latin-1"), *args[2:]]
+        if not command.name.endswith("_ro") and find_known_script(words[1], words):
+            return words, None
+        _check_key_count(args)
+        if not by_digest:
+            self._add_to_cache(args[1])
+        if (text := self.cache.get(digest)) is None:
             raise CommandError(NO_SCRIPT)
-        seed = random.getrandbits(31)
-        return LuaCall(command.name, digest, text, key_count, client.stream.resp3, seed)
+        return words, text
 
-    def evaluate(self, client: Client, command: Command | LuaCall, args: Args) -> None:
-        """Run a script that `resolve` has returned. Raises CommandError."""
-        on_done = partial(self._on_done, client, command, args)
-        transaction = Transaction([(command, args)], None, on_done, time.monotonic_ns())
-        check_script_keys(len(transaction.keys))
-        part = self._gateway.store.find_part(transaction.keys)
-        client.busy = True
-        part.batches.add(transaction)
+    def evaluate(self, client: Client, command: Command, args: Args) -> None:
+        """Run a command of `EVAL_COMMANDS`. Raises CommandError."""
+        gateway, (words, text) = self._gateway, self.resolve(command, args)
+        keys = command.keys(words) if gateway.store.is_sharded else ()
+        shard, slot = gateway.store.locate(client.database, keys)
+        gateway.await_other_shards(client, shard)
+        task = client.database, client.stream.resp3, slot, (words,), None
+        job = Job(task, shard, words_size(words), "readonly" not in command.flags)
+        known = find_known_script(words[1], words) if text is None else None
+        disconnects = known is not None and known.disconnects
 
-    def _on_done(
-        self, client: Client, command: Command | LuaCall, args: Args, result: Reply
-    ) -> None:
-        reply = result[0] if type(result) is list else result
-        if isinstance(command, LuaCall):
-            if type(reply) is CommandError and str(reply).startswith(COMPILE_ERROR):
-                self.cache.discard(command.digest)
-        elif type(result) is not list and _disconnects(args):
-            client.close_after_reply = client.discard_input = True
-            reply = EncodedReply(b"")
-        self._gateway.finish_command(client, reply)
+        def on_result(result: Result) -> None:
+            assert isinstance(result, bytes)
+            job.reply = result
+            if result.startswith(COMPILE_ERROR):
+                self.cache.discard(words[1].decode())
+            elif disconnects and result.startswith(b"-") and words[1] not in result:
+                client.close_after_reply = client.discard_input = True
+                job.reply = b""
+
+        job.on_result = on_result
+        if text is not None and (
+            client.pipeline is None or words[1] not in client.pipeline.scripts
+        ):
+            job.size += len(text)
+        pipeline = gateway.add_job(client, job)
+        pipeline.is_closed |= disconnects or slot == NO_SLOT
+        if text is not None:
+            pipeline.scripts[words[1]] = text
 
     def script(self, client: Client, args: Args) -> None:
         """Run SCRIPT. Raises CommandError."""
+        self._gateway.await_pipeline(client)
         subcommand, count = args[1].upper(), len(args)
-        reply: Reply = SimpleString("OK")
+        reply: Reply = OK
         if subcommand == b"LOAD" and count == 3:
-            self._load(client, args)
+            self._load(client, args[2])
+            return
+        if subcommand == b"KILL" and count == 2:
+            self._kill(client)
             return
         if subcommand == b"EXISTS" and count > 2:
             digests = [digest.decode("latin-1").lower() for digest in args[2:]]
@@ -134,49 +139,49 @@ class ScriptCommands:
             if [option.upper() for option in args[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
                 raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
             self.cache = ScriptCache()
-        elif subcommand == b"KILL" and count == 2:
-            if not self._lua.kill_script():
-                raise CommandError("NOTBUSY No scripts in execution right now.")
         elif subcommand == b"HELP" and count == 2:
             reply = help_reply("SCRIPT", HELP)
         else:
             raise unknown_subcommand("script", args, ("LOAD", "EXISTS", "KILL", "HELP"))
         self._gateway.reply(client, reply)
 
-    def _load(self, client: Client, args: Args) -> None:
-        """Add a script to the cache, and reply once the Lua process has compiled it."""
-        digest = script_digest(args[2])
-        if digest not in SCRIPTS:
-            call = LuaCall("script", self._add_to_cache(args[2]), args[2], 0, False, 0)
-            self.evaluate(client, call, args[:2])
+    def _kill(self, client: Client) -> None:
+        def on_done(is_killed: bool) -> None:
+            not_busy = CommandError("NOTBUSY No scripts in execution right now.")
+            self._gateway.finish_command(client, OK if is_killed else not_busy)
+
+        client.busy = True
+        self._gateway.store.kill_script(on_done)
+
+    def _load(self, client: Client, text: bytes) -> None:
+        """Add a script to the cache, and reply once this replica's Lua process has compiled it."""
+        store, digest = self._gateway.store, script_digest(text)
+        if digest in SCRIPTS:
+            if store.lua.has_lupa:
+                self.cache.add(text)  # for calls that the known function does not cover
+            self._gateway.reply(client, digest.encode())
             return
-        if self._has_lupa():
-            self.cache.add(args[2])  # for calls that the known function does not cover
-        self._gateway.reply(client, digest.encode())
+        self._add_to_cache(text)
 
-    def _add_to_cache(self, text: bytes) -> str:
-        if not self._has_lupa():
-            raise CommandError(f"{NEEDS_LUA}; {install_advice('lua')}")
-        return self.cache.add(text)
+        def on_done(results: Sequence[Result]) -> None:
+            assert isinstance(results[0], bytes)
+            if results[0].startswith(COMPILE_ERROR):
+                self.cache.discard(digest)
+            self._gateway.finish_command(client, EncodedReply(results[0]))
 
-    def _has_lupa(self) -> bool:
-        """Return whether lupa is installed; it may be installed while the replica runs."""
-        if not self._found_lupa:
-            from importlib.util import find_spec
+        client.busy, word = True, digest.encode()
+        task = 0, client.stream.resp3, ANY_SLOT, [(b"script", word)], None
+        part = store.part(store.shard_of_slot(0))
+        Fallback(part, store.lua, [task], {word: text}, on_done)
 
-            self._found_lupa = find_spec("lupa") is not None
-        return self._found_lupa
-
-
-def _disconnects(args: Args) -> bool:
-    known = find_known_script(args)
-    return known is not None and known[1].disconnects
+    def _add_to_cache(self, text: bytes) -> None:
+        self._gateway.store.lua.require_lupa()
+        self.cache.add(text)
 
 
-def _parse_key_count(args: Args) -> int:
+def _check_key_count(args: Args) -> None:
     count = parse_integer(args[2])
     if count > len(args) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     if count < 0:
         raise CommandError("ERR Number of keys can't be negative")
-    return count

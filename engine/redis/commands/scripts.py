@@ -10,8 +10,9 @@ import hashlib
 from collections.abc import Callable, Sequence
 
 from engine.record import Record
-from engine.redis.commands import strings
-from engine.redis.commands.txn_view import TxnView
+from engine.redis.datatypes import keys, strings
+from engine.redis.datatypes.arguments import parse_integer
+from engine.redis.datatypes.keyspace import Keyspace
 from engine.redis.replies import NOT_AN_INTEGER, CommandError, Reply
 
 Argv = Sequence[bytes]
@@ -20,21 +21,20 @@ Argv = Sequence[bytes]
 class Script(Record):
     """A known script with one key. `run` is called with that key and `arguments` more arguments.
 
-    `line` is the line of the text whose command can fail; Redis names it in the error. `uses_ttl`
-    means the same as for `engine.redis.commands.command_table.Command`. With `disconnects`, a
-    failure of the store closes the connection, because the library would misread an error reply.
+    `line` is the line of the text whose command can fail; Redis names it in the error. With
+    `disconnects`, a failure of the store closes the connection, because the library would misread
+    an error reply.
     """
 
-    run: Callable[[TxnView, bytes, Argv], Reply]
+    run: Callable[[Keyspace, bytes, Argv], Reply]
     arguments: int
     line: int
-    uses_ttl: bool = True
     disconnects: bool = False
 
-    def call(self, digest: str, view: TxnView, args: Sequence[bytes]) -> Reply:
+    def call(self, digest: str, space: Keyspace, args: Sequence[bytes]) -> Reply:
         """Run the script with the words of EVAL or EVALSHA. Errors are worded as in Redis 7."""
         try:
-            return self.run(view, args[3], args[4:])
+            return self.run(space, args[3], args[4:])
         except CommandError as error:
             position = f"script: {digest}, on @user_script:{self.line}."
             raise CommandError(f"{error} {position}") from None
@@ -45,64 +45,63 @@ def script_digest(text: bytes) -> str:
     return hashlib.sha1(text, usedforsecurity=False).hexdigest()
 
 
-def find_known_script(args: Sequence[bytes]) -> tuple[str, Script] | None:
-    """Return the digest and the script if the words of EVAL or EVALSHA call a known one, with the
+def find_known_script(digest: bytes, args: Sequence[bytes]) -> Script | None:
+    """Return the script that the words of EVAL or EVALSHA call, if it is a known one and has the
     numbers of keys and arguments that its library uses."""
-    by_text = args[0].lower() == b"eval"
-    digest = script_digest(args[1]) if by_text else args[1].decode("latin-1").lower()
-    script = SCRIPTS.get(digest)
+    script = SCRIPTS.get(digest.decode("latin-1"))
     if script is None or args[2] != b"1" or len(args) != 4 + script.arguments:
         return None
-    return digest, script
+    return script
 
 
 # --- locks ---------------------------------------------------------------------------------------
 
 
-def release(view: TxnView, key: bytes, argv: Argv) -> int:
+def release(space: Keyspace, key: bytes, argv: Argv) -> int:
     """Delete the lock if it holds the token: argv is the token."""
-    return int(view.value(key) == argv[0] and view.delete(key))
+    return int(space.value(key) == argv[0] and space.delete(key))
 
 
-def make_extend(*, deletes: bool) -> Callable[[TxnView, bytes, Argv], int]:
+def make_extend(*, deletes: bool) -> Callable[[Keyspace, bytes, Argv], int]:
     """Return `lock.extend` of redis-py; see `_expire` for `deletes`."""
 
-    def extend(view: TxnView, key: bytes, argv: Argv) -> int:
+    def extend(space: Keyspace, key: bytes, argv: Argv) -> int:
         """Add to the lock's time to live, or replace it: argv is the token, milliseconds, and "0"
         to add."""
         token, time, replace = argv
-        remaining = view.ttl(key) if view.value(key) == token else None
-        if remaining is None:
+        expiry = space.expiry(key) if space.value(key) == token else None
+        if expiry is None:
             return 0
+        remaining = max(1, expiry.at - space.now)
         if replace == b"0":
             time = b"%.17g" % (_number(time) + remaining)  # as Redis formats Lua numbers
-        return _expire(view, key, time, deletes)
+        return _expire(space, key, time, deletes)
 
     return extend
 
 
-def make_reacquire(*, deletes: bool) -> Callable[[TxnView, bytes, Argv], int]:
+def make_reacquire(*, deletes: bool) -> Callable[[Keyspace, bytes, Argv], int]:
     """Return `lock.reacquire` of redis-py; see `_expire` for `deletes`."""
 
-    def reacquire(view: TxnView, key: bytes, argv: Argv) -> int:
+    def reacquire(space: Keyspace, key: bytes, argv: Argv) -> int:
         """Replace the lock's time to live: argv is the token and milliseconds."""
         token, time = argv
-        return _expire(view, key, time, deletes) if view.value(key) == token else 0
+        return _expire(space, key, time, deletes) if space.value(key) == token else 0
 
     return reacquire
 
 
-_pexpire = strings.make_expire("pexpire", "PX")
+_pexpire = keys.make_expire("pexpire", "PX")
 
 
-def _expire(view: TxnView, key: bytes, time: bytes, deletes: bool) -> int:
+def _expire(space: Keyspace, key: bytes, time: bytes, deletes: bool) -> int:
     """Set the time to live of a lock that is held, and return 1.
 
     A time of 0 or less deletes the lock if `deletes`, as redis-py did before 8.2; otherwise the
     lock's time does not change.
     """
     if deletes or _number(time) > 0:
-        _pexpire(view, (b"pexpire", key, time))
+        _pexpire(space, (b"pexpire", key, time))
     return 1
 
 
@@ -117,20 +116,20 @@ def _number(text: bytes) -> float:
 # --- counters ------------------------------------------------------------------------------------
 
 
-def increment(view: TxnView, key: bytes, argv: Argv) -> int:
+def increment(space: Keyspace, key: bytes, argv: Argv) -> int:
     """Add to a counter, which begins at 0: argv is the number to add."""
-    return strings.add(view, key, strings.parse_integer(argv[0]))
+    return strings.add(space, key, parse_integer(argv[0]))
 
 
-def increment_existing(view: TxnView, key: bytes, argv: Argv) -> int | None:
+def increment_existing(space: Keyspace, key: bytes, argv: Argv) -> int | None:
     """Add to a counter; return None if it does not exist: argv is the number to add."""
-    return None if view.value(key) is None else increment(view, key, argv)
+    return None if space.value(key) is None else increment(space, key, argv)
 
 
-def _counter_script(run: Callable[[TxnView, bytes, Argv], Reply], line: int) -> Script:
+def _counter_script(run: Callable[[Keyspace, bytes, Argv], Reply], line: int) -> Script:
     """Return a script of django-redis. It takes every error reply for an overflow and repeats the
     increment with GET and SET, which would lose the increments of other clients."""
-    return Script(run, 1, line, uses_ttl=False, disconnects=True)
+    return Script(run, 1, line, disconnects=True)
 
 
 SCRIPTS: dict[str, Script] = {

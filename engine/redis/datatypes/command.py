@@ -17,8 +17,11 @@ CommandFunction: TypeAlias = Callable[[Keyspace, Args], Reply]
 class Command(Record):
     """A command. `arity` is the number of words with the name; if negative, the minimum.
 
-    `flags` are those of COMMAND INFO. Keys are the words from `first_key` to `last_key` (negative:
-    counted from the end), every `key_step`; 0 for no keys. `find_keys` replaces these where the
+    `flags` are those of COMMAND INFO, and `wakes` if it can end the wait of another client. Keys
+    are the words from `first_key` to `last_key` (negative: counted from the end), every `key_step`;
+    0 for no keys.
+
+    `find_keys` replaces these where the
     arguments decide; it returns no keys if they are invalid. A command that may wait has
     `find_timeout`, which returns milliseconds, 0 for no limit, or None if these words do not wait.
     Commands with `sharded` are unknown unless the store is sharded.

@@ -108,7 +108,13 @@ class Container:
 
     def rows(self, first: int, last: int) -> list[bytes]:
         """Return the rows with the ranks from `first` to before `last`, which must exist."""
-        return self.items(first, last)[0]
+        if last <= first:
+            return []
+        self._space.count_read(last - first, 0)
+        position = self._table.bisect(self._id)
+        keys = self._table.keys(position + first, position + last)
+        self._space.count_read(0, sum(map(len, keys)))
+        return [key[ID_BYTES:] for key in keys]
 
     def items(self, first: int, last: int) -> tuple[list[bytes], list[bytes]]:
         """Return the same rows as `rows`, and their values."""
@@ -156,7 +162,7 @@ class Keyspace:
         self._row_bytes, self._checked_revision = self._table.total_bytes, state.revision
         self._touched: bytes | None = None
         """Container whose key the running command has rewritten last."""
-        self._guards_before = self._rows_before = self._size_before = 0
+        self._guards_before = self._rows_before = self._size_before = self._row_growth = 0
         self.begin(0, ANY_SLOT)
 
     # --- for commands -----------------------------------------------------------------------------
@@ -257,6 +263,7 @@ class Keyspace:
         for low, high in key_ranges(self.database, start, end):
             first, last = table.positions(low, high)
             _check("use", last - first, KEYS_MAX, "keys")
+            self.count_read(last - first, 0)
             self.counts.append((low, high, last - first))
             names.update(table.keys_at(first, last))
             names.update([name for name in self.written if low <= name < (high or name + b"\0")])
@@ -383,9 +390,10 @@ class Keyspace:
         """Return the names of the keys that were written since a savepoint, in that order."""
         return [name for name, _ in self._key_undo[savepoint[0] :]]
 
-    def kind_of_name(self, name: bytes) -> int:
-        """Return the kind of a key that was written."""
-        return self.written[name].kind
+    def kind_of_name(self, name: bytes) -> int | None:
+        """Return the kind of a key by its name with the database, between two transactions."""
+        self.begin(0, ANY_SLOT)
+        return self.kind(name)
 
     def revision_of(self, key: bytes) -> int | None:
         """Return the revision of a key: 0 if it is missing, None if the batch has written it."""
@@ -395,7 +403,9 @@ class Keyspace:
 
     def growth(self) -> tuple[int, int]:
         """Return the bytes and the leases that the changes add to the state."""
-        state, size, leases = self.state, self._table.total_bytes - self._row_bytes, 0
+        state, size, leases = self.state, self._row_growth, 0
+        if self._suspended is None:
+            size = self._table.total_bytes - self._row_bytes
         for name, (kind, value, expiry) in self.written.items():
             if kind == _ABSENT:
                 size -= state.key_table.records.record_size(name) + 1
@@ -408,25 +418,26 @@ class Keyspace:
         """Take the changed rows out of the state, and return those that differ from it."""
         if self._suspended is None:
             table, self._suspended = self._table, {}
+            self._row_growth = table.total_bytes - self._row_bytes
             for key, stored in dict(reversed(self._row_undo)).items():
                 if (value := table.get(key)) != stored:
                     self._suspended[key] = value
                     _set_row(table, key, stored)
         return self._suspended
 
-    def resume(self) -> bool:
-        """Put the changed rows back. Returns False instead if what was read has changed."""
-        state = self.state
+    def is_current(self) -> bool:
+        """Return whether all that was read is unchanged, after the state was used by others."""
+        state, guards = self.state, (self.guards, self.guards.values())
         if state.row_table.records is not self._table:  # a snapshot was installed
             return False
-        if state.revision != self._checked_revision:
-            if not guards_hold(state, (self.guards, self.guards.values()), tuple(self.counts)):
-                return False
-            self._checked_revision = state.revision
+        checked, self._checked_revision = self._checked_revision, state.revision
+        return checked == state.revision or guards_hold(state, guards, tuple(self.counts))
+
+    def resume(self) -> None:
+        """Put the changed rows back into a state that `is_current`."""
         rows, self._suspended, self._row_bytes = self._suspended, None, self._table.total_bytes
         for key, value in (rows or {}).items():
             _set_row(self._table, key, value)
-        return True
 
     def writes(self) -> Sequence[tuple[Any, ...]]:
         """Suspend the keyspace, and return the writes for `engine.kv.state.effects`."""

@@ -40,11 +40,11 @@ def glob_matches(pattern: bytes, key: bytes) -> bool:
 
     The time is at most proportional to the product of both lengths, whatever the pattern.
     """
-    return _compile_glob(pattern).fullmatch(key) is not None
+    return compile_glob(pattern).fullmatch(key) is not None
 
 
 @lru_cache(16)
-def _compile_glob(pattern: bytes) -> re.Pattern[bytes]:
+def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
     """Translate a glob into a regular expression.
 
     What is between two stars is searched for in an atomic group: its first match is the best one,

@@ -1,10 +1,13 @@
--- Globals of scripts, and the conversions between Lua values and replies; see lua_sandbox.py.
+-- Globals of scripts, and the conversions between Lua values and replies; see sandbox.py.
 -- Returns the functions `compile` and `run`. Scripts never receive the Python functions.
 
-local request, limit_memory, REPLY_BYTES_MAX, REPLY_DEPTH_MAX, cjson_source, bit_source = ...
+local request, limit_memory, REPLY_BYTES_MAX, REPLY_DEPTH_MAX, cjson_source, bit_source,
+  cmsgpack_source = ...
 
 local SOURCE = "@user_script"
+local STACK_WORDS_MAX = 1000 -- of a command that is passed on Lua's stack, which is limited
 local concat, format, getinfo = table.concat, string.format, debug.getinfo
+local find, sub = string.find, string.sub
 
 local protocol -- of the replies that `redis.call` returns: 2 or 3
 local aborted -- why the script must end without an effect, even inside `pcall`
@@ -15,11 +18,33 @@ local function abort(reason)
 end
 
 local function send_request(...)
-  local ok, kind, value = pcall(request, ...)
+  local ok, response = pcall(request, ...)
   if not pcall(limit_memory) then abort("memory") end
   if not ok then abort("memory") end
-  if not kind then abort("interrupted") end
-  return kind, value
+  if not response then abort("interrupted") end
+  return response
+end
+
+-- Return the value of the reply that begins at a position of a text, and the position behind it.
+local function decode(text, at)
+  local line_end = find(text, "\r\n", at, true)
+  local marker, line = sub(text, at, at), sub(text, at + 1, line_end - 1)
+  at = line_end + 2
+  if marker == ":" then return tonumber(line), at end
+  if marker == "+" then return {ok = line}, at end
+  if marker == "-" then return {err = line}, at end
+  if marker == "," then return {double = tonumber(line)}, at end
+  if marker == "_" then return nil, at end
+  local count = tonumber(line)
+  if count < 0 then return false, at end
+  if marker == "$" then return sub(text, at, at + count - 1), at + count + 2 end
+  local items, key = {}, nil
+  for index = 1, count do
+    if marker == "*" then key = index else key, at = decode(text, at) end
+    if marker == "~" then items[key] = true else items[key], at = decode(text, at) end
+  end
+  if marker == "*" then return items, at end
+  return {[marker == "~" and "set" or "map"] = items}, at
 end
 
 -- The library `redis` ----------------------------------------------------------------------------
@@ -48,13 +73,13 @@ local function run_command(...)
       return {err = "ERR Lua redis lib command arguments must be strings or integers"}, true
     end
   end
-  local kind, value = send_request("call", unpack(words, 1, count))
-  if kind == "ok" or kind == "err" then return {[kind] = value}, kind == "err" end
-  if kind == "array" and protocol == 3 then
-    for index = 1, #value do value[index] = value[index] or nil end
+  local reply
+  if count > STACK_WORDS_MAX then
+    reply = send_request("long call", protocol, words)
+  else
+    reply = send_request("call", protocol, unpack(words, 1, count))
   end
-  if value == nil and protocol == 2 then return false end
-  return value
+  return (decode(reply, 1)), sub(reply, 1, 1) == "-"
 end
 
 function redis.call(...)
@@ -89,8 +114,7 @@ end
 
 function redis.sha1hex(...)
   if select("#", ...) ~= 1 then fail("wrong number of arguments") end
-  local _, digest = send_request("sha1hex", text_of((...)) or "")
-  return digest
+  return (send_request("sha1hex", text_of((...)) or ""))
 end
 
 function redis.log(level, ...)
@@ -137,8 +161,7 @@ end
 local globals = {
   _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable,
   ipairs = ipairs, next = next, pairs = pairs, rawequal = rawequal, rawget = rawget,
-  rawset = rawset, select = select, setmetatable = setmetatable, tonumber = tonumber,
-  tostring = tostring, type = type,
+  rawset = rawset, select = select, tonumber = tonumber, tostring = tostring, type = type,
 }
 
 function globals.pcall(...)
@@ -170,10 +193,21 @@ local function read_only(contents)
   return {__index = contents, __newindex = refuse_change, __metatable = false}
 end
 
+function globals.setmetatable(value, ...)
+  local metatable = type(value) == "table" and debug.getmetatable(value)
+  if metatable and rawget(metatable, "__newindex") == refuse_change then
+    error("Attempt to modify a readonly table", 2)
+  end
+  return setmetatable(value, ...)
+end
+
+local NO_FIELDS = read_only({})
+
 local libraries = {
   redis = read_only(redis), string = read_only(string), table = read_only(table),
   math = read_only(math), cjson = read_only(assert(loadstring(cjson_source, "=cjson"))()),
   bit = read_only(assert(loadstring(bit_source, "=bit"))()),
+  cmsgpack = read_only(assert(loadstring(cmsgpack_source, "=cmsgpack"))()),
 }
 
 setmetatable(globals, {
@@ -188,7 +222,9 @@ local inherits_globals = {__index = globals}
 local function new_environment(keys, argv)
   local visible = {KEYS = keys, ARGV = argv}
   for name, metatable in pairs(libraries) do visible[name] = setmetatable({}, metatable) end
-  visible._G = setmetatable({}, read_only(setmetatable(visible, inherits_globals)))
+  local metatable = read_only(setmetatable(visible, inherits_globals))
+  metatable.__metatable = setmetatable({}, NO_FIELDS)
+  visible._G = setmetatable({}, metatable)
   return visible._G
 end
 

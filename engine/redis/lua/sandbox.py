@@ -5,26 +5,16 @@ Only the Lua process imports this module.
 
 from __future__ import annotations
 
+import hashlib
 import os
-import time
-from collections.abc import Sequence
+import random
+from collections.abc import Callable
 from typing import Any
 
 from lupa import lua51
 
-from engine.redis.commands.command_table import COMMANDS, find_command
-from engine.redis.commands.scripts import script_digest
-from engine.redis.commands.transaction import check_script_keys
-from engine.redis.commands.txn_view import KEEP_TTL, TxnView
-from engine.redis.lua.jobs import Deferred, LuaCall
-from engine.redis.replies import (
-    CommandError,
-    EncodedReply,
-    Reply,
-    SimpleString,
-    check_limit,
-    reply_size,
-)
+from engine.redis.lua.protocol import CALL, UNDO, LuaCall
+from engine.redis.replies import CommandError, encode_reply
 from engine.runtime.stderr_log import log_info
 
 MEMORY_MAX = 64 << 20
@@ -33,7 +23,6 @@ GARBAGE_MAX = 8 << 20
 """Memory in use after which the interpreter is replaced before the next script."""
 REPLY_BYTES_MAX = 8 << 20
 REPLY_DEPTH_MAX = 100
-UNDECLARED_KEY_BYTES_MAX = 4096
 LOG_LINES_MAX, LOG_LINE_BYTES_MAX = 10, 1000
 """Limits of `redis.log` in one run of a script."""
 SHEBANG_FLAGS = {
@@ -53,49 +42,16 @@ ABORT_REASONS = {
 
 
 class ScriptAbortedError(Exception):
-    """The transaction of a script must have no effect; `result` replaces its replies."""
-
-    def __init__(self, result: Deferred | CommandError) -> None:
-        self.result = result
-
-
-class ScriptView(TxnView):
-    """A view that defers a transaction which needs more than its batch has read."""
-
-    keys: frozenset[bytes] = frozenset()
-    """Keys of the transaction that is running."""
-
-    def require(self, keys: Sequence[bytes]) -> None:
-        """Raise ScriptAbortedError unless the transaction has these keys."""
-        missing = set(keys) - self.keys
-        if not missing:
-            return
-        try:
-            check_script_keys(len(missing))
-            size = max(map(len, missing))
-            check_limit(
-                "a key that is not in KEYS may have", size, UNDECLARED_KEY_BYTES_MAX, "bytes"
-            )
-        except CommandError as error:
-            raise ScriptAbortedError(error) from None
-        raise ScriptAbortedError(Deferred(list(missing)))
-
-    def ttl(self, key: bytes) -> int | None:
-        remaining = super().ttl(key)
-        write = self.write_set.get(key)
-        keeps_ttl = write is None or write.ttl == KEEP_TTL
-        if remaining is None and keeps_ttl and self.read_values[key].lease:
-            raise ScriptAbortedError(Deferred(uses_ttl=True))
-        return remaining
+    """The transaction of a script must have no effect, and gets this error."""
 
 
 class Sandbox:
-    """Compiles scripts and runs them, one at a time."""
+    """Compiles scripts and runs them, one at a time. `ask` sends a message of `protocol` to the
+    replica, and returns the response."""
 
-    _view: ScriptView
-
-    def __init__(self) -> None:
-        self._sources = [_read_source(name) for name in ("sandbox", "cjson", "bit")]
+    def __init__(self, ask: Callable[[tuple[object, ...]], bytes]) -> None:
+        self._ask = ask
+        self._sources = [_read_source(name) for name in ("sandbox", "cjson", "bit", "cmsgpack")]
         self._read_only = False
         self._log_lines_left = 0
         self._interruption: Exception | None = None
@@ -119,29 +75,29 @@ class Sandbox:
             REPLY_DEPTH_MAX,
             *libraries,
         )
-        self._compiled: dict[str, tuple[Any, set[bytes] | None]] = {}
+        self._compiled: dict[bytes, tuple[Any, set[bytes] | None]] = {}
 
-    def run(self, call: LuaCall, view: TxnView, args: Sequence[bytes]) -> Reply:
-        """Return the reply to EVAL, one of its variants, or SCRIPT LOAD.
+    def run(self, call: LuaCall) -> bytes:
+        """Return the encoded reply to EVAL, one of its variants, or SCRIPT LOAD.
 
-        Raises CommandError if the script is invalid, and ScriptAbortedError.
+        Raises CommandError if the script is invalid, ScriptAbortedError, and what `ask` raises.
         """
-        assert isinstance(view, ScriptView)
         if self._runtime.get_memory_used() > GARBAGE_MAX:
             self._start_interpreter()
         try:
             function, flags = self._compiled.get(call.digest) or self._compile_script(call)
             if call.name == "script":
-                return call.digest.encode()
-            self._view, self._read_only = view, _is_read_only(call.name, flags)
-            self._log_lines_left, writes_before = LOG_LINES_MAX, dict(view.write_set)
-            reply = self._call(function, call, args, trace=False)
+                return encode_reply(call.digest, call.resp3)
+            self._read_only, self._log_lines_left = _is_read_only(call.name, flags), LOG_LINES_MAX
+            seed = random.getrandbits(31)
+            reply = self._call(function, call, seed, trace=False)
             if reply is None:
-                view.write_set, self._log_lines_left = writes_before, 0
-                reply = self._call(function, call, args, trace=True)
-            return reply
+                self._ask((UNDO,))
+                self._log_lines_left = 0
+                reply = self._call(function, call, seed, trace=True)
+            return reply or b""
         except lua51.LuaMemoryError:
-            raise ScriptAbortedError(CommandError(OUT_OF_MEMORY)) from None
+            raise ScriptAbortedError(OUT_OF_MEMORY) from None
 
     def _compile_script(self, call: LuaCall) -> tuple[Any, set[bytes] | None]:
         flags, text = _split_shebang(call.text)
@@ -151,27 +107,24 @@ class Sandbox:
         self._compiled[call.digest] = function, flags
         return function, flags
 
-    def _call(
-        self, function: Any, call: LuaCall, args: Sequence[bytes], *, trace: bool
-    ) -> EncodedReply | None:
+    def _call(self, function: Any, call: LuaCall, seed: int, *, trace: bool) -> bytes | None:
         """Run a script once. Returns None if it has failed in a tail call, whose line is known
         only with `trace`."""
-        table, keys_end = self._runtime.table_from, 3 + call.key_count
-        keys, argv = table(args[3:keys_end]), table(args[keys_end:])
+        table, keys_end = self._runtime.table_from, 1 + int(call.words[0])
+        keys, argv = table(call.words[1:keys_end]), table(call.words[keys_end:])
         self._interruption = None
-        reply, reason = self._run(
-            function, call.digest.encode(), keys, argv, call.resp3, call.seed, trace
-        )
+        reply: bytes | None
+        reply, reason = self._run(function, call.digest, keys, argv, call.resp3, seed, trace)
         if self._interruption is not None:
             raise self._interruption
         if reason in ABORT_REASONS:
-            raise ScriptAbortedError(CommandError(ABORT_REASONS[reason]))
-        return None if reply is None else EncodedReply(reply)
+            raise ScriptAbortedError(ABORT_REASONS[reason])
+        return reply
 
     # --- requests of the running script -----------------------------------------------------------
 
-    def _on_request(self, kind: bytes, *words: bytes) -> tuple[bytes | None, object]:
-        """Return the type and the value of the response. The type None ends the script.
+    def _on_request(self, kind: bytes, first: Any, *words: Any) -> bytes | None:
+        """Return the response to a request; None ends the script.
 
         lupa hangs if Lua's memory runs out while it converts the response. So there is no limit
         until Lua calls `_limit_memory`.
@@ -179,55 +132,21 @@ class Sandbox:
         self._runtime.set_max_memory(0)
         try:
             if kind == b"call":
-                return self._to_lua(self._run_command(words))
+                return self._ask((CALL, words, first == 3, self._read_only))
+            if kind == b"long call":
+                return self._ask((CALL, list(words[0].values()), first == 3, self._read_only))
             if kind == b"sha1hex":
-                return b"value", script_digest(words[0]).encode()
+                return hashlib.sha1(first, usedforsecurity=False).hexdigest().encode()
             if self._log_lines_left:
                 self._log_lines_left -= 1
-                log_info(f"script log: {_decode(words[0][:LOG_LINE_BYTES_MAX])!r}")
-            return b"value", None
-        except CommandError as error:
-            return b"err", str(error).encode("utf-8", "surrogateescape")
+                log_info(f"script log: {_decode(first[:LOG_LINE_BYTES_MAX])!r}")
+            return b""
         except Exception as error:  # raised by `_call`, so that no Python object reaches Lua
             self._interruption = error
-            return None, None
+            return None
 
     def _limit_memory(self) -> None:
         self._runtime.set_max_memory(MEMORY_MAX)
-
-    def _run_command(self, args: Sequence[bytes]) -> Reply:
-        command = COMMANDS.get(args[0].decode("latin-1").lower())
-        if command is None:
-            raise CommandError("ERR Unknown Redis command called from script")
-        count, arity = len(args), command.arity
-        if count < abs(arity) or 0 < arity < count:
-            raise CommandError("ERR Wrong number of args calling Redis command from script")
-        if command.run is None:
-            return _run_without_keys(command.name, args)
-        if self._read_only and "readonly" not in command.flags:
-            raise CommandError("ERR Write commands are not allowed from read-only scripts.")
-        self._view.require(find_command(args).keys(args))
-        return command.run(self._view, args)
-
-    def _to_lua(self, reply: Reply) -> tuple[bytes, object]:
-        if reply_size(reply) > MEMORY_MAX:
-            raise ScriptAbortedError(CommandError(OUT_OF_MEMORY))
-        if type(reply) is SimpleString:
-            return b"ok", reply.encode()
-        if type(reply) is list:
-            items = [False if item is None else item for item in reply]
-            return b"array", self._runtime.table_from(items)
-        return b"value", reply
-
-
-def _run_without_keys(name: str, args: Sequence[bytes]) -> Reply:
-    if name == "time":
-        return [b"%d" % part for part in divmod(time.time_ns() // 1000, 1_000_000)]
-    if name in ("ping", "echo") and len(args) <= 2:
-        return args[1] if len(args) == 2 else SimpleString("PONG")
-    if name == "select" and args[1] == b"0":
-        return SimpleString("OK")
-    raise CommandError("ERR This Redis command is not allowed from script")
 
 
 def _split_shebang(text: bytes) -> tuple[set[bytes] | None, bytes]:

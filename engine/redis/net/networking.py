@@ -17,12 +17,13 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, UsageError
 from engine.kernels.resp import CommandBatch, RespStream
-from engine.redis.commands.command_table import Command, find_command
+from engine.redis.commands.command_table import find_command
+from engine.redis.datatypes.command import Command
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.tcp_ports import bind_socket
 
 if TYPE_CHECKING:
-    from engine.redis.lua.jobs import LuaCall
+    from engine.redis.store.jobs import Pipeline
     from engine.redis.users import User
 
 READ_BYTES = 1 << 16
@@ -70,6 +71,13 @@ class Client:
         """Number of wrong passwords."""
         self.busy = False
         """A command that is not on the fast path is being executed."""
+        self.pipeline: Pipeline | None = None
+        """Commands for the executor that are being collected or executed."""
+        self.deferred: list[bytes] | None = None
+        """Next command, which has to wait for the pipeline."""
+        self.database = 0
+        self.subscriptions: tuple[dict[bytes, None], dict[bytes, None]] = {}, {}
+        """Channels and patterns."""
         self.close_after_reply = False
         """The connection is no longer read from, and is closed once all replies are sent."""
         self.postponed_batch: CommandBatch | None = None
@@ -84,12 +92,23 @@ class Client:
 
     def end_transaction(self) -> None:
         """Forget the watched keys and the queued commands."""
-        self.queue: list[tuple[Command | LuaCall, Sequence[bytes]]] | None = None
+        self.queue: list[tuple[Command, Sequence[bytes]]] | None = None
         """Commands queued since MULTI; None outside of a transaction."""
         self.queue_failed = False
         """A command was refused while being queued, so EXEC will fail."""
-        self.queued_bytes, self.queued_keys = 0, set[bytes]()
-        self.watched: dict[bytes, int] = {}
+        self.queued_bytes, self.queued_keys = 0, list[bytes]()
+        self.queued_scripts: dict[bytes, bytes] = {}
+        self.watched: dict[tuple[int, bytes], int] = {}
+        """Revisions by database and key."""
+
+    @property
+    def subscription_count(self) -> int:
+        return len(self.subscriptions[0]) + len(self.subscriptions[1])
+
+    @property
+    def is_waiting(self) -> bool:
+        """Return whether the connection is in a blocking command."""
+        return self.pipeline is not None and self.pipeline.wait is not None
 
     @property
     def blocked(self) -> bool:
@@ -230,10 +249,11 @@ class RespListener:
             client.stream.feed(data)
         self._on_input(client)
         self._pending_writes[client] = None
-        self._update_buffered_bytes(client)
+        self.count_buffers(client)
         return len(data)
 
-    def _update_buffered_bytes(self, client: Client) -> None:
+    def count_buffers(self, client: Client) -> None:
+        """Take note of the memory of a connection, and close it if all have too much."""
         if client.stream.closed:
             return
         size = client.stream.memory_bytes
@@ -276,7 +296,7 @@ class RespListener:
         if client.close_after_reply and not client.blocked and not stream.unsent:
             self.drop(client, graceful=True)
             return
-        self._update_buffered_bytes(client)
+        self.count_buffers(client)
         if not stream.closed:
             self._update_epoll(client)
 

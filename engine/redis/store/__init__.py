@@ -1,13 +1,11 @@
-"""The gateway's access to the store. `whole_store` and `sharded_store` implement `store_access`.
+"""The gateway's access to the store, plain or sharded: `store_access`. From the bottom up:
 
-* `store_part` runs the commands whose keys are in one state machine, with `optimistic_batches` for
-  those that read before they write; `expire` maps times to live to leases;
-* `leader_forwarder` sends requests to the leader of the replica's own group and retries them;
-  `request_buffers` and `in_flight_frame` are frames of requests before and after they are sent.
-
-In a sharded store:
-
-* `shard_forwarder` sends requests to the groups that serve their shards, over `group_connections`;
-* `divided_batch`, `divided_command`: commands whose keys are in several shards;
-* `shard_leases`: expiry.
+* `forwarder` sends each `in_flight_frame` to the leader that serves its shard until it is answered,
+  over `group_connections`;
+* `store_part` sends native requests to one shard: those of plain commands (`request_buffers`,
+  `divided_batch`), and those that list keys;
+* `task_sender` sends the `jobs` of other commands to the executor of a shard, with the frames of
+  `task_frames`; `divided_command` makes several jobs of one command;
+* `fallback` runs jobs here, while a group is below the format level of the executor;
+* `message_feeds` follows the published messages of all groups.
 """

@@ -1,66 +1,75 @@
-"""Commands with keys in several slots of a sharded store, as far as they can be divided: the part
-for each shard is a command of its own, so the whole is not atomic."""
+"""Commands on many keys that are run in parts, so that the whole is not atomic: those whose keys
+are in several slots, and an MGET whose reply is too long for one frame."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from engine.redis.commands.command_table import Command
-from engine.redis.commands.simple_commands import check_key_count
-from engine.redis.replies import CommandError, Reply
-from engine.redis.store.store_part import ReplyBudget, ReplyCallback, StorePart
+from engine.redis.datatypes.keyspace import ANY_SLOT
+from engine.redis.executor.requests import Result, Task
+from engine.redis.replies import REPLY_BYTES_MAX, REPLY_TOO_LONG, TASK_REPLY_TOO_LONG, encode_error
+from engine.redis.store.jobs import Job, Pipeline, Slot
 
 DIVISIBLE = {"mget", "exists", "touch", "del", "unlink"}
 """Names of the commands that can be divided. Their arguments are all keys."""
-PARTLY_DELETED = "UNKNOWN some of the keys may have been deleted; repeat the command"
+SHORT_MGET_KEYS = 8
+"""Number of keys whose values are certain to fit one frame, within the default limits."""
+PARTLY_DELETED = encode_error("UNKNOWN some of the keys may have been deleted; repeat the command")
+_TOO_LONG = encode_error(TASK_REPLY_TOO_LONG)
 
 
-def run_divided(
-    command: Command,
-    args: Sequence[bytes],
-    find_part: Callable[[bytes], StorePart],
-    on_reply: ReplyCallback,
-) -> None:
-    """Run a command of `DIVISIBLE`. `find_part` returns the part of the store that has a key.
-    Raises CommandError."""
-    check_key_count(args)
-    positions: dict[StorePart, list[int]] = {}
-    for position, key in enumerate(args[1:]):
-        positions.setdefault(find_part(key), []).append(position)
-    divided = _DividedCommand(command, len(args) - 1, len(positions), on_reply)
-    budget = ReplyBudget()
-    for part, places in positions.items():
-        part_args = [args[0], *[args[1 + position] for position in places]]
-        part.run_command(command, part_args, partial(divided.add_reply, places), budget)
-
-
-class _DividedCommand:
-    """Combines the replies of the parts."""
+class DividedCommand(Slot):
+    """Adds the jobs of a command of `DIVISIBLE` to a pipeline, and combines their results.
+    `find_shard` returns the shard of a key."""
 
     def __init__(
-        self, command: Command, key_count: int, part_count: int, on_reply: ReplyCallback
+        self, pipeline: Pipeline, task: Task, is_write: bool, find_shard: Callable[[bytes], int]
     ) -> None:
-        self._command, self._missing, self._on_reply = command, part_count, on_reply
-        self._values: list[Reply] = [None] * key_count
-        self._total = 0
-        self._errors: list[Reply] = []
+        super().__init__()
+        self._pipeline, self._task, self._is_write = pipeline, task, is_write
+        self._name, *self._keys = task[3][0]
+        self._is_mget = self._name.lower() == b"mget"
+        self._values, self._total, self._error = [b""] * len(self._keys), 0, b""
+        self._later: list[tuple[int, Sequence[int]]] = []
+        """Halves that wait, so that no more is read than the reply may have."""
+        positions: dict[int, list[int]] = {}
+        for position, key in enumerate(self._keys):
+            positions.setdefault(find_shard(key), []).append(position)
+        self._missing, self._is_divided = 0, len(positions) > 1
+        for shard, places in positions.items():
+            self._add_job(shard, places)
+        pipeline.is_closed |= self._is_mget and len(self._keys) > SHORT_MGET_KEYS
 
-    def add_reply(self, positions: Sequence[int], reply: Reply) -> None:
-        """Add the reply of a part; `positions` are those of its keys."""
-        if type(reply) is list:
-            for position, value in zip(positions, reply, strict=True):
-                self._values[position] = value
-        elif type(reply) is int:
-            self._total += reply
-        else:
-            self._errors.append(reply)
+    def _add_job(self, shard: int, positions: Sequence[int]) -> None:
+        keys = [self._keys[position] for position in positions]
+        queued = [(self._name, key) for key in keys] if self._is_mget else [(self._name, *keys)]
+        task = self._task[0], self._task[1], ANY_SLOT, queued, () if self._is_mget else None
+        job = Job(task, shard, sum(map(len, keys)) + 16 * len(keys), self._is_write)
+        job.on_result = partial(self._on_result, shard, positions)
+        self._missing += 1
+        self._pipeline.add(job)
+
+    def _on_result(self, shard: int, positions: Sequence[int], result: Result) -> None:
         self._missing -= 1
-        if not self._missing:
-            self._on_reply(self._result())
-
-    def _result(self) -> Reply:
-        if self._errors:
-            writes = "write" in self._command.flags
-            return CommandError(PARTLY_DELETED) if writes else self._errors[0]
-        return self._values if self._command.name == "mget" else self._total
+        if isinstance(result, tuple | list):
+            for position, value in zip(positions, result, strict=True):
+                self._values[position] = value.removeprefix(b"*1\r\n")
+            self._total += sum(map(len, result))
+            if self._total > REPLY_BYTES_MAX:
+                self._error, self._values = encode_error(REPLY_TOO_LONG), [b""] * len(self._keys)
+        elif result == _TOO_LONG and len(positions) > 1 and self._pipeline.is_closed:
+            middle = len(positions) // 2
+            self._later += (shard, positions[middle:]), (shard, positions[:middle])
+        elif isinstance(result, bytes) and result.startswith(b":"):
+            self._total += int(result[1:])
+        elif isinstance(result, bytes):
+            self._error = PARTLY_DELETED if self._is_write and self._is_divided else result
+        if self._missing:
+            return
+        if self._later and not self._error:
+            self._add_job(*self._later.pop())
+        elif self._is_mget:
+            self.reply = self._error or b"*%d\r\n%b" % (len(self._values), b"".join(self._values))
+        else:
+            self.reply = self._error or b":%d\r\n" % self._total

@@ -1,9 +1,9 @@
-"""Connections of a gateway to the replicas of all groups of a sharded store, and the leader of each
-group as far as it is known."""
+"""Connections of a gateway to the other replicas of the store, and the leader of each group as far
+as it is known."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Set
 from typing import TYPE_CHECKING
 
 import zmq
@@ -11,28 +11,78 @@ import zmq
 from engine.errors import EngineError
 from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.messages import GetGroups, GetTime
+from engine.kv.sharding import NO_GROUP, ShardConfiguration
+from engine.raft.node import NO_NODE
 from engine.replica.client import LeaderCache
-from engine.sansio import Event, LinkChanged, Nanos, earliest
+from engine.sansio import NEVER, SECOND, Event, LinkChanged, Nanos
 from engine.wire.endpoint import ReconnectingDialer
 
 if TYPE_CHECKING:
     from engine.replica.replica_process import ReplicaProcess
+    from engine.shards.group.group_state import GroupState
+    from engine.shards.group.request_handler import ShardRequestHandler
+
+ENDPOINT_REFRESH_INTERVAL: Nanos = SECOND
+"""Minimum time between two reads of the members' endpoints."""
 
 
 class GroupConnections:
-    """Connects to the client endpoints of all replicas but `replica`, which needs no connection:
-    its own endpoint always counts as connected."""
+    """Connects to the client endpoints of all replicas of a sharded store but `replica`, which
+    needs no connection: its own endpoint always counts as connected."""
 
     def __init__(self, replica: ReplicaProcess, token: str | None) -> None:
         self._replica, self._token = replica, token
         self.groups: dict[int, LeaderCache] = {}
+        self.own_endpoint = replica.clients
         self.connected = {replica.clients}
         self.store = ""
         """Identity of the store, once it is known."""
+        self._configuration = -1
+        """Number of the configuration whose groups are connected."""
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._dialers: dict[str, ReconnectingDialer] = {}
 
-    def update(self, endpoints: Mapping[int, tuple[str, ...]]) -> None:
+    @property
+    def state(self) -> GroupState | None:
+        """Return the state of this replica's group; None for a plain store."""
+        handler: ShardRequestHandler = self._replica.request_handler  # type: ignore[assignment]
+        return handler.group_state
+
+    @property
+    def own_group(self) -> int:
+        state = self.state
+        return NO_GROUP if state is None else state.group
+
+    @property
+    def active_groups(self) -> Set[int]:
+        """Return the groups that belong to the store."""
+        state = self.state
+        return {NO_GROUP} if state is None else state.configuration.groups.keys()
+
+    @property
+    def all_groups(self) -> Set[int]:
+        """Return also those that have left, and may still serve shards."""
+        return self.active_groups | self.groups.keys()
+
+    def refresh(self, now: Nanos) -> None:
+        """Follow the configuration of this replica's group."""
+        state = self.state
+        assert state is not None
+        if state.registry is not None and not self.store:
+            self._expect_store(state.registry.store)
+        if state.configuration.number != self._configuration:
+            self._configuration = state.configuration.number
+            self._update({group: one.clients for group, one in state.endpoints.items()})
+
+    def on_configuration(self, configuration: ShardConfiguration) -> None:
+        """Also use the groups of a configuration that another replica has sent."""
+        if configuration.number > self._configuration:
+            self._update({group: one.clients for group, one in configuration.groups.items()})
+
+    def on_client_connected(self, now: Nanos) -> None:
+        """Do nothing: the connections to all groups are always open."""
+
+    def _update(self, endpoints: Mapping[int, tuple[str, ...]]) -> None:
         """Use these client endpoints of the groups."""
         for group, servers in endpoints.items():
             known = self.groups.get(group)
@@ -40,13 +90,13 @@ class GroupConnections:
                 cache = self.groups[group] = LeaderCache(servers)
                 cache.connected = self.connected
         wanted = {server for cache in self.groups.values() for server in cache.servers}
-        wanted.discard(self._replica.clients)
+        wanted.discard(self.own_endpoint)
         for server in self._dialers.keys() - wanted:
             self._disconnect(server)
         for server in wanted - self._dialers.keys():
             self._connect(server)
 
-    def expect_store(self, store: str) -> None:
+    def _expect_store(self, store: str) -> None:
         """Name the store on all connections, so that a group of another one serves no request."""
         self.store = store
         for server in self.connected:
@@ -72,8 +122,12 @@ class GroupConnections:
         return tuple([one for dialer in self._dialers.values() for one in dialer.pollables()])
 
     @property
-    def next_wakeup(self) -> Nanos | None:
-        return earliest(*[dialer.wake_at for dialer in self._dialers.values()])
+    def next_wakeup(self) -> Nanos:
+        wake_at = NEVER
+        for dialer in self._dialers.values():
+            if dialer.wake_at is not None and dialer.wake_at < wake_at:
+                wake_at = dialer.wake_at
+        return wake_at
 
     def send(self, server: str, message: object) -> bool:
         """Send a message; False if there is no connection."""
@@ -88,7 +142,8 @@ class GroupConnections:
                 server = event.link.principal
                 if event.up:
                     self.connected.add(server)
-                    self.send(server, GetGroups(self.store))
+                    if self.state is not None:
+                        self.send(server, GetGroups(self.store))
                     self.send(server, GetTime(0))  # the response shows the member's ID
                 else:
                     self.connected.discard(server)
@@ -96,11 +151,11 @@ class GroupConnections:
 
     # --- leaders ----------------------------------------------------------------------------------
 
-    def leader_of(self, group: int, own_group: int) -> str:
+    def leader_of(self, group: int, now: Nanos) -> str:
         """Return the replica of a group to which requests are sent, or "" if none is connected."""
         raft = self._replica.raft
-        if group == own_group and raft.leader == raft.node_id:
-            return self._replica.clients
+        if raft.leader == raft.node_id and group == self.own_group:
+            return self.own_endpoint
         cache = self.groups.get(group)
         return "" if cache is None else cache.choose_server()
 
@@ -126,3 +181,47 @@ class GroupConnections:
         for server in list(self._dialers):
             self._disconnect(server)
         self._context.destroy()
+
+
+class MemberConnections(GroupConnections):
+    """Connections within a plain store, whose leader this replica knows itself. They are opened
+    for the first client. `member_endpoints` returns the client endpoint of each member."""
+
+    def __init__(
+        self,
+        replica: ReplicaProcess,
+        token: str | None,
+        member_endpoints: Callable[[], Mapping[int, str]],
+    ) -> None:
+        super().__init__(replica, token)
+        self._member_endpoints = member_endpoints
+        self._endpoints: dict[int, str] = {}
+        self._read_at: Nanos = -ENDPOINT_REFRESH_INTERVAL
+
+    @property
+    def state(self) -> None:
+        return None
+
+    def refresh(self, now: Nanos) -> None:
+        """Do nothing: the endpoints are read when they are needed."""
+
+    def on_client_connected(self, now: Nanos) -> None:
+        """Connect to all members in advance, so that a new leader can be used at once."""
+        self._read_at = now
+        self._endpoints = {
+            **self._member_endpoints(),
+            self._replica.raft.node_id: self.own_endpoint,
+        }
+        self._update({NO_GROUP: tuple(self._endpoints.values())})
+
+    def leader_of(self, group: int, now: Nanos) -> str:
+        leader = self._replica.raft.leader
+        server = self._endpoints.get(leader, "")
+        if server in self.connected:
+            return server
+        if leader != NO_NODE and now >= self._read_at + ENDPOINT_REFRESH_INTERVAL:
+            self.on_client_connected(now)  # the member may have moved
+        return ""
+
+    def follow_redirect(self, server: str, leader: int) -> bool:
+        return True

@@ -1,40 +1,70 @@
-"""Request frame that was sent to the store and has no response yet."""
+"""Request frame that was sent to the store and has no response yet, and the route to its shard."""
 
 from __future__ import annotations
 
-from engine.kernels.resp import CommandBatch
-from engine.kv.messages import WRITE
-from engine.raft.node import NO_NODE
 from engine.redis.replies import CLUSTER_DOWN, UNKNOWN_OUTCOME
 from engine.sansio import SECOND, Nanos
 
 FRAME_TIMEOUT: Nanos = 5 * SECOND
 """Time after which a frame without a response fails."""
 RETRY_AFTER: Nanos = SECOND // 2
-NO_LEADER_BACKOFF: Nanos = SECOND // 50
+RENEW_AFTER: Nanos = SECOND
+"""Time after which a frame is repeated that is expected to wait at the leader."""
+REFUSAL_BACKOFF: Nanos = SECOND // 500
+"""Delay after a second refusal in a row, which doubles with each further one: the shard is
+moving."""
+DOUBLINGS_MAX = 4
+
+
+class Route:
+    """Way to a shard, which `group` probably serves. With `is_fixed` it leads to that group."""
+
+    def __init__(self, shard: int, group: int, *, is_fixed: bool = False) -> None:
+        self.shard, self.group, self.is_fixed = shard, group, is_fixed
+        self.refusals = 0
+        """Refusals since the last response."""
+        self.attempts = 0
+        """Number of times that another group was tried because one could not answer."""
+
+    def backoff(self) -> Nanos:
+        """Return the delay before requests are sent again after another refusal."""
+        self.refusals += 1
+        return 0 if self.refusals == 1 else REFUSAL_BACKOFF << min(self.refusals, DOUBLINGS_MAX)
 
 
 class InFlightFrame:
     """A frame without a response yet, which is sent (again) at `retry_at`.
 
-    `target` is the replica that it was last sent to, by member ID or address, and `NO_NODE` if that
-    one will not respond. `unrejected_sends` counts the sends that no replica has rejected: each may
-    have been executed.
+    `target` is the replica of `group` that it was last sent to, and "" if that one will not
+    respond. `unrejected_sends` counts the sends that no replica has rejected: each may have been
+    executed. While `may_wait` is set, the lack of a response is no sign of a failure.
     """
 
-    def __init__(self, batch: CommandBatch, now: Nanos) -> None:
-        self.batch, self.frame = batch, batch.frame()
-        self.deadline = now + FRAME_TIMEOUT
-        self.target: int | str = NO_NODE
-        self.retry_at = now
-        self.unrejected_sends = 0
+    __slots__ = (
+        "deadline", "frame", "group", "is_write", "may_wait", "mode", "number", "retry_at", "route",
+        "target", "unrejected_sends",
+    )  # fmt: skip
 
-    def retry(self, at: Nanos) -> None:
-        """Send the frame again at this time, without waiting for `target` any longer."""
-        self.target, self.retry_at = NO_NODE, at
+    def __init__(self, route: Route, number: int, mode: int, frame: bytes, is_write: bool) -> None:
+        self.route, self.number, self.mode, self.frame = route, number, mode, frame
+        self.is_write, self.may_wait = is_write, False
+        self.group, self.target = route.group, ""
+        self.deadline = self.retry_at = self.unrejected_sends = 0
+
+    def refresh(self, now: Nanos) -> Nanos:
+        """Bring `frame` up to date before it is sent, and return the time to send it again."""
+        return now + (RENEW_AFTER if self.may_wait else RETRY_AFTER)
+
+    def on_response(self, response: bytes, now: Nanos) -> bool:
+        """Take a response, and return whether it is the last; if so, `finish` follows. Raises
+        ValueError if it is malformed."""
+        raise NotImplementedError
+
+    def finish(self, error: bytes, now: Nanos) -> None:
+        """Deliver the response, or this error reply if there was none in time."""
+        raise NotImplementedError
 
     @property
     def failure_reply(self) -> bytes:
         """Return the error reply if no response arrives before the deadline."""
-        maybe_executed = self.unrejected_sends and self.batch.mode == WRITE
-        return UNKNOWN_OUTCOME if maybe_executed else CLUSTER_DOWN
+        return UNKNOWN_OUTCOME if self.unrejected_sends and self.is_write else CLUSTER_DOWN

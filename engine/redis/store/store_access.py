@@ -1,68 +1,254 @@
-"""Interface between the gateway and the store: the whole store (`whole_store`), or one that is
-divided into shards (`sharded_store`)."""
+"""Access of a gateway to the store: each request goes to the shard of its keys, whichever group
+serves it. A plain store has the one shard `UNSHARDED`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, cast
 
-from engine.kernels.resp import CommandBatch
-from engine.kernels.zmq_frames import FrameSocket
-from engine.sansio import Nanos
+from engine.kernels.request_frames import slot_of
+from engine.kernels.resp import CommandBatch, RequestBuffer
+from engine.kv.commands import SLOTS
+from engine.kv.messages import READ, WRITE
+from engine.kv.sharding import UNSHARDED
+from engine.redis.cluster_nodes import ClusterNodes
+from engine.redis.commands.pending_command import ResponseReceiver
+from engine.redis.databases import key_prefix
+from engine.redis.datatypes.keyspace import ANY_SLOT, NO_SLOT
+from engine.redis.executor.requests import Result
+from engine.redis.lua.process import LuaProcess
+from engine.redis.replies import CROSS_SLOT, CommandError, encode_error
+from engine.redis.store.divided_batch import DividedBatches
+from engine.redis.store.forwarder import Forwarder
+from engine.redis.store.group_connections import GroupConnections
+from engine.redis.store.jobs import Job, Pipeline, Share
+from engine.redis.store.request_buffers import idle_seconds, new_request_buffer
+from engine.redis.store.store_part import BatchCallback, StorePart
+from engine.redis.store.task_sender import TaskSender
+from engine.sansio import SECOND, Nanos
+from engine.shards.messages import RedisAddress
 
 if TYPE_CHECKING:
-    from engine.redis.cluster_nodes import ClusterNodes
-    from engine.redis.commands.command_table import Command
-    from engine.redis.store.store_part import ReplyCallback, StorePart
+    from engine.kv.server.request_handler import KvRequestHandler
+    from engine.replica.replica_process import ReplicaProcess
 
-BatchCallback = Callable[
-    [list[Any], list[tuple[Any, Any]], list[tuple[Any, CommandBatch]], bytes], None
-]
-"""Arguments: what `CommandBatch.on_response` or `fail` returned, and the reply if the batch failed.
-"""
+WAIT_MAX: Nanos = 30 * SECOND
+"""Wait after which a job is refused. Clients that time out and repeat a slow script would otherwise
+build a backlog without a limit."""
+BUSY = encode_error(
+    f"BUSY commands have waited {WAIT_MAX // SECOND} s for slow scripts; nothing was executed"
+)
 
 
-class StoreAccess(Protocol):
-    """Sends the requests of a gateway to the store. Its `BatchCallback` receives the responses to
-    plain commands, which `engine.kernels.resp` has put into the gateway's request buffer."""
+class StoreAccess:
+    """Sends the requests of a gateway to the store.
 
-    is_sharded: bool
-    nodes: ClusterNodes | None
-    """Nodes to which clients are sent, None if this gateway forwards all commands."""
+    `on_batch_done` receives the responses to plain commands, which `engine.kernels.resp` puts into
+    `buffer`. `on_returned` is called when no job of a pipeline is in flight any more. If `nodes` is
+    set, clients are sent to the nodes that serve their keys.
+    """
 
-    @property
-    def counts(self) -> dict[str, int]: ...
-    @property
-    def next_wakeup(self) -> Nanos | None:
-        """Time of the next iteration if nothing arrives, 0 if there is work to do."""
+    def __init__(
+        self,
+        replica: ReplicaProcess,
+        connections: GroupConnections,
+        lua: LuaProcess,
+        on_batch_done: BatchCallback,
+        on_returned: Callable[[Pipeline], None],
+    ) -> None:
+        self._replica, self.connections, self.lua = replica, connections, lua
+        self._on_batch_done, self._on_returned = on_batch_done, on_returned
+        self.forwarder, self.clock = Forwarder(replica, connections), replica.environment.now
+        self.buffer: RequestBuffer = new_request_buffer()
+        self.nodes: ClusterNodes | None = None
+        state = connections.state
+        self.is_sharded, self._shard_count = state is not None, state.shard_count if state else 0
+        self._parts: dict[int, StorePart] = {}
+        self._senders: dict[int, TaskSender] = {}
+        self._plain = DividedBatches(self._find_shard)
+        self.blocked_count = 0
+        """Number of clients in a blocking command."""
 
-    def pollables(self) -> tuple[FrameSocket | int, ...]: ...
-    def on_client_connected(self) -> None: ...
+    # --- event loop -------------------------------------------------------------------------------
+
+    def next_wakeup(self, now: Nanos) -> Nanos:
+        """Return the time of the next iteration if nothing arrives."""
+        if self.is_sharded and self._plain.has_work:
+            return 0
+        wake_at = self.forwarder.next_wakeup(now)
+        return wake_at if self.nodes is None else min(wake_at, self.nodes.refresh_at)
+
     def receive(self, now: Nanos) -> None:
-        """Handle what other replicas have sent, and fail requests without a response."""
+        """Handle what other replicas have sent."""
+        if not self.is_sharded:
+            buffer = self.buffer
+            state = cast("KvRequestHandler", self._replica.request_handler).state_machine
+            buffer.now = now / SECOND
+            buffer.session_idle_max = idle_seconds(state.limits.session_timeout)
+            buffer.session_created_at = max(state.time, self.forwarder.replicated_time)
+        for event in self.forwarder.receive(now):
+            if self.nodes is not None and isinstance(event.message, RedisAddress):
+                self.nodes.on_address(event.link.principal, event.message)
+        if self.nodes is not None:
+            self.nodes.refresh(now)
 
     def send_due(self, now: Nanos) -> list[bytes]:
         """Send the requests that are due. Returns those for this replica's own request handler."""
+        if self.is_sharded:
+            self._finish_batches()
+            self._plain.send(self._submit)
+        return self.forwarder.send_due(now)
 
     def handle_message(self, message: object, now: Nanos) -> None:
-        """Handle a message of this or another replica."""
+        """Handle a message of this replica's own request handler."""
+        self.forwarder.handle_message(self.connections.own_endpoint, message, now)
+        if self.is_sharded:
+            self._finish_batches()
 
-    def on_input_handled(self) -> None:
-        """Take note that the plain commands of one client are complete for now."""
+    # --- plain commands ---------------------------------------------------------------------------
+
+    def on_plain_commands(self) -> None:
+        """Send the plain commands that a client has put into the buffer. In a sharded store they
+        share no batch with those of others, which would otherwise wait for the slowest shard."""
+        if not self.is_sharded:
+            self.forwarder.wake(self._parts.get(UNSHARDED) or self.part(UNSHARDED))
+            return
+        for mode in (WRITE, READ):
+            for batch in self.buffer.take(mode):
+                if len(batch):
+                    self._plain.add(batch)
 
     def add_batch(self, batch: CommandBatch) -> None:
         """Send plain commands whose responses were truncated again."""
+        if self.is_sharded:
+            self._plain.add(batch)
+        else:
+            self.part(UNSHARDED).add_batch(batch, self.clock())
 
-    def find_part(self, keys: Collection[bytes]) -> StorePart:
-        """Return the part that has all these keys. Raises CommandError if there is none."""
+    def _submit(self, shard: int, mode: int, owner: ResponseReceiver, packed: list[bytes]) -> None:
+        self.part(shard).submit(mode, owner, packed)
 
-    def part_of_slot(self, slot: int) -> StorePart:
-        """Return the part that has the keys of a slot, also if other nodes serve it."""
+    def _finish_batches(self) -> None:
+        """Write the replies to plain commands, which lets their clients continue."""
+        for divided in self._plain.take_answered():
+            self._on_batch_done(*divided.finish(), b"")
 
-    def run_command(self, command: Command, args: Sequence[bytes], on_reply: ReplyCallback) -> None:
-        """Run a command with keys. Raises CommandError."""
+    # --- shards -----------------------------------------------------------------------------------
+
+    def shard_of_slot(self, slot: int) -> int:
+        """Return the shard of a slot, also if other nodes serve it."""
+        return slot * self._shard_count // SLOTS if self.is_sharded else UNSHARDED
+
+    def _find_shard(self, key: bytes) -> int | CommandError:
+        """Return the shard of a key, or an error if the client must use another node."""
+        slot = slot_of(key)
+        shard = slot * self._shard_count // SLOTS
+        if self.nodes is not None and (node := self.nodes.redirect(shard)) is not None:
+            return CommandError(f"MOVED {slot} {node.host}:{node.port}")
+        return shard
+
+    def locate(self, database: int, keys: Sequence[bytes]) -> tuple[int, int]:
+        """Return the shard and the slot of a task with these keys. Raises CommandError."""
+        if not self.is_sharded:
+            return UNSHARDED, ANY_SLOT
+        if not keys:
+            return min(self._own_shards(), default=0), NO_SLOT
+        prefix = key_prefix(database)
+        slots = {slot_of(prefix + key) for key in keys}
+        if len(slots) > 1:
+            raise CommandError(CROSS_SLOT)
+        shard = self._find_shard(prefix + keys[0])
+        if isinstance(shard, CommandError):
+            raise shard
+        return shard, slots.pop()
+
+    def _own_shards(self) -> Sequence[int]:
+        state = self.connections.state
+        return list(state.serving) if state is not None else ()
+
+    def part(self, shard: int) -> StorePart:
+        part = self._parts.get(shard)
+        if part is None:
+            buffer = new_request_buffer() if self.is_sharded else self.buffer
+            part = StorePart(shard, self.forwarder, buffer, self._on_batch_done, self.clock)
+            self._parts[shard] = part
+        return part
 
     def scanned_parts(self) -> Sequence[StorePart]:
         """Return the parts that commands for all keys cover."""
+        nodes, shards = self.nodes, range(self._shard_count) or (UNSHARDED,)
+        return [self.part(one) for one in shards if nodes is None or nodes.owner_of(one) is None]
 
-    def close(self) -> None: ...
+    # --- jobs -------------------------------------------------------------------------------------
+
+    def _sender(self, shard: int) -> TaskSender:
+        sender = self._senders.get(shard)
+        if sender is None:
+            sender = self._senders[shard] = TaskSender(self.part(shard), self.lua, self._on_results)
+        return sender
+
+    def send_jobs(self, pipeline: Pipeline) -> None:
+        """Send the unsent jobs of a pipeline."""
+        shares: dict[int, Share] = {}
+        for job in pipeline.unsent:
+            share = shares.get(job.shard)
+            if share is None:
+                share = shares[job.shard] = Share(pipeline)
+            share.jobs.append(job)
+            share.size += job.size
+            share.is_write |= job.is_write
+            if job.timeout is not None:
+                pipeline.wait, self.blocked_count = share, self.blocked_count + 1
+        pipeline.unsent, pipeline.in_flight = [], len(shares)
+        for shard, share in shares.items():
+            self._sender(shard).add(share)
+
+    def end_wait(self, pipeline: Pipeline) -> None:
+        """End the blocking command of a pipeline, if it has one."""
+        if (share := pipeline.wait) is not None:
+            self._sender(share.jobs[0].shard).cancel(share)
+
+    def _on_results(self, share: Share, results: Sequence[Result]) -> None:
+        pipeline = share.pipeline
+        if pipeline.wait is not None:
+            pipeline.wait, self.blocked_count = None, self.blocked_count - 1
+        for job, result in zip(share.jobs, results, strict=True):
+            outcome = (
+                result if type(result) is bytes else self._unless_repeated(pipeline, job, result)
+            )
+            if outcome is None:
+                pipeline.unsent.append(job)
+            elif job.on_result is not None:
+                job.on_result(outcome)
+            else:
+                job.reply = cast("bytes", outcome)
+        pipeline.in_flight -= 1
+        if not pipeline.in_flight:
+            self._on_returned(pipeline)
+
+    def _unless_repeated(self, pipeline: Pipeline, job: Job, result: Result) -> Result:
+        """Return the result of a job, or None if it has to be sent again."""
+        if isinstance(result, dict):
+            try:
+                job.shard, slot = self.locate(0, [result["key"]])
+            except CommandError as error:
+                return encode_error(str(error))
+            job.task = job.task[0], job.task[1], slot, job.task[3], job.task[4]
+            return None
+        is_late = job.timeout is None and self.clock() > pipeline.started_at + WAIT_MAX
+        return BUSY if result is None and is_late else result
+
+    def kill_script(self, on_done: Callable[[bool], None]) -> None:
+        """End a slow script of a plain store, or one that commands of this gateway wait for.
+        `on_done` learns whether there was one."""
+        busy = [sender for sender in self._senders.values() if sender.is_busy]
+        senders = busy if self.is_sharded else [self._sender(UNSHARDED)]
+
+        def ask(index: int, is_killed: bool) -> None:
+            if is_killed or index == len(senders):
+                on_done(is_killed)
+            else:
+                senders[index].kill_script(partial(ask, index + 1))
+
+        ask(0, self.lua.kill_script())

@@ -1,112 +1,128 @@
-"""Keys that one state machine of the store holds: those of a store that is not sharded, or those of
-one shard. `StorePart` runs the commands whose keys are all in it."""
+"""Native requests to one state machine of the store: that of a plain store, or of one shard."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.kernels.resp import CommandBatch, RequestBuffer
 from engine.kv import commands
-from engine.kv.commands import OK, RANGE, TOO_LARGE
-from engine.kv.messages import READ
-from engine.redis import replies
-from engine.redis.commands.command_table import Command
-from engine.redis.commands.pending_command import PendingCommand, ResponsesCallback, Submit
-from engine.redis.commands.simple_commands import (
-    ATOMIC_REQUESTS_MAX,
-    StoreRequest,
-    make_store_request,
+from engine.kv.commands import COUNT_ONLY, OK, RANGE, TOO_LARGE, WITH_LEVEL
+from engine.kv.format_level import FIRST_LEVEL
+from engine.kv.messages import READ, WRITE
+from engine.kv.sharding import UNSHARDED
+from engine.kv.state.limits import Limits
+from engine.redis.commands.pending_command import (
+    PendingCommand,
+    ResponseReceiver,
+    ResponsesCallback,
 )
-from engine.redis.commands.transaction import TRANSACTION_KEYS_MAX, Transaction
-from engine.redis.lua.jobs import RunJob
-from engine.redis.replies import CommandError, EncodedReply, Reply, check_limit
-from engine.redis.store.expire import LeaseIds
-from engine.redis.store.optimistic_batches import OptimisticBatches
+from engine.redis.replies import EncodedReply
+from engine.redis.store.forwarder import Forwarder
+from engine.redis.store.in_flight_frame import InFlightFrame
+from engine.redis.store.request_buffers import idle_seconds
+from engine.replica.batching import AdaptiveBatching
+from engine.sansio import NEVER, SECOND, Nanos
 
-ReplyCallback = Callable[[Reply], None]
-"""Receives the reply to a command, which may be a CommandError or already encoded."""
+ATOMIC_REQUESTS_MAX = 900
+"""Requests that are certain to share a frame, which the store executes atomically. More requests
+are split over several frames."""
+
+BatchCallback = Callable[
+    [list[Any], list[tuple[Any, Any]], list[tuple[Any, CommandBatch]], bytes], None
+]
+"""Arguments: what `CommandBatch.on_response` or `fail` returned, and the reply if the batch failed.
+"""
 
 
-class ReplyBudget:
-    """Bytes that the values in one reply may still have; the parts of a command share it."""
+class _BatchFrame(InFlightFrame):
+    """Frame of a request buffer."""
 
-    __slots__ = ("left",)
+    __slots__ = ("_batch", "_part", "_result")
 
-    def __init__(self) -> None:
-        self.left = replies.REPLY_BYTES_MAX
+    def __init__(self, part: StorePart, batch: CommandBatch) -> None:
+        frame, number = batch.frame(), batch.number
+        if part.route.shard != UNSHARDED:
+            number, begin = part.forwarder.next_number(part.route), 4 if frame[0] == 0xDC else 2
+            frame = frame[:begin] + number.to_bytes(8) + frame[begin + 8 :]  # behind the header
+        super().__init__(part.route, number, batch.mode, frame, batch.mode == WRITE)
+        self._part, self._batch = part, batch
+
+    def on_response(self, response: bytes, now: Nanos) -> bool:
+        self._result = self._batch.on_response(response)
+        return True
+
+    def finish(self, error: bytes, now: Nanos) -> None:
+        self._part.on_frame_done(self.mode, now)
+        owners, calls, truncated = self._batch.fail(error) if error else self._result
+        self._part.on_batch_done(owners, calls, truncated, error)
 
 
 class StorePart:
-    """Runs commands on keys of one state machine. `submit` sends requests to it; for the
-    other arguments see `OptimisticBatches`."""
+    """Sends the requests in `buffer` to a shard, and knows what `probe` has found out about it.
+
+    A plain store has one frame of each mode in flight, and collects the next one meanwhile. Frames
+    for shards leave at once: each has only a few of the clients.
+    """
 
     def __init__(
         self,
-        submit: Submit,
-        leases: LeaseIds,
-        run_lua: RunJob,
-        on_unstarted: Callable[[], None] = lambda: None,
-        find_batches: Callable[[Collection[bytes]], OptimisticBatches] | None = None,
+        shard: int,
+        forwarder: Forwarder,
+        buffer: RequestBuffer,
+        on_batch_done: BatchCallback,
+        clock: Callable[[], Nanos],
     ) -> None:
-        self.leases = leases
-        self.batches = OptimisticBatches(
-            submit, leases, time.monotonic_ns, wall_clock_ms, run_lua, on_unstarted, find_batches
-        )
-        self._submit = submit
+        self.forwarder, self.route = forwarder, forwarder.route_to(shard)
+        self.buffer, self.on_batch_done, self.clock = buffer, on_batch_done, clock
+        self.time, self.limits, self.level = 0, Limits(), FIRST_LEVEL
+        """Replicated time, with which new sessions begin, limits, and the group's format level."""
+        self.probed_until: Nanos = 0
+        self._probe_callbacks: list[Callable[[bytes], None]] = []
+        self._batching = AdaptiveBatching(), AdaptiveBatching()
+        self._in_flight, self._sent_counts = [0, 0], [0, 0]
 
-    def run_command(
-        self,
-        command: Command,
-        args: Sequence[bytes],
-        on_reply: ReplyCallback,
-        budget: ReplyBudget | None = None,
-    ) -> None:
-        """Run a command with keys. Raises CommandError if it is invalid."""
-        request = make_store_request(command.name, args, self.leases, wall_clock_ms())
-        if request is not None:
-            self.run_request(request, on_reply, budget)
-            return
+    # --- requests ---------------------------------------------------------------------------------
 
-        def on_done(result: Reply) -> None:
-            on_reply(result[0] if type(result) is list else result)
+    def submit(self, mode: int, owner: ResponseReceiver, packed: list[bytes]) -> None:
+        """Add requests to one frame: see `RequestBuffer.submit`."""
 
-        transaction = Transaction([(command, args)], None, on_done, time.monotonic_ns())
-        check_limit(
-            f"'{command.name}' may have", len(transaction.keys), TRANSACTION_KEYS_MAX, "keys"
-        )
-        self.batches.add(transaction)
+        def proceed(error: bytes) -> None:
+            if error:
+                owner.on_error(EncodedReply(error))
+                return
+            self.buffer.now = self.clock() / SECOND
+            self.buffer.submit(mode, owner, packed)
+            self.forwarder.wake(self)
 
-    def run_request(
-        self, request: StoreRequest, on_reply: ReplyCallback, budget: ReplyBudget | None = None
-    ) -> None:
-        """Send requests to the store, and reply with what `make_reply` returns for the responses;
-        it may raise CommandError."""
+        if mode == WRITE and self.route.shard != UNSHARDED and self.clock() >= self.probed_until:
+            self.probe(proceed)
+        else:
+            proceed(b"")
 
-        def on_done(responses: list[Any] | EncodedReply) -> None:
-            reply: Reply | StoreRequest = responses
-            if not isinstance(responses, EncodedReply):
-                try:
-                    reply = request.make_reply(responses)
-                except CommandError as error:
-                    reply = error
-            if isinstance(reply, StoreRequest):
-                self.run_request(reply, on_reply, budget)
-            elif request.partly_written and isinstance(reply, CommandError | EncodedReply):
-                on_reply(CommandError(replies.PARTLY_WRITTEN))
-            else:
-                on_reply(reply)
+    def probe(self, on_done: Callable[[bytes], None]) -> None:
+        """Read the time, the limits and the level. `on_done` gets an error reply, or b""."""
+        self._probe_callbacks.append(on_done)
+        if len(self._probe_callbacks) == 1:
+            level = commands.key_range(b"", None, 0, COUNT_ONLY | WITH_LEVEL)
+            self.call(READ, [commands.get_info(), commands.get_limits(), level], self._on_probed)
 
-        self.call(request.mode, request.requests, on_done, budget)
+    def _on_probed(self, responses: list[Any] | EncodedReply) -> None:
+        callbacks, self._probe_callbacks = self._probe_callbacks, []
+        if not isinstance(responses, EncodedReply):
+            (_, _, self.time, *_), (_, _, limits), (_, _, _, _, _, *level) = responses
+            self.limits = Limits(*limits[: len(Limits._fields)])
+            self.level = level[0] if level else FIRST_LEVEL
+            idle_max = idle_seconds(self.limits.session_timeout)
+            self.buffer.session_created_at, self.buffer.session_idle_max = self.time, idle_max
+            self.probed_until = self.clock() + int(idle_max * SECOND)
+        for callback in callbacks:
+            callback(responses if isinstance(responses, EncodedReply) else b"")
 
     def call(
-        self,
-        mode: int,
-        requests: Sequence[commands.Command],
-        on_done: ResponsesCallback,
-        budget: ReplyBudget | None = None,
+        self, mode: int, requests: Sequence[commands.Command], on_done: ResponsesCallback
     ) -> None:
         """Send requests to the store and call `on_done` with all responses.
 
@@ -115,20 +131,15 @@ class StorePart:
         """
         responses: list[Any] = [None] * len(requests)
         remaining = list(range(len(requests)))
-        budget = budget or ReplyBudget()
 
         def on_responses(new_responses: list[Any] | EncodedReply) -> None:
             if isinstance(new_responses, EncodedReply):
                 on_done(new_responses)
                 return
-            budget.left -= sum([replies.reply_size(list(response)) for response in new_responses])
-            if budget.left < 0:
-                on_done(EncodedReply(replies.encode_error(replies.REPLY_TOO_LONG)))
-                return
             truncated = []
             for index, response in zip(remaining[:ATOMIC_REQUESTS_MAX], new_responses, strict=True):
                 responses[index] = response
-                if mode == READ and is_truncated(requests[index], response):
+                if mode == READ and _is_truncated(requests[index], response):
                     truncated.append(index)
             remaining[:ATOMIC_REQUESTS_MAX] = truncated
             if remaining:
@@ -138,18 +149,45 @@ class StorePart:
 
         def send() -> None:
             packed = [msgpack.packb(requests[index]) for index in remaining[:ATOMIC_REQUESTS_MAX]]
-            self._submit(mode, PendingCommand(len(packed), on_responses), packed)
+            self.submit(mode, PendingCommand(len(packed), on_responses), packed)
 
         send()
 
+    # --- frames -----------------------------------------------------------------------------------
 
-def is_truncated(request: commands.Command, response: Sequence[Any]) -> bool:
+    def due_at(self, now: Nanos) -> Nanos:
+        return min(self._mode_due_at(WRITE, now), self._mode_due_at(READ, now))
+
+    def _mode_due_at(self, mode: int, now: Nanos) -> Nanos:
+        is_plain = self.route.shard == UNSHARDED
+        if (is_plain and self._in_flight[mode]) or not (pending := self.buffer.pending(mode)):
+            return NEVER
+        batching = self._batching[mode]
+        return batching.deadline if is_plain and not batching.should_send(pending, now) else now
+
+    def send_due(self, now: Nanos) -> None:
+        for mode in (WRITE, READ):
+            if self._mode_due_at(mode, now) <= now:
+                batches = [batch for batch in self.buffer.take(mode) if len(batch)]
+                self._sent_counts[mode] = sum(map(len, batches))
+                for batch in batches:
+                    self.add_batch(batch, now)
+
+    def add_batch(self, batch: CommandBatch, now: Nanos) -> None:
+        """Send these requests in a frame of their own."""
+        self._in_flight[batch.mode] += 1
+        self.forwarder.add(_BatchFrame(self, batch), now)
+
+    def on_frame_done(self, mode: int, now: Nanos) -> None:
+        self._in_flight[mode] -= 1
+        if not self._in_flight[mode] and self.route.shard == UNSHARDED:
+            pending = self.buffer.pending(mode)
+            self._batching[mode].on_replies_sent(self._sent_counts[mode], pending, now)
+            self.forwarder.wake(self)
+
+
+def _is_truncated(request: commands.Command, response: Sequence[Any]) -> bool:
     """Return whether a response was cut because the others in its frame left no space for it."""
     if response[0] != OK:
         return bool(response[0] == TOO_LARGE)
     return request[0] == RANGE and response[2] and not response[4]
-
-
-def wall_clock_ms() -> int:
-    """Return the Unix time in milliseconds."""
-    return time.time_ns() // 1_000_000

@@ -357,6 +357,12 @@ class ShardRequestHandler(ControllerRequestHandler):
             return ControllerRequestHandler.served_machines(self)
         return {shard: served.machine for shard, served in self.group_state.serving.items()}
 
+    def served_shard(self, shard: int) -> tuple[KvStateMachine, Nanos] | None:
+        if self.group_state is None:
+            return ControllerRequestHandler.served_shard(self, shard)
+        served = self.group_state.serving.get(shard)
+        return None if served is None else (served.machine, served.offset)
+
     def moving_machines(self) -> Sequence[KvStateMachine]:
         if (state := self.group_state) is None:
             return ()
@@ -373,8 +379,7 @@ class ShardRequestHandler(ControllerRequestHandler):
     def restore(self, state: KvStateMachine | GroupState) -> None:
         if isinstance(state, GroupState):
             self._replace_group_state(state)
-            self.admission.memory.is_reading_snapshot = False
-            self.fail_pending()
+            self.on_restored()
         else:
             ControllerRequestHandler.restore(self, state)
 

@@ -1,0 +1,212 @@
+"""Subscriptions of a gateway's clients, and PUBLISH, which goes through the log of a shard."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from engine.kernels.request_frames import slot_of
+from engine.kv.format_level import EFFECTS_LEVEL
+from engine.redis.commands.client_commands import help_reply
+from engine.redis.commands.command_table import unknown_subcommand
+from engine.redis.datatypes.command import Args
+from engine.redis.datatypes.keyspace import ANY_SLOT
+from engine.redis.datatypes.patterns import PATTERN_BYTES_MAX, check_pattern, compile_glob
+from engine.redis.executor.requests import Result
+from engine.redis.replies import (
+    NEEDS_UPGRADE,
+    CommandError,
+    EncodedReply,
+    Push,
+    Reply,
+    check_limit,
+    encode_reply,
+)
+from engine.redis.store.jobs import Job, words_size
+from engine.redis.store.message_feeds import MessageFeeds
+
+if TYPE_CHECKING:
+    from engine.redis.command_gateway import CommandGateway
+    from engine.redis.net.networking import Client
+
+UNREAD_BYTES_MAX = 32 << 20
+"""Bytes of messages that a subscriber has not read, beyond which it is disconnected."""
+SUBSCRIPTIONS_MAX = 100_000
+"""Limit of one connection."""
+ALLOWED_IN_RESP2 = {
+    "subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"
+}  # fmt: skip
+"""Commands of a subscriber whose protocol cannot tell replies from messages."""
+HELP = {
+    "CHANNELS [<pattern>]": "Return the channels that have subscribers at this replica.",
+    "NUMPAT": "Return the number of patterns that have subscribers at this replica.",
+    "NUMSUB [<channel> ...]": "Return the number of subscribers of each channel at this replica.",
+    "HELP": "Print this help.",
+}
+CHANNELS, PATTERNS = 0, 1
+_PREFIXES = b"", b"p"
+
+
+class PubSub:
+    """Runs the commands in `commands`, which raise CommandError, and delivers messages."""
+
+    def __init__(self, gateway: CommandGateway) -> None:
+        self._gateway, store = gateway, gateway.store
+        self._subscribers: tuple[dict[bytes, dict[Client, None]], ...] = {}, {}
+        """Clients by channel, and by pattern."""
+        self._globs: dict[bytes, re.Pattern[bytes]] = {}
+        self._feeds = MessageFeeds(
+            store.forwarder, store.connections, self._deliver, self._drop_all
+        )
+        self.commands: dict[str, Callable[[Client, Args], None]] = {
+            "subscribe": partial(self._subscribe, CHANNELS),
+            "psubscribe": partial(self._subscribe, PATTERNS),
+            "unsubscribe": partial(self._unsubscribe, CHANNELS),
+            "punsubscribe": partial(self._unsubscribe, PATTERNS),
+            "publish": self._publish,
+        }
+
+    @property
+    def counts(self) -> dict[str, int]:
+        return {"channels": len(self._subscribers[CHANNELS]), "patterns": len(self._globs)}
+
+    # --- subscriptions ----------------------------------------------------------------------------
+
+    def _subscribe(self, kind: int, client: Client, args: Args) -> None:
+        gateway = self._gateway
+        gateway.await_pipeline(client)
+        check_limit("a subscription may have", max(map(len, args)), PATTERN_BYTES_MAX, "bytes")
+        count = client.subscription_count + len(args) - 1
+        check_limit("a connection may have", count, SUBSCRIPTIONS_MAX, "subscriptions")
+        is_ready = False
+
+        def on_ready(error: bytes) -> None:
+            nonlocal is_ready
+            is_ready = True
+            if error and gateway.request_handler.store.format_level < EFFECTS_LEVEL:
+                error = NEEDS_UPGRADE
+            names = () if error or client.stream.closed else args[1:]
+            reply = EncodedReply(error or b"".join([self._add(kind, client, one) for one in names]))
+            self._stop_if_unused()
+            if client.busy:
+                gateway.finish_command(client, reply)
+            else:
+                gateway.reply(client, reply)
+
+        self._feeds.start(on_ready, gateway.store.clock())
+        client.busy = not is_ready
+
+    def _add(self, kind: int, client: Client, name: bytes) -> bytes:
+        client.subscriptions[kind][name] = None
+        self._subscribers[kind].setdefault(name, {})[client] = None
+        if kind == PATTERNS and name not in self._globs:
+            self._globs[name] = compile_glob(name)
+        return _confirmation(client, _PREFIXES[kind] + b"subscribe", name)
+
+    def _unsubscribe(self, kind: int, client: Client, args: Args) -> None:
+        self._gateway.await_pipeline(client)
+        for name in args[1:] or list(client.subscriptions[kind]) or [None]:  # type: ignore[list-item]
+            self._remove(kind, client, name)
+            self._gateway.write(
+                client, _confirmation(client, _PREFIXES[kind] + b"unsubscribe", name)
+            )
+        self._stop_if_unused()
+
+    def _remove(self, kind: int, client: Client, name: bytes) -> None:
+        if name in client.subscriptions[kind]:
+            clients = self._subscribers[kind][name]
+            del client.subscriptions[kind][name], clients[client]
+            if not clients:
+                del self._subscribers[kind][name]
+                if kind == PATTERNS:
+                    del self._globs[name]
+
+    def forget(self, client: Client) -> None:
+        """End all subscriptions of a client."""
+        if client.subscription_count:
+            for kind in CHANNELS, PATTERNS:
+                for name in list(client.subscriptions[kind]):
+                    self._remove(kind, client, name)
+            self._stop_if_unused()
+
+    def _stop_if_unused(self) -> None:
+        if not any(self._subscribers):
+            self._feeds.stop(self._gateway.store.clock())
+
+    def describe(self, args: Args) -> Reply:
+        """Return the reply to PUBSUB. Raises CommandError."""
+        subcommand, channels = args[1].upper(), self._subscribers[CHANNELS]
+        if subcommand == b"CHANNELS" and len(args) <= 3:
+            glob = compile_glob(check_pattern(args[2]) if len(args) == 3 else b"*")
+            return list(filter(glob.fullmatch, channels))
+        if subcommand == b"NUMSUB":
+            return [one for name in args[2:] for one in (name, len(channels.get(name, ())))]
+        if subcommand == b"NUMPAT" and len(args) == 2:
+            return len(self._globs)
+        if subcommand == b"HELP" and len(args) == 2:
+            return help_reply("PUBSUB", HELP)
+        raise unknown_subcommand("pubsub", args, [usage.split()[0] for usage in HELP])
+
+    # --- messages ---------------------------------------------------------------------------------
+
+    def _publish(self, client: Client, args: Args) -> None:
+        shard = self._gateway.store.shard_of_slot(slot_of(args[1]))
+        self._gateway.await_other_shards(client, shard)
+        task = client.database, client.stream.resp3, ANY_SLOT, (args,), None
+        job, count = Job(task, shard, words_size(args), True), self.count_subscribers(args[1])
+
+        def on_result(result: Result) -> None:
+            assert isinstance(result, bytes)
+            job.reply = b":%d\r\n" % count if result.startswith(b":") else result
+
+        job.on_result = on_result
+        self._gateway.add_job(client, job)
+
+    def _receivers(self, channel: bytes) -> list[tuple[tuple[bytes, ...], dict[Client, None]]]:
+        """Return the subscribers of a channel, in groups whose messages begin alike."""
+        by_channel, by_pattern = self._subscribers
+        found: list[tuple[tuple[bytes, ...], dict[Client, None]]] = []
+        if channel in by_channel:
+            found.append(((b"message",), by_channel[channel]))
+        for pattern, glob in self._globs.items():
+            if glob.fullmatch(channel):
+                found.append(((b"pmessage", pattern), by_pattern[pattern]))
+        return found
+
+    def count_subscribers(self, channel: bytes) -> int:
+        """Return the number of messages that this gateway sends for one that is published."""
+        return sum([len(clients) for _, clients in self._receivers(channel)])
+
+    def _deliver(self, messages: Sequence[tuple[bytes, bytes]]) -> None:
+        listener = self._gateway.listener
+        for channel, text in messages:
+            for head, clients in self._receivers(channel):
+                encoded = encode_reply((*head, channel, text), False)
+                for client in list(clients):
+                    client.stream.reply(b">" + encoded[1:] if client.stream.resp3 else encoded)
+                    listener.mark_writable(client)
+                    if client.stream.unsent > UNREAD_BYTES_MAX:
+                        listener.drop(client)
+                    else:
+                        listener.count_buffers(client)
+
+    def _drop_all(self) -> None:
+        """Disconnect the subscribers: that is how Redis clients learn of missed messages."""
+        groups = [clients for table in self._subscribers for clients in table.values()]
+        for client in {client for clients in groups for client in clients}:
+            self._gateway.listener.drop(client)
+
+
+def check_allowed(name: str) -> None:
+    """Raise CommandError for a command that a subscriber with RESP2 may not send."""
+    if name not in ALLOWED_IN_RESP2:
+        raise CommandError(
+            f"ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "
+            "RESET are allowed in this context"
+        )
+
+
+def _confirmation(client: Client, verb: bytes, name: bytes | None) -> bytes:
+    return encode_reply(Push([verb, name, client.subscription_count]), client.stream.resp3)

@@ -1,0 +1,156 @@
+"""Requests to one shard that are run together: reads, or writes whose effects become one write."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kv import commands
+from engine.kv.commands import OK
+from engine.kv.state.sessions import EXPIRED, FULL, NEW, REPEATED
+from engine.kv.state.state_machine import REJECTED_RESPONSES
+from engine.redis.datatypes.command import WouldBlockError
+from engine.redis.executor.requests import READS, Request, Result
+from engine.redis.executor.tasks import TaskRunner
+from engine.redis.executor.waiters import Waiters
+from engine.sansio import Nanos
+
+BATCH_BYTES = 1 << 20
+"""Bytes of effects and replies after which a batch takes no further task."""
+
+_pack = msgpack.Packer().pack
+
+
+class Batch:
+    """Runs the requests of `queue` until it is empty, the batch is full, or `clock` has reached
+    `deadline`. `time` is the replicated one. `waiters` is None for reads."""
+
+    def __init__(
+        self,
+        runner: TaskRunner,
+        queue: deque[Request],
+        waiters: Waiters | None,
+        time: Nanos,
+        clock: Callable[[], Nanos],
+        deadline: Nanos,
+    ) -> None:
+        self.space, self._runner, self.queue, self._waiters = runner.space, runner, queue, waiters
+        self._time, self._clock, self._deadline = time, clock, deadline
+        self.taken: list[Request] = []
+        """Requests whose answers depend on this batch."""
+        self.settled: list[Request] = []
+        """Requests that the session table has answered."""
+        self.rewritten: list[Request] = []
+        """Requests that have begun to wait with other words."""
+        self._has_run = False
+        self._steps = self._run()
+
+    def advance(self) -> bool:
+        """Go on until the batch is complete, or has to wait for a script; return whether it is
+        complete. The state has its own rows again afterwards."""
+        try:
+            next(self._steps)
+        except StopIteration:
+            return True
+        finally:
+            self.space.suspend()
+        return False
+
+    def cancel(self) -> None:
+        self._steps.close()
+
+    def effects(self, growth_counts: bool) -> commands.Command:
+        """Return the write for a complete batch."""
+        space = self.space
+        guards = list(space.guards), list(space.guards.values())
+        answers = [(one.session, one.sequence, one.answer) for one in self.taken]
+        growth = max(0, space.growth()[0]) if growth_counts else 0
+        writes = space.writes()
+        return commands.EFFECTS, guards, space.counts, writes, answers, space.messages, growth
+
+    @property
+    def _is_full(self) -> bool:
+        if self.space.size + self._runner.size >= BATCH_BYTES:
+            return True
+        return self._has_run and self._clock() >= self._deadline
+
+    def _run(self) -> Generator[None, None, None]:
+        waiters = self._waiters
+        if waiters is not None and waiters.ready:
+            yield from self._serve_waiters(waiters)
+        while self.queue and not self._is_full:
+            request = self.queue.popleft()
+            if request.kind != READS and self._is_settled(request):
+                continue
+            self.taken.append(request)
+            try:
+                yield from self._run_tasks(request)
+            except WouldBlockError as blocked:
+                assert waiters is not None
+                self._wait(waiters, self.taken.pop(), blocked)
+
+    def _is_settled(self, request: Request) -> bool:
+        """Answer a request that must not run, and return whether it is one."""
+        state = self.space.state
+        found = state.sessions.peek(request.session, request.sequence, self._time)
+        if found == NEW:
+            rows = state.sessions.rows
+            if request.session in rows or len(rows) < state.limits.sessions:
+                return False
+            found = FULL
+        if found == REPEATED:
+            request.answer = state.sessions.answer(request.session)
+        else:
+            request.answer = _pack(REJECTED_RESPONSES.get(found) or REJECTED_RESPONSES[EXPIRED])
+        self.settled.append(request)
+        return True
+
+    def _run_tasks(self, request: Request) -> Generator[None, None, None]:
+        waiters, tasks = self._waiters, request.tasks
+        results: list[Result] = []
+        for task in tasks:
+            if results and self._is_full:
+                break
+            mark = self.space.savepoint() if waiters else ()
+            results.append((yield from self._runner.run(task, request.scripts, request.kind)))
+            self._has_run = True
+            if waiters:
+                waiters.wake(self.space.written_since(mark))
+                if waiters.ready:
+                    yield from self._serve_waiters(waiters)
+        request.answer = _pack((OK, results + [None] * (len(tasks) - len(results))))
+
+    def _wait(self, waiters: Waiters, request: Request, blocked: WouldBlockError) -> None:
+        if blocked.words is not None and list(blocked.words) != list(request.tasks[0][3][0]):
+            database, resp3, slot, _, watched = request.tasks[0]
+            request.tasks = [(database, resp3, slot, [blocked.words], watched)]
+            request.words = blocked.words
+            self.rewritten.append(request)
+        waiters.add(request, blocked.kind, [self.space.prefix + key for key in blocked.keys])
+
+    def _serve_waiters(self, waiters: Waiters) -> Generator[None, None, None]:
+        """Run the commands that wait for the ready keys. No other task runs before they have."""
+        space = self.space
+        while waiters.ready:
+            name = next(iter(waiters.ready))
+            del waiters.ready[name]
+            for request in waiters.of(name):
+                if (kind := space.kind_of_name(name)) is None:
+                    break
+                if request.awaited is None or request.awaited[0] != kind:
+                    continue
+                if self._is_full:
+                    waiters.ready = {name: None} | waiters.ready
+                    return
+                if not self._is_settled(request):
+                    mark = space.savepoint()
+                    try:
+                        result = yield from self._runner.run(request.tasks[0], {}, request.kind)
+                    except WouldBlockError:
+                        continue
+                    request.answer, self._has_run = _pack((OK, (result,))), True
+                    self.taken.append(request)
+                    waiters.wake([one for one in space.written_since(mark) if one != name])
+                waiters.remove(request)

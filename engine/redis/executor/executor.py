@@ -1,0 +1,353 @@
+"""Executor of a replica: it runs the frames of gateways while the replica leads its group.
+
+It has no state that must survive: a gateway repeats what was not answered, at whichever replica
+leads the shard then. Safety comes from the guards and sessions in the effects.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kernels.request_frames import shard_of_frame
+from engine.kv import commands
+from engine.kv.commands import COMPARE_FAILED, OK, TOO_LARGE
+from engine.kv.containers import ID_MIN
+from engine.kv.format_level import EFFECTS_LEVEL, refusal
+from engine.kv.messages import FRAME_BYTES_MAX
+from engine.kv.server.replicated_store import EXECUTOR
+from engine.kv.server.request_handler import NEW_LEADER, Frames, KvRequestHandler
+from engine.kv.sharding import UNSHARDED, number_for, shard_in
+from engine.raft.messages import NOT_LEADER, RaftEvent, RequestReadIndex, RequestRefused
+from engine.redis.datatypes.keyspace import Keyspace
+from engine.redis.executor.batch import Batch
+from engine.redis.executor.feeds import Feeds
+from engine.redis.executor.requests import FEED, KILL, PENDING, READS, Request, unpack_request
+from engine.redis.executor.shard_queue import ShardQueue
+from engine.redis.executor.tasks import TaskRunner
+from engine.redis.lua.process import POLL_INTERVAL, LuaProcess
+from engine.redis.replies import store_error
+from engine.sansio import NEVER, SECOND, Link, Nanos, ReadState
+from engine.shards.group.group_state import REFUSED
+
+BATCH_TIME: Nanos = SECOND // 50
+"""Time after which the batches of one loop iteration take no further task."""
+SCRIPT_TIME: Nanos = SECOND // 200
+"""Further time for which the loop waits for a script."""
+SWEEP_INTERVAL: Nanos = SECOND // 2
+_PLACEHOLDER = Link(EXECUTOR, -1), b""
+"""Stands for a request among the handler's writes, so that it builds an entry in its usual way."""
+
+
+class Executor:
+    """Implements `engine.kv.server.replicated_store.CommandExecutor`. The handler calls `step` in
+    every full iteration, at the latest at `wake_at`, and `prepare` for each entry while
+    `has_writes` is set."""
+
+    def __init__(self, handler: KvRequestHandler) -> None:
+        self._handler, self.lua = handler, LuaProcess()
+        self.count_subscribers: Callable[[bytes], int] = lambda channel: 0
+        """Gives the reply to PUBLISH in a script; a gateway of this replica sets it."""
+        self.wake_at: Nanos = NEVER
+        self.has_writes = False
+        self._queues: dict[int, ShardQueue] = {}
+        self._feeds = Feeds(handler.published)
+        self._unconfirmed: list[Request] = []
+        self._is_confirming = False
+        self._placeholders = self._term = self._next_id = 0
+        self._sweep_at: Nanos = 0
+
+    def close(self) -> None:
+        self.lua.close()
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    def add(self, link: Link, frame: bytes) -> None:
+        """Take a frame of mode `EXECUTE`."""
+        handler, replica = self._handler, self._handler.replica
+        request = unpack_request(link, frame, replica.environment.now())
+        if request is None:
+            handler.malformed += 1
+        elif reason := self._check_leadership():
+            self._reject([request], reason)
+        elif request.kind == READS:
+            self._unconfirmed.append(request)
+            self.wake_at = 0
+        elif request.kind == FEED:
+            if self._feeds.add(request, replica.applied_index):
+                self._answer([request])
+        elif request.kind == KILL:
+            request.answer = msgpack.packb((OK, (self.lua.kill_script(),)))
+            self._answer([request])
+        else:
+            queue = self._queue(shard_in(request.number))
+            known = queue.add(request)
+            if known is not None and (known.awaited is not None or self.lua.is_busy):
+                self._answer_pending([known])
+            if known is None or (queue.has_writes and not self._placeholders):
+                self._request_entry()
+
+    def on_disconnect(self, link: Link) -> None:
+        self._feeds.waiting.pop(link, None)
+        for queue in self._queues.values():
+            queue.drop_abandoned(self._handler.replica.environment.now(), link)
+
+    def _check_leadership(self) -> str:
+        """Return why this replica cannot run commands, or "". Requests of an earlier term are
+        rejected."""
+        handler, raft = self._handler, self._handler.replica.raft
+        if raft.leader == raft.node_id and raft.term == self._term:
+            return ""
+        if self._term:
+            self._term = 0
+            requests = [*self._unconfirmed, *self._feeds.waiting.values()]
+            self._unconfirmed, self._feeds.waiting = [], {}
+            for queue in self._queues.values():
+                requests += queue.take_all()
+                self._release_held(queue)
+            self._reject(requests, NOT_LEADER)
+        if raft.leader != raft.node_id:
+            return NOT_LEADER
+        is_up_to_date = raft.log.term(handler.replica.applied_index) == raft.term
+        if not is_up_to_date or handler.deadlines.are_overdue():
+            return NEW_LEADER
+        if handler.store.format_level < EFFECTS_LEVEL:
+            return refusal("this command")
+        self._term, self._next_id = raft.term, ID_MIN + raft.rng.getrandbits(62)
+        return ""
+
+    def _queue(self, shard: int) -> ShardQueue:
+        queue = self._queues.get(shard)
+        if queue is None:
+            queue = self._queues[shard] = ShardQueue(shard, Link(EXECUTOR, shard - UNSHARDED))
+        return queue
+
+    def _request_entry(self) -> None:
+        self._placeholders += 1
+        self.has_writes = True
+        self._handler.queue_writes([_PLACEHOLDER])
+
+    # --- the event loop ---------------------------------------------------------------------------
+
+    def step(self, now: Nanos) -> list[RaftEvent]:
+        """Go on with the batches that wait for scripts, and start a round of reads."""
+        self.wake_at = NEVER
+        if not self._term or self._check_leadership():
+            return []
+        if self._feeds.waiting:
+            self._answer(self._feeds.take_answered())
+        if now >= self._sweep_at:
+            self._sweep(now)
+        self._advance_all(now)
+        if not self._unconfirmed or self._is_confirming:
+            return []
+        reads, self._unconfirmed, self._is_confirming = self._unconfirmed, [], True
+        return [RequestReadIndex(self._handler.add_callback(self._on_confirmed, reads))]
+
+    def _sweep(self, now: Nanos) -> None:
+        self._sweep_at = now + SWEEP_INTERVAL
+        for shard, queue in list(self._queues.items()):
+            queue.drop_abandoned(now)
+            if queue.is_empty:
+                del self._queues[shard]
+
+    def _on_confirmed(self, answer: ReadState | RequestRefused, reads: list[Request]) -> None:
+        self._is_confirming = False
+        if isinstance(answer, RequestRefused) or self._check_leadership():
+            self._reject(reads, NOT_LEADER)
+            return
+        for request in reads:
+            self._queue(shard_in(request.number)).reads.append(request)
+        self._advance_all(self._handler.replica.environment.now())
+        if self._unconfirmed:
+            self.wake_at = 0
+
+    def _advance_all(self, now: Nanos) -> None:
+        deadline = now + BATCH_TIME
+        for queue in self._queues.values():
+            if queue.running is not None:
+                self._resume(queue, queue.running, deadline)
+            if queue.running is None and queue.reads:
+                self._start(queue, queue.reads, deadline)
+            self._schedule(queue, now)
+
+    def _schedule(self, queue: ShardQueue, now: Nanos) -> None:
+        """Make sure that the work of a queue goes on."""
+        if queue.running is not None or queue.reads:
+            waits = queue.running is not None and not self.lua.can_continue
+            self.wake_at = min(self.wake_at, now + POLL_INTERVAL if waits else 0)
+        if queue.held and not queue.holds_writes:
+            self._release_held(queue)
+        if not self._placeholders and queue.has_writes:
+            self._request_entry()
+
+    def _release_held(self, queue: ShardQueue) -> None:
+        self._handler.queue_writes(queue.held)
+        queue.held = []
+
+    # --- batches ----------------------------------------------------------------------------------
+
+    def _start(self, queue: ShardQueue, requests: deque[Request], deadline: Nanos) -> None:
+        """Start a batch, unless the time of this iteration is used up."""
+        handler, clock = self._handler, self._handler.replica.environment.now
+        served, now = handler.served_shard(queue.shard), clock()
+        if served is None:
+            self._refuse(queue.take_all())
+        elif now < deadline:
+            machine, offset = served
+            time = handler.replicated_time(now) + offset
+            space = Keyspace(machine, handler.deadlines.wall_clock_ms(), time, self._next_id)
+            self._next_id += 1 << 20  # more than a batch can create
+            waiters = queue.waiters if requests is queue.writes else None
+            runner = TaskRunner(space, self.lua, self.count_subscribers, queue.refusals)
+            queue.running = Batch(runner, requests, waiters, time, clock, deadline)
+            self._advance(queue, queue.running, deadline)
+
+    def _resume(self, queue: ShardQueue, batch: Batch, deadline: Nanos) -> None:
+        served = self._handler.served_shard(queue.shard)
+        if served is None or served[0] is not batch.space.state or not batch.space.is_current():
+            queue.running, queue.is_contested, self.has_writes = None, True, True
+            queue.repeat(batch)
+        elif self.lua.can_continue:
+            batch.space.resume()
+            self._advance(queue, batch, deadline)
+
+    def _advance(self, queue: ShardQueue, batch: Batch, deadline: Nanos) -> None:
+        self.lua.wait_until = deadline + SCRIPT_TIME
+        is_complete = batch.advance()
+        settled, batch.settled, rewritten, batch.rewritten = batch.settled, [], batch.rewritten, []
+        queue.forget(settled)
+        self._answer(settled)
+        self._answer_pending(rewritten)
+        if not is_complete:
+            return
+        queue.running = None
+        if batch.queue is queue.writes and batch.taken:
+            queue.complete, queue.is_proposed = batch, False
+        else:
+            queue.is_contested = False
+            self._answer(batch.taken)
+
+    def prepare(self, batch: Frames) -> Frames:
+        """Run the waiting writes, and return the frames of the next entry: their effects, and then
+        the other writes of `batch`."""
+        others = [request for request in batch if request is not _PLACEHOLDER]
+        self._placeholders, effects = 0, []
+        now = self._handler.replica.environment.now()
+        for queue in () if self._check_leadership() else list(self._queues.values()):
+            if queue.has_writes and queue.complete is None:
+                self._start(queue, queue.writes, now + BATCH_TIME)
+            if queue.complete is not None and not queue.is_proposed:
+                effects += self._propose(queue, queue.complete)
+                self._queues[queue.shard] = self._queues.pop(queue.shard)  # others come first next
+            if queue.holds_writes:
+                queue.held += [one for one in others if shard_of_frame(one[1]) == queue.shard]
+                others = [one for one in others if shard_of_frame(one[1]) != queue.shard]
+            self._schedule(queue, now)
+        self._update_has_writes()
+        return effects + others
+
+    def _update_has_writes(self) -> None:
+        queues = self._queues.values()
+        self.has_writes = bool(self._placeholders) or any(
+            queue.complete is not None or queue.is_contested for queue in queues
+        )
+
+    def _propose(self, queue: ShardQueue, batch: Batch) -> Frames:
+        number = 0 if queue.shard == UNSHARDED else number_for(0, queue.shard)
+        effects = batch.effects(growth_counts="space" not in queue.refusals)
+        frame = commands.pack_frame(number, commands.request(b"", 1, effects))
+        if len(frame) > FRAME_BYTES_MAX:
+            queue.complete = None
+            self._fail(queue, batch, (TOO_LARGE, "request", len(frame), FRAME_BYTES_MAX))
+            return []
+        queue.is_proposed = True
+        return [(queue.link, frame)]
+
+    # --- results ----------------------------------------------------------------------------------
+
+    def _take_proposed(self, link: Link) -> tuple[ShardQueue, Batch]:
+        queue = self._queues[link.node + UNSHARDED]
+        batch, queue.complete, queue.is_proposed = queue.complete, None, False
+        assert batch is not None
+        return queue, batch
+
+    def on_applied(self, link: Link, answer: bytes) -> int:
+        """Handle the answer to effects, and return the number of frames that it has answered."""
+        queue, batch = self._take_proposed(link)
+        is_answered = answer not in (b"", REFUSED)
+        result: Sequence[Any] = msgpack.unpackb(answer)[1] if is_answered else [commands.INVALID]
+        if answer == REFUSED:
+            queue.forget(batch.taken)
+            self._refuse([*batch.taken, *queue.take_all()])
+        elif result[0] == OK:
+            queue.is_contested, queue.refusals = False, {}
+            queue.forget(batch.taken)
+            if self._feeds.waiting:
+                self._answer(self._feeds.take_answered())
+            self._answer(batch.taken, are_writes=True)
+        elif not self._term:
+            queue.forget(batch.taken)
+            self._reject(batch.taken, NOT_LEADER)
+        elif result[0] == COMPARE_FAILED:
+            queue.is_contested = True
+            queue.repeat(batch)
+        elif len(result) > 1 and result[1] not in queue.refusals:
+            queue.refusals[result[1]] = store_error((*result, *self._usage(batch, result[1])))
+            queue.repeat(batch)
+        else:
+            self._fail(queue, batch, result)
+        self._schedule(queue, self._handler.replica.environment.now())
+        self._update_has_writes()
+        return len(batch.taken) if result[0] == OK else 0
+
+    def _usage(self, batch: Batch, what: str) -> tuple[int, int]:
+        """Return use and limit of what the store lacks."""
+        if what == "space":
+            quota = self._handler.admission.figures()
+            return quota.quota_used_bytes, quota.quota_bytes
+        count = len(batch.space.state.leases.rows)
+        return count, min(count, batch.space.state.limits.leases)
+
+    def on_rejected(self, link: Link, reason: str, leader: int, *, unknown: bool) -> None:
+        """Handle effects that were not appended, or whose outcome is unknown."""
+        queue, batch = self._take_proposed(link)
+        requests = [*batch.taken, *queue.take_all()]
+        queue.forget(requests)
+        origins = [request.origin for request in requests]
+        self._handler.reply_rejected(origins, reason, leader, unknown=unknown)
+
+    def _fail(self, queue: ShardQueue, batch: Batch, result: Sequence[object]) -> None:
+        """Answer the requests of a batch that the store will never accept."""
+        failed, batch.taken, queue.refusals = batch.taken, [], {}
+        for request in failed:
+            request.answer = msgpack.packb(result)
+        queue.forget(failed)
+        queue.repeat(batch)
+        self._answer(failed)
+
+    def _answer(self, requests: Sequence[Request], *, are_writes: bool = False) -> None:
+        if requests:
+            origins = [request.origin for request in requests]
+            answers = [request.answer_frame(request.answer) for request in requests]
+            self._handler.answer_frames(origins, answers, are_writes=are_writes)
+
+    def _answer_pending(self, requests: Sequence[Request]) -> None:
+        for request in requests:
+            answer = request.answer_frame(msgpack.packb((PENDING, request.words)))
+            self._handler.answer_frames([request.origin], [answer], are_writes=False)
+
+    def _refuse(self, requests: Sequence[Request]) -> None:
+        """Send the gateways to the group that serves the shard."""
+        origins = [request.origin for request in requests]
+        self._handler.answer_frames(origins, [REFUSED] * len(origins), are_writes=False)
+
+    def _reject(self, requests: Sequence[Request], reason: str) -> None:
+        origins, leader = (
+            [request.origin for request in requests],
+            self._handler.replica.raft.leader,
+        )
+        self._handler.reply_rejected(origins, reason, leader, unknown=False)

@@ -1,0 +1,46 @@
+"""Feeds of published messages, for which gateways with subscribers wait: see `requests`."""
+
+from __future__ import annotations
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kv.commands import OK
+from engine.kv.server.published import PublishedMessages
+from engine.redis.executor.requests import Request
+from engine.sansio import Link
+
+
+class Feeds:
+    """Requests of kind `FEED`, at most one for each gateway."""
+
+    def __init__(self, published: PublishedMessages) -> None:
+        self._published = published
+        self.waiting: dict[Link, Request] = {}
+
+    def add(self, request: Request, applied_index: int) -> bool:
+        """Keep a request until there are messages. Returns True instead if it has its answer."""
+        earlier = self.waiting.pop(request.link, None)
+        is_repeated = earlier is not None and earlier.number == request.number
+        if not 0 < request.sequence <= applied_index + 1:  # the second: the log is another one
+            request.answer = msgpack.packb((OK, (applied_index, not request.sequence, ())))
+            return True
+        if is_repeated or self._has_news(request):
+            self._answer(request)
+            return True
+        self.waiting[request.link] = request
+        return False
+
+    def take_answered(self) -> list[Request]:
+        """Return the requests for which there are messages now."""
+        answered = [request for request in self.waiting.values() if self._has_news(request)]
+        for request in answered:
+            self._answer(self.waiting.pop(request.link))
+        return answered
+
+    def _has_news(self, request: Request) -> bool:
+        return request.sequence <= max(self._published.last_index, self._published.complete_after)
+
+    def _answer(self, request: Request) -> None:
+        after, complete_after = request.sequence - 1, self._published.complete_after
+        index, messages = self._published.after(max(after, complete_after))
+        request.answer = msgpack.packb((OK, (index, after >= complete_after, messages)))

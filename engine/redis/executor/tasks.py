@@ -1,0 +1,178 @@
+"""Runs tasks (`requests`) on a keyspace: single commands, transactions and scripts.
+
+A task is a generator, which yields while it waits for the Lua process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping, Sequence
+from time import time_ns
+
+from engine.redis.commands.command_table import BY_WORD, EVAL_COMMANDS, check_arity
+from engine.redis.commands.scripts import find_known_script
+from engine.redis.databases import parse_database
+from engine.redis.datatypes.command import Args, Command, WouldBlockError
+from engine.redis.datatypes.keyspace import AbortError, Keyspace, OtherShardError
+from engine.redis.datatypes.patterns import check_pattern, key_bounds, matching_keys
+from engine.redis.executor.requests import TIMED_OUT, WAITS, Result, Scripts, Task
+from engine.redis.internal_errors import report_exception
+from engine.redis.lua.process import LuaProcess
+from engine.redis.lua.protocol import LuaCall
+from engine.redis.replies import (
+    NULL_ARRAY,
+    OK,
+    TASK_BYTES_MAX,
+    TASK_REPLY_TOO_LONG,
+    CommandError,
+    Reply,
+    SimpleString,
+    encode_error,
+    encode_reply,
+)
+
+
+class TaskRunner:
+    """Runs the tasks of a batch, one after the other.
+
+    `count_subscribers` gives the reply to PUBLISH. `refusals` has the error for tasks that need
+    more "space" or more "leases", if the store has refused these.
+    """
+
+    def __init__(
+        self,
+        space: Keyspace,
+        lua: LuaProcess,
+        count_subscribers: Callable[[bytes], int],
+        refusals: Mapping[str, str],
+    ) -> None:
+        self.space, self._lua, self._refusals = space, lua, refusals
+        self._count_subscribers = count_subscribers
+        self.size = 0
+        """Bytes of the replies and of what failed tasks have left among the guards."""
+
+    def run(self, task: Task, scripts: Scripts, kind: int) -> Generator[None, None, Result]:
+        """Run a task of a frame of this kind. Raises WouldBlockError if that kind may wait."""
+        space = self.space
+        savepoint, size = space.savepoint(), space.size
+        before = space.growth() if self._refusals else (0, 0)
+        try:
+            database, resp3, slot, commands, watched = task
+            space.begin(database, slot)
+            if watched and self._has_changed(watched):
+                return encode_reply(NULL_ARRAY, resp3)
+            replies, reply_bytes = [], 0
+            for args in commands:
+                try:
+                    command = BY_WORD.get(args[0].lower()) or _NEWER_COMMAND
+                    if command.run is not None:
+                        reply = command.run(space, args)
+                    else:
+                        reply = yield from self._run_other(command, args, scripts, resp3)
+                except CommandError as error:
+                    reply = error.with_traceback(None)
+                except WouldBlockError as blocked:
+                    if kind == WAITS:
+                        raise
+                    reply = NULL_ARRAY if kind == TIMED_OUT else blocked.reply
+                space.end_command()
+                replies.append(encoded := encode_reply(reply, resp3))
+                reply_bytes += len(encoded) + 5
+                if reply_bytes + space.size - size > TASK_BYTES_MAX:
+                    raise AbortError(TASK_REPLY_TOO_LONG)
+            if self._refusals:
+                self._check_growth(before)
+            self.size += reply_bytes
+            return replies[0] if watched is None else replies
+        except WouldBlockError:
+            raise
+        except AbortError as error:
+            result: Result = encode_error(str(error))
+        except OtherShardError as error:
+            result = {"key": error.key}
+        except Exception:
+            result = bytes(report_exception())
+        self.size += space.size - size
+        space.roll_back(savepoint)
+        return result
+
+    def _has_changed(self, watched: Sequence[tuple[int, bytes, int]]) -> bool:
+        space, selected = self.space, self.space.database
+        for database, key, mod in watched:
+            space.select(database)
+            if space.revision_of(key) != mod:
+                return True
+        space.select(selected)
+        return False
+
+    def _check_growth(self, before: tuple[int, int]) -> None:
+        for what, old, new in zip(("space", "leases"), before, self.space.growth(), strict=True):
+            if new > old and what in self._refusals:
+                raise AbortError(self._refusals[what])
+
+    def _run_other(
+        self, command: Command, args: Args, scripts: Scripts, resp3: bool
+    ) -> Generator[None, None, Reply]:
+        """Run a command that is no function of the keyspace alone."""
+        space = self.space
+        if command.name == "watch":
+            return [space.revision_of(key) for key in args[1:]]
+        if command.name not in EVAL_COMMANDS and command.name != "script":
+            return self._run_without_keys(command.name, args)
+        if command.name in ("eval", "evalsha") and (known := find_known_script(args[1], args)):
+            return known.call(args[1].decode(), space, args)
+        call = LuaCall(command.name, args[1], scripts[args[1]], resp3, args[2:])
+        database, savepoint = space.database, space.savepoint()
+
+        def undo() -> None:
+            space.roll_back(savepoint)
+            space.select(database)
+
+        try:
+            return (yield from self._lua.run(call, self._serve_script, undo))
+        finally:
+            space.select(database)
+
+    def _serve_script(self, args: Args, resp3: bool, is_read_only: bool) -> bytes:
+        """Return the encoded reply to `redis.call`."""
+        reply: Reply
+        try:
+            command = BY_WORD.get(args[0].lower())
+            if command is None:
+                raise CommandError("ERR Unknown Redis command called from script")
+            if not check_arity(command, len(args)):
+                raise CommandError("ERR Wrong number of args calling Redis command from script")
+            if is_read_only and ("write" in command.flags or command.name == "publish"):
+                raise CommandError("ERR Write commands are not allowed from read-only scripts.")
+            if command.run is not None:
+                reply = command.run(self.space, args)
+            else:
+                reply = self._run_without_keys(command.name, args)
+        except CommandError as error:
+            reply = error.with_traceback(None)
+        except WouldBlockError as blocked:
+            reply = blocked.reply
+        self.space.end_command()
+        return encode_reply(reply, resp3)
+
+    def _run_without_keys(self, name: str, args: Args) -> Reply:
+        if name == "publish":
+            self.space.publish(args[1], args[2])
+            return self._count_subscribers(args[1])
+        if name == "select":
+            self.space.select(parse_database(args[1]))
+            return OK
+        if name == "keys":
+            pattern = check_pattern(args[1])
+            return matching_keys(pattern, self.space.keys(*key_bounds(pattern)))
+        if name == "time":
+            return [b"%d" % part for part in divmod(time_ns() // 1000, 1_000_000)]
+        if name in ("ping", "echo") and len(args) <= 2:
+            return args[1] if len(args) == 2 else SimpleString("PONG")
+        raise CommandError("ERR This Redis command is not allowed from script")
+
+
+def _unknown(space: Keyspace, args: Args) -> Reply:
+    raise CommandError("ERR the leader does not know this command: upgrade all replicas")
+
+
+_NEWER_COMMAND = Command("", -1, "", run=_unknown)

@@ -1,0 +1,53 @@
+"""Blocking commands that wait for keys of one shard, in the order of their arrival."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from operator import attrgetter
+
+from engine.redis.executor.requests import Request, Words
+
+
+class Waiters:
+    """`ready` has the names of keys whose waiters may find something now."""
+
+    def __init__(self) -> None:
+        self._by_name: dict[bytes, dict[Request, None]] = {}
+        self.ready: dict[bytes, None] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._by_name)
+
+    def add(self, request: Request, kind: int, names: Words) -> None:
+        """Let a request wait until one of these keys holds a container of a kind."""
+        request.awaited = kind, names
+        for name in names:
+            self._by_name.setdefault(name, {})[request] = None
+
+    def remove(self, request: Request) -> None:
+        """End the wait of a request, if it waits."""
+        for name in set(request.awaited[1]) if request.awaited else ():
+            waiting = self._by_name[name]
+            del waiting[request]
+            if not waiting:
+                del self._by_name[name]
+        request.awaited = None
+
+    def wake(self, names: Iterable[bytes]) -> None:
+        """Note that these keys were written."""
+        for name in names:
+            if name in self._by_name:
+                self.ready[name] = None
+
+    def of(self, name: bytes) -> list[Request]:
+        """Return the requests that wait for a key, the earliest first."""
+        return list(self._by_name.get(name, ()))
+
+    def take_all(self) -> list[Request]:
+        """End all waits, and return the requests, the earliest first."""
+        requests = {request for waiting in self._by_name.values() for request in waiting}
+        for request in requests:
+            request.awaited = None
+        self._by_name.clear()
+        self.ready.clear()
+        return sorted(requests, key=attrgetter("ticket"))

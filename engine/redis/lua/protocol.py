@@ -1,0 +1,35 @@
+"""Messages between a replica and its Lua process. Each has its length in front, and the two sides
+take turns::
+
+    to the process    0 msgpack [name, digest, text|nil, resp3, words, forget]    run a script
+                      a reply in RESP                        to CALL, or any other bytes to UNDO
+    from the process  msgpack [CALL, words, resp3, read only] | [UNDO] | [DONE, reply]
+                      | [ABORT, error]
+
+A script that arrives instead of a reply ends the one that is running. The text is sent only once,
+until `forget` has the process drop all texts.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+
+from engine.record import Record
+
+CPU_SECONDS_MAX = 1.0
+"""CPU time of one script after which the Lua process is killed."""
+LENGTH = struct.Struct("<I")
+START = b"\0"
+CALL, UNDO, DONE, ABORT = range(4)
+
+
+class LuaCall(Record):
+    """EVAL, one of its variants, or SCRIPT LOAD. `resp3` is the protocol of the client, and `words`
+    are the number of keys, the keys and the arguments."""
+
+    name: str
+    digest: bytes
+    text: bytes
+    resp3: bool
+    words: Sequence[bytes]

@@ -1,0 +1,285 @@
+"""Sends the frames of a gateway to the leaders that serve their shards, until each is answered or
+times out. A plain store is one group with the one shard `UNSHARDED`.
+
+A frame that was refused, rejected or lost is sent again, to the group and the replica that are
+known by then: the sessions in it, which move with the shard, ensure that each write is applied only
+once. Frames for shards that this replica leads go directly to its own request handler.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Protocol
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kernels.resp import response_number
+from engine.kv.messages import (
+    EXECUTE,
+    ClientRequest,
+    ClientRequests,
+    ClientResponse,
+    Configuration,
+    GetConfiguration,
+    Time,
+    WrongShard,
+)
+from engine.kv.sharding import UNSHARDED, number_for
+from engine.raft.messages import LeaderMissed
+from engine.raft.node import NO_NODE
+from engine.redis.store.group_connections import GroupConnections
+from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, InFlightFrame, Route
+from engine.replica.client_messages import Rejected
+from engine.sansio import NEVER, SECOND, LinkChanged, Nanos, Received
+
+if TYPE_CHECKING:
+    from engine.replica.replica_process import ReplicaProcess
+    from engine.shards.group.group_state import GroupState
+
+NO_LEADER_BACKOFF: Nanos = SECOND // 50
+CHECK_PAUSE: Nanos = SECOND // 200
+"""Shortest time between two checks of all frames, of which thousands may wait."""
+SHORT_FRAME_BYTES = 1 << 12
+"""Size up to which frames for one executor share a message."""
+_FIRST_NUMBER = 1 << 40
+"""Above the numbers that the request buffer of a plain store gives to its frames."""
+
+
+class Sender(Protocol):
+    """Holds requests back until they are due, and then adds them as frames."""
+
+    def due_at(self, now: Nanos) -> Nanos:
+        """Return the time for `send_due`, or NEVER if it will call `Forwarder.wake` again."""
+
+    def send_due(self, now: Nanos) -> None: ...
+
+
+class Forwarder:
+    """Frames in flight, and the senders that have further ones."""
+
+    def __init__(self, replica: ReplicaProcess, connections: GroupConnections) -> None:
+        self._replica, self._connections = replica, connections
+        self.counts = {"frames": 0, "repeated": 0, "late": 0}
+        self.replicated_time: Nanos = 0
+        """Latest replicated time that another member has reported."""
+        self._senders: dict[Sender, None] = {}
+        self._in_flight: dict[int, InFlightFrame] = {}
+        self._unsent: list[InFlightFrame] = []
+        self._check_at: Nanos = NEVER
+        """Time at which the next frame has to be sent again, or fails."""
+        self._last_number = _FIRST_NUMBER
+        self._known_leader = (NO_NODE, 0)
+
+    # --- for senders ------------------------------------------------------------------------------
+
+    def route_to(self, shard: int) -> Route:
+        """Return a new route to a shard."""
+        state = self._connections.state
+        return Route(shard, self._connections.own_group if state is None else _holder(state, shard))
+
+    def next_number(self, route: Route) -> int:
+        """Return the number for a new frame."""
+        self._last_number += 1
+        is_plain = route.shard == UNSHARDED
+        return self._last_number if is_plain else number_for(self._last_number, route.shard)
+
+    def wake(self, sender: Sender) -> None:
+        """Note that a sender has requests."""
+        self._senders[sender] = None
+
+    def add(self, frame: InFlightFrame, now: Nanos) -> None:
+        """Send a new frame."""
+        frame.deadline = now + FRAME_TIMEOUT
+        self._in_flight[frame.number] = frame
+        self._unsent.append(frame)
+
+    def retry(self, frame: InFlightFrame, at: Nanos) -> None:
+        """Send a frame again at this time, without waiting for its target any longer."""
+        frame.target, frame.retry_at = "", at
+        self._check_at = min(self._check_at, at)
+
+    # --- sending ----------------------------------------------------------------------------------
+
+    def next_wakeup(self, now: Nanos) -> Nanos:
+        """Return the time for the next `send_due`."""
+        if self._unsent:
+            return 0
+        wake_at = self._connections.next_wakeup
+        if self._in_flight:
+            raft = self._replica.raft
+            is_known = self._known_leader == (raft.leader, raft.term)
+            wake_at = min(wake_at, self._check_at if is_known else 0)
+        for sender in self._senders:
+            wake_at = min(wake_at, sender.due_at(now))
+        return wake_at
+
+    def send_due(self, now: Nanos) -> list[bytes]:
+        """Send what is due. Returns the requests for this replica's own request handler."""
+        raft, connections = self._replica.raft, self._connections
+        connections.refresh(now)
+        if self._known_leader != (raft.leader, raft.term):
+            self._known_leader = raft.leader, raft.term
+            for frame in self._in_flight.values():
+                if frame.group == connections.own_group and frame.retry_at:
+                    self.retry(frame, now)
+        if now >= self._check_at:
+            self._check_frames(now)
+        for sender in list(self._senders):
+            if (due_at := sender.due_at(now)) <= now:
+                sender.send_due(now)
+                due_at = sender.due_at(now)
+            if due_at == NEVER:
+                del self._senders[sender]
+        return self._send_frames(now) if self._unsent else []
+
+    def _check_frames(self, now: Nanos) -> None:
+        """Queue the frames that are due again, and fail those whose deadline has passed."""
+        check_at = self._check_at = NEVER
+        for frame in list(self._in_flight.values()):
+            if not frame.retry_at:  # it is queued
+                continue
+            if now >= frame.deadline:
+                del self._in_flight[frame.number]
+                self.counts["late"] += 1
+                frame.finish(frame.failure_reply, now)
+            elif now >= frame.retry_at:
+                if frame.target and not frame.may_wait:
+                    self._on_silence(frame)
+                frame.may_wait, frame.retry_at = frame.may_wait and not frame.target, 0
+                self._unsent.append(frame)
+            else:
+                check_at = min(check_at, frame.deadline, frame.retry_at)
+        self._check_at = min(self._check_at, max(check_at, now + CHECK_PAUSE))
+
+    def _on_silence(self, frame: InFlightFrame) -> None:
+        if frame.group == self._connections.own_group:
+            self._replica.post(LeaderMissed())
+        self._connections.follow_redirect(frame.target, NO_NODE)
+        self._try_other_group(frame)
+
+    def _send_frames(self, now: Nanos) -> list[bytes]:
+        frames, self._unsent, connections = self._unsent, [], self._connections
+        local: list[bytes] = []
+        shared: dict[str, list[bytes]] = {}
+        for frame in frames:
+            if frame.number not in self._in_flight:
+                continue
+            frame.group, retry_at = frame.route.group, frame.refresh(now)
+            server = connections.leader_of(frame.group, now)
+            if server == connections.own_endpoint:
+                local.append(msgpack.packb((frame.mode, frame.frame)))
+            elif server and frame.mode == EXECUTE and len(frame.frame) <= SHORT_FRAME_BYTES:
+                if len(waiting := shared.setdefault(server, [])) == 1000:
+                    connections.send(server, ClientRequests(EXECUTE, tuple(waiting)))
+                    waiting.clear()
+                waiting.append(frame.frame)
+            elif not connections.send(server, ClientRequest(frame.mode, frame.frame)):
+                self._try_other_group(frame)
+                self.retry(frame, now + NO_LEADER_BACKOFF)
+                continue
+            self.counts["frames"] += 1
+            self.counts["repeated"] += frame.unrejected_sends > 0
+            frame.target, frame.retry_at = server, retry_at
+            frame.unrejected_sends += 1
+            self._check_at = min(self._check_at, retry_at)
+        for server, waiting in shared.items():
+            connections.send(server, ClientRequests(EXECUTE, tuple(waiting)))
+        return local
+
+    def _try_other_group(self, frame: InFlightFrame) -> None:
+        """Turn to the next group that may hold the shard of a frame that a group could not answer:
+        an earlier owner serves it until the new one has taken it over."""
+        state, route = self._connections.state, frame.route
+        if state is None or route.is_fixed or frame.group != route.group:
+            return  # the last: another frame has failed first
+        others = [group for group in state.owner_history[route.shard] if group != state.group]
+        route.attempts += 1
+        if route.shard in state.serving or not others:
+            route.group = _holder(state, route.shard)
+        else:
+            route.group = others[route.attempts % len(others)]
+
+    # --- receiving --------------------------------------------------------------------------------
+
+    def receive(self, now: Nanos) -> list[Received]:
+        """Handle what other replicas have sent. Returns the messages of kinds that are unknown
+        here."""
+        unknown = []
+        for event in self._connections.receive():
+            if isinstance(event, LinkChanged):
+                for frame in self._in_flight.values():
+                    if frame.retry_at and frame.target == (
+                        "" if event.up else event.link.principal
+                    ):
+                        self.retry(frame, now)
+            elif isinstance(event, Received) and not self.handle_message(
+                event.link.principal, event.message, now
+            ):
+                unknown.append(event)
+        return unknown
+
+    def handle_message(self, server: str, message: object, now: Nanos) -> bool:
+        """Handle a message of a replica. Returns False if it is of no kind that is known here."""
+        if type(message) is ClientResponse:
+            for response in message.frames:
+                self._on_response(response, now)
+        elif type(message) is Rejected:
+            self._on_rejected(server, message, now)
+        elif type(message) is WrongShard:
+            self._on_wrong_shard(server, message, now)
+        elif type(message) is Time:
+            self._connections.on_sender_known(message.sender, server)
+            self.replicated_time = max(self.replicated_time, message.time)
+        elif type(message) is Configuration and message.configuration is not None:
+            self._connections.on_configuration(message.configuration)
+        else:
+            return False
+        return True
+
+    def _on_response(self, response: bytes, now: Nanos) -> None:
+        frame = self._in_flight.get(response_number(response) or 0)
+        try:
+            if frame is None or not frame.on_response(response, now):
+                return
+        except ValueError:
+            return  # from an incompatible version: the frame is sent again
+        del self._in_flight[frame.number]
+        frame.route.refusals, frame.route.group = 0, frame.group
+        frame.finish(b"", now)
+
+    def _frames_of(self, numbers: Iterable[int]) -> list[InFlightFrame]:
+        return [self._in_flight[number] for number in numbers if number in self._in_flight]
+
+    def _on_rejected(self, server: str, message: Rejected, now: Nanos) -> None:
+        connections = self._connections
+        connections.on_sender_known(message.sender, server)
+        is_known = connections.follow_redirect(server, message.leader)
+        for frame in self._frames_of(message.numbers):
+            frame.unrejected_sends -= not message.unknown
+            if frame.target == server and frame.retry_at:
+                if message.leader == NO_NODE:
+                    self._try_other_group(frame)
+                has_other = is_known and connections.leader_of(frame.group, now) not in ("", server)
+                self.retry(frame, now if has_other else now + NO_LEADER_BACKOFF)
+
+    def _on_wrong_shard(self, server: str, message: WrongShard, now: Nanos) -> None:
+        """Send refused requests to the group that probably serves their shard."""
+        frames = self._frames_of(message.numbers)
+        delays = {route: route.backoff() for route in {frame.route for frame in frames}}
+        for frame in frames:
+            frame.unrejected_sends -= 1
+            if message.holder and not frame.route.is_fixed:
+                frame.route.group = message.holder
+            else:
+                self._try_other_group(frame)
+            if frame.target == server and frame.retry_at:
+                self.retry(frame, now + delays[frame.route])
+        if message.holder not in self._connections.groups:
+            self._connections.send(server, GetConfiguration(0, -1))
+
+
+def _holder(state: GroupState, shard: int) -> int:
+    """Return the group that serves a shard as far as this replica knows."""
+    if shard in state.serving:
+        return state.group
+    return state.likely_holder(shard) or state.configuration.owners[shard]

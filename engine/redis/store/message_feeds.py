@@ -1,0 +1,86 @@
+"""Follows the published messages of all groups, while the gateway has subscribers.
+
+Each feed asks the leader of its group for the messages after a log entry. So a change of leader
+loses none and repeats none, unless the gateway falls behind by more than the replicas keep.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from engine.kv.sharding import UNSHARDED
+from engine.redis.executor.requests import FEED
+from engine.redis.store.forwarder import Forwarder
+from engine.redis.store.group_connections import GroupConnections
+from engine.redis.store.in_flight_frame import Route
+from engine.redis.store.task_frames import TaskFrame
+from engine.sansio import NEVER, SECOND, Nanos
+
+LINGER: Nanos = 60 * SECOND
+"""Time for which the feeds go on without a subscriber: some programs subscribe for each job."""
+_LATEST, _EARLIEST = 0, 1
+
+
+class MessageFeeds:
+    """`on_messages` gets channels and texts in order, and `on_gap` is called if some are lost."""
+
+    def __init__(
+        self,
+        forwarder: Forwarder,
+        connections: GroupConnections,
+        on_messages: Callable[[Sequence[tuple[bytes, bytes]]], None],
+        on_gap: Callable[[], None],
+    ) -> None:
+        self._forwarder, self._connections = forwarder, connections
+        self._on_messages, self._on_gap = on_messages, on_gap
+        self._sequences: dict[int, int] = {}
+        """Sequence of the request in flight, by group."""
+        self._callbacks: list[Callable[[bytes], None]] = []
+        self._needed_until: Nanos = 0
+
+    def start(self, on_ready: Callable[[bytes], None], now: Nanos) -> None:
+        """Call `on_ready` with b"" once every message from then on will arrive, or with an error
+        reply."""
+        self._needed_until = NEVER
+        self._callbacks.append(on_ready)
+        groups = (
+            self._connections.active_groups if self._sequences else self._connections.all_groups
+        )
+        for group in groups - self._sequences.keys():
+            self._request(group, _LATEST, now)
+        self._report(b"")
+
+    def stop(self, now: Nanos) -> None:
+        """Note that there is no subscriber."""
+        if not self._callbacks:
+            self._needed_until = min(self._needed_until, now + LINGER)
+
+    def _report(self, error: bytes) -> None:
+        active = self._connections.active_groups
+        if error or all(self._sequences.get(group, _EARLIEST) != _LATEST for group in active):
+            callbacks, self._callbacks = self._callbacks, []
+            for callback in callbacks:
+                callback(error)
+
+    def _request(self, group: int, sequence: int, now: Nanos) -> None:
+        self._sequences[group] = sequence
+        shard = UNSHARDED if self._connections.state is None else 0
+        route, on_done = Route(shard, group, is_fixed=True), partial(self._on_done, group)
+        frame = TaskFrame(self._forwarder, route, FEED, (b"", sequence), (), {}, on_done)
+        self._forwarder.add(frame, now)
+
+    def _on_done(self, group: int, frame: TaskFrame, error: bytes, now: Nanos) -> None:
+        sequence, active = self._sequences.pop(group), self._connections.active_groups
+        results = None if error else frame.results
+        if now >= self._needed_until or (results is None and group not in active):
+            return
+        self._request(group, sequence if results is None else results[0] + 1, now)
+        for joined in active - self._sequences.keys():  # it has only messages that are new here
+            self._request(joined, _EARLIEST, now)
+        if results is not None:
+            if not results[1] and sequence != _EARLIEST:
+                self._on_gap()
+            self._on_messages(results[2])
+        if self._callbacks:
+            self._report(error if sequence == _LATEST else b"")

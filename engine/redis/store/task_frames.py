@@ -1,0 +1,90 @@
+"""Frames for the executor (`engine.redis.executor.requests`) while they are in flight."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kv.commands import OK
+from engine.kv.messages import EXECUTE
+from engine.redis.executor.requests import (
+    FEED,
+    PENDING,
+    TIMED_OUT,
+    WAITS,
+    WRITES,
+    Scripts,
+    Task,
+    pack_request,
+)
+from engine.redis.store.forwarder import Forwarder
+from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, RENEW_AFTER, InFlightFrame, Route
+from engine.sansio import NEVER, Nanos
+
+NO_SESSION = b"", 0
+
+
+class TaskFrame(InFlightFrame):
+    """Frame of a `kind`, with a session and a sequence.
+
+    `on_done` gets it with its `answer`, or with an error reply if there was none in time. A frame
+    that waits does so until `timeout_at`.
+    """
+
+    __slots__ = ("_on_done", "answer", "kind", "session", "tasks", "timeout_at")
+
+    def __init__(
+        self,
+        forwarder: Forwarder,
+        route: Route,
+        kind: int,
+        session: tuple[bytes, int],
+        tasks: Sequence[Task],
+        scripts: Scripts,
+        on_done: Callable[[TaskFrame, bytes, Nanos], None],
+    ) -> None:
+        number = forwarder.next_number(route)
+        frame = pack_request(number, kind, *session, tasks, scripts)
+        super().__init__(route, number, EXECUTE, frame, bool(session[0]))
+        self.kind, self.session, self.tasks, self._on_done = kind, session, tasks, on_done
+        self.may_wait, self.timeout_at = kind in (WAITS, FEED), NEVER
+        self.answer: Sequence[Any] = ()
+
+    def cancel(self) -> None:
+        """End a wait without running the command. The frame has to be sent again."""
+        self._rewrite(WRITES, ())
+
+    def _rewrite(self, kind: int, tasks: Sequence[Task]) -> None:
+        self.kind, self.tasks, self.may_wait = kind, tasks, kind == WAITS
+        self.frame = pack_request(self.number, kind, *self.session, tasks, {})
+
+    def refresh(self, now: Nanos) -> Nanos:
+        if self.kind != WAITS:
+            return super().refresh(now)
+        if now < self.timeout_at:
+            return min(super().refresh(now), self.timeout_at)
+        self._rewrite(TIMED_OUT, self.tasks)
+        return super().refresh(now)
+
+    def on_response(self, response: bytes, now: Nanos) -> bool:
+        _, self.answer = msgpack.unpackb(response, use_list=False)
+        if self.answer[0] != PENDING:
+            return True
+        self.deadline = now + FRAME_TIMEOUT
+        if self.kind == WAITS and self.answer[1] is not None:
+            database, resp3, slot, _, watched = self.tasks[0]
+            self._rewrite(WAITS, [(database, resp3, slot, [self.answer[1]], watched)])
+        self.may_wait = True
+        if self.kind == WAITS and self.retry_at:
+            self.retry_at = min(now + RENEW_AFTER, self.timeout_at)
+        return False
+
+    def finish(self, error: bytes, now: Nanos) -> None:
+        self._on_done(self, error, now)
+
+    @property
+    def results(self) -> Sequence[Any] | None:
+        """Return the results of a frame that was answered with OK."""
+        return self.answer[1] if self.answer and self.answer[0] == OK else None

@@ -1,0 +1,212 @@
+"""Sends jobs to the executor of one shard.
+
+One frame of writes and one of reads is in flight, with the jobs of all clients, while the next ones
+collect. So a frame needs one session, however many commands it has. A blocking command has a frame
+and a session of its own.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from engine.kv import commands
+from engine.kv.commands import SESSION_EXPIRED
+from engine.kv.format_level import EFFECTS_LEVEL
+from engine.redis.executor.requests import KILL, READS, WAITS, WRITES, Result, Task
+from engine.redis.lua.process import LuaProcess
+from engine.redis.replies import NEEDS_UPGRADE, NULL_ARRAY, encode_error, encode_reply, store_error
+from engine.redis.store.fallback import Fallback
+from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
+from engine.redis.store.jobs import BYTES_MAX, Share
+from engine.redis.store.store_part import StorePart
+from engine.redis.store.task_frames import NO_SESSION, TaskFrame
+from engine.replica.batching import AdaptiveBatching
+from engine.sansio import NEVER, SECOND, Nanos
+
+LEVEL_GRACE: Nanos = 2 * SECOND
+"""Time for which a job waits for the format level that it needs: a new store is about to get it."""
+LEVEL_PAUSE: Nanos = SECOND // 50
+
+ShareCallback = Callable[[Share, Sequence[Result]], None]
+"""Receives a result for each job of a share."""
+
+
+class _Lane:
+    """Shares that wait for the next frame of a kind."""
+
+    def __init__(self, kind: int) -> None:
+        self.kind, self.batching = kind, AdaptiveBatching()
+        self.shares: list[Share] = []
+        self.is_busy = False
+
+    def due_at(self, now: Nanos) -> Nanos:
+        if self.is_busy or not self.shares:
+            return NEVER
+        return now if self.batching.should_send(len(self.shares), now) else self.batching.deadline
+
+    def take(self) -> list[Share]:
+        """Return the shares of the next frame, the earliest first."""
+        self.shares.sort(key=lambda share: share.pipeline.ticket)
+        count, size = 1, self.shares[0].size
+        while count < len(self.shares) and (size := size + self.shares[count].size) <= BYTES_MAX:
+            count += 1
+        taken, self.shares, self.is_busy = self.shares[:count], self.shares[count:], True
+        return taken
+
+
+class TaskSender:
+    """Implements `engine.redis.store.forwarder.Sender`."""
+
+    def __init__(self, part: StorePart, lua: LuaProcess, on_done: ShareCallback) -> None:
+        self._part, self._forwarder, self._lua, self._on_done = part, part.forwarder, lua, on_done
+        self._writes, self._reads = _Lane(WRITES), _Lane(READS)
+        self._blocking: list[Share] = []
+        self._waiting: dict[Share, TaskFrame] = {}
+        self._sessions: list[tuple[bytes, int, Nanos]] = []
+        """Unused sessions, each with its last sequence and the time of that request."""
+        self._paused_until: Nanos = 0
+
+    def add(self, share: Share) -> None:
+        """Send jobs with the next frame."""
+        if share.jobs[0].timeout is not None:
+            self._blocking.append(share)
+        else:
+            (self._writes if share.is_write else self._reads).shares.append(share)
+        self._forwarder.wake(self)
+
+    def cancel(self, share: Share) -> None:
+        """End the wait of a blocking command. It may still get what it has taken by now."""
+        if share in self._blocking:
+            self._blocking.remove(share)
+            self._on_done(share, [encode_reply(NULL_ARRAY, share.jobs[0].task[1])])
+        elif (frame := self._waiting.get(share)) is not None and frame.tasks:
+            frame.cancel()
+            if frame.retry_at:
+                self._forwarder.retry(frame, self._part.clock())
+
+    @property
+    def is_busy(self) -> bool:
+        """Return whether a frame may be running a script."""
+        return self._writes.is_busy or self._reads.is_busy
+
+    def kill_script(self, on_done: Callable[[bool], None]) -> None:
+        """End a slow script at the leader; `on_done` learns whether there was one."""
+
+        def on_answer(frame: TaskFrame, _: bytes, __: Nanos) -> None:
+            on_done(bool(frame.results and frame.results[0]))
+
+        frame = TaskFrame(self._forwarder, self._part.route, KILL, NO_SESSION, (), {}, on_answer)
+        self._forwarder.add(frame, self._part.clock())
+
+    # --- sending ----------------------------------------------------------------------------------
+
+    def due_at(self, now: Nanos) -> Nanos:
+        due_at = now if self._blocking else min(self._writes.due_at(now), self._reads.due_at(now))
+        return max(due_at, self._paused_until)
+
+    def send_due(self, now: Nanos) -> None:
+        if self._part.level >= EFFECTS_LEVEL and now < self._part.probed_until:
+            self._send(now)
+        else:
+            self._paused_until = NEVER
+            self._part.probe(self._on_probed)
+
+    def _on_probed(self, error: bytes) -> None:
+        now, self._paused_until = self._part.clock(), 0
+        self._forwarder.wake(self)
+        if not error and self._part.level >= EFFECTS_LEVEL:
+            return
+        blocking, self._blocking = self._blocking, []
+        for share in blocking:
+            self._deliver([share], [error or NEEDS_UPGRADE], now)
+        for lane in (self._writes, self._reads):
+            if error:
+                failed, lane.shares = lane.shares, []
+                self._deliver(failed, [error] * sum([len(share.jobs) for share in failed]), now)
+            elif lane.shares and not lane.is_busy:
+                shares = lane.take()
+                on_done = partial(self._on_lane_done, lane, shares)
+                Fallback(self._part, self._lua, *_contents(shares), on_done)
+
+    def _send(self, now: Nanos) -> None:
+        forwarder, route = self._forwarder, self._part.route
+        for lane in (self._writes, self._reads):
+            if lane.due_at(now) <= now:
+                shares = lane.take()
+                session = self._take_session(now) if lane.kind == WRITES else NO_SESSION
+                on_done = partial(self._on_frame_done, lane, shares)
+                frame = TaskFrame(forwarder, route, lane.kind, session, *_contents(shares), on_done)
+                forwarder.add(frame, now)
+        blocking, self._blocking = self._blocking, []
+        for share in blocking:
+            (job,), on_done = share.jobs, partial(self._on_wait_done, share)
+            session = self._take_session(now)
+            frame = TaskFrame(forwarder, route, WAITS, session, (job.task,), {}, on_done)
+            if job.timeout:
+                frame.timeout_at = share.pipeline.started_at + job.timeout * 1_000_000
+            self._waiting[share] = frame
+            forwarder.add(frame, now)
+
+    def _take_session(self, now: Nanos) -> tuple[bytes, int]:
+        """Return a session and its next sequence."""
+        if self._sessions:
+            session, sequence, used_at = self._sessions.pop()
+            if now - used_at <= self._part.buffer.session_idle_max * SECOND:
+                return session, sequence + 1
+            self._sessions.clear()  # the others are older
+        return commands.new_session(self._part.time, os.urandom(8)), 1
+
+    # --- results ----------------------------------------------------------------------------------
+
+    def _results_of(self, frame: TaskFrame, error: bytes, now: Nanos) -> Sequence[Result]:
+        if not error and (results := frame.results) is not None:
+            if frame.is_write:
+                self._sessions.append((*frame.session, now))
+            return results
+        self._part.probed_until = 0
+        # A session that had run the frame within its timeout would not have expired yet.
+        is_unused = (
+            self._part.limits.session_timeout > 4 * FRAME_TIMEOUT or frame.unrejected_sends < 2
+        )
+        if not error and frame.answer[0] == SESSION_EXPIRED and is_unused:
+            self._sessions.clear()
+            return [None] * len(frame.tasks)
+        return [error or encode_error(store_error(tuple(frame.answer)))] * len(frame.tasks)
+
+    def _on_frame_done(
+        self, lane: _Lane, shares: list[Share], frame: TaskFrame, error: bytes, now: Nanos
+    ) -> None:
+        self._on_lane_done(lane, shares, self._results_of(frame, error, now))
+
+    def _on_lane_done(self, lane: _Lane, shares: list[Share], results: Sequence[Result]) -> None:
+        now, lane.is_busy = self._part.clock(), False
+        lane.batching.on_replies_sent(len(shares), len(lane.shares), now)
+        self._forwarder.wake(self)
+        self._deliver(shares, results, now)
+
+    def _on_wait_done(self, share: Share, frame: TaskFrame, error: bytes, now: Nanos) -> None:
+        del self._waiting[share]
+        results = self._results_of(frame, error, now)
+        if not results or (results[0] is None and not frame.tasks):  # it was cancelled
+            results = [encode_reply(NULL_ARRAY, share.jobs[0].task[1])]
+        self._on_done(share, results)
+
+    def _deliver(self, shares: list[Share], results: Sequence[Result], now: Nanos) -> None:
+        start = 0
+        for share in shares:
+            own = results[start : start + len(share.jobs)]
+            start += len(share.jobs)
+            if own[0] is NEEDS_UPGRADE and now < share.pipeline.started_at + LEVEL_GRACE:
+                own = [None] * len(own)
+                self._paused_until = max(self._paused_until, now + LEVEL_PAUSE)
+            self._on_done(share, own)
+
+
+def _contents(shares: list[Share]) -> tuple[list[Task], dict[bytes, bytes]]:
+    """Return the tasks of shares, and their scripts."""
+    scripts: dict[bytes, bytes] = {}
+    for share in shares:
+        scripts |= share.pipeline.scripts
+    return [job.task for share in shares for job in share.jobs], scripts
