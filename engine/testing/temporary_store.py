@@ -42,7 +42,7 @@ REPLICA_MODULES = (
     "engine.wire.listening_socket",
 )
 """Modules that the keeper imports once for all replicas."""
-REDIS_MODULES = ("engine.redis.gateway", "engine.redis.store.sharded_store")
+REDIS_MODULES = ("engine.redis.gateway",)
 
 
 def choose_seed() -> int:
