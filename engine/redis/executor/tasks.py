@@ -143,7 +143,15 @@ class TaskRunner:
                 raise CommandError("ERR Wrong number of args calling Redis command from script")
             if is_read_only and ("write" in command.flags or command.name == "publish"):
                 raise CommandError("ERR Write commands are not allowed from read-only scripts.")
-            if command.run is not None:
+            if (
+                command.name == "xread"
+                and command.find_timeout
+                and command.find_timeout(args) is not None
+            ):
+                raise CommandError(
+                    "ERR xread command is not allowed with BLOCK option from scripts"
+                )
+            if command.run is not None and "noscript" not in command.flags:
                 reply = command.run(self.space, args)
             else:
                 reply = self._run_without_keys(command.name, args)

@@ -1,0 +1,172 @@
+"""Blocking commands and published messages, across replicas, groups, elections and moves."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import ExitStack
+
+import pytest
+from kv.running_cluster import cluster
+from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
+from shards.running_store import move_shard, sharded_store
+from support import eventually
+from test_shards import SHARDS, RedisStore
+
+from engine.kv.sharding import shard_of
+from engine.redis.commands.pubsub import UNREAD_BYTES_MAX
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture(scope="module")
+def group(tmp_path_factory):
+    with cluster(tmp_path_factory.mktemp("w"), "--redis", "0") as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def sharded(tmp_path_factory):
+    options = "--groups", "2", "--replicas", "1", "--shards", str(SHARDS), "--redis", "0"
+    with sharded_store(tmp_path_factory.mktemp("s") / "store", *options) as path:
+        yield RedisStore(path)
+
+
+@pytest.fixture
+def connect(group):
+    """Return a function that connects to a replica of the group, or to an address."""
+    addresses = gateway_addresses(group.supervisor.json())
+    with ExitStack() as stack:
+        yield lambda where: stack.enter_context(RawRedisClient(addresses.get(where, where)))
+
+
+def block(client, other, *words):
+    """Send a blocking command, and return once the leader has it. `other` is connected to the same
+    replica, which sends its write behind that command."""
+    client.send(encode_command(*words))
+    listed = b"flags=b"
+    before = getattr(other, "blocked", 0)
+    eventually(lambda: other.call("client", "list").count(listed) > before)
+    other.blocked = before + 1
+    assert other.call("incr", "barrier").startswith(b":")
+
+
+def pair(key, element):
+    return encode_command(key, element)
+
+
+def test_waiters_at_all_replicas_are_served_in_their_order(connect):
+    others = {number: connect(number) for number in (1, 2, 3)}
+    waiters = []
+    for number in (2, 1, 3, 1, 2, 3):
+        waiters.append(connect(number))
+        block(waiters[-1], others[number], "blpop", "unused", "line", "0")
+    assert others[1].call("rpush", "line", "0", "1", "2", "3") == b":4\r\n"
+    assert others[2].call("rpush", "line", "4") == others[3].call("rpush", "line", "5") == b":1\r\n"
+    assert [one.reply() for one in waiters] == [pair("line", str(n)) for n in range(6)]
+
+
+def test_one_push_serves_a_chain_of_waiters(connect):
+    other, mover, taker = connect(1), connect(1), connect(1)
+    block(taker, other, "brpop", "second", "0")
+    block(mover, other, "blmove", "first", "second", "left", "left", "0")
+    other.call("lpush", "first", "x")
+    assert (mover.reply(), taker.reply()) == (b"$1\r\nx\r\n", pair("second", "x"))
+    assert other.call("exists", "first", "second") == b":0\r\n"
+
+
+def test_waiter_sees_only_the_end_of_a_transaction(connect):
+    other, waiter = connect(2), connect(2)
+    block(waiter, other, "bzpopmin", "scores", "0")
+    for words in (["multi"], ["zadd", "scores", "1", "a"], ["del", "scores"], ["exec"]):
+        other.call(*words)
+    other.call("zadd", "scores", "2", "b")
+    assert waiter.reply() == encode_command("scores", "b", "2")
+
+
+def test_wait_that_has_ended_takes_nothing(connect):
+    other, late, gone = connect(3), connect(3), connect(3)
+    assert late.call("brpoplpush", "ended", "taken", "0.01") == b"*-1\r\n"
+    block(gone, other, "blpop", "ended", "0")
+    gone.close()
+    eventually(lambda: b"blocked_clients:0" in other.call("info", "clients"))
+    other.call("rpush", "ended", "x")
+    assert other.call("lrange", "ended", "0", "-1") == encode_command("x")
+
+
+def test_waiters_and_subscribers_outlive_the_leader(group, connect):
+    leader = group.leader()
+    first, second = {1, 2, 3} - {leader}
+    other, waiter, reader, subscriber = (connect(first) for _ in range(4))
+    publisher = connect(second)
+    publisher.call("xadd", "events", "1-1", "old", "entry")
+    block(waiter, other, "blpop", "survivor", "0")
+    block(reader, other, "xread", "block", "0", "streams", "events", "$")
+    subscriber.call("psubscribe", "news.*")
+    published, has_failed_over = [], threading.Event()
+
+    def publish():
+        while not has_failed_over.is_set():
+            text = str(len(published))
+            published.append((text, publisher.call("publish", "news.1", text)))
+
+    thread = threading.Thread(target=publish)
+    thread.start()
+    try:
+        eventually(lambda: len(published) > 20)
+        group.wait_until_restarted(leader, group.kill(leader))
+        count = len(published)
+        eventually(lambda: len(published) > count + 20)
+    finally:
+        has_failed_over.set()
+        thread.join()
+    publisher.call("publish", "news.1", "end")
+    received = []
+    while (message := subscriber.reply().split()[-1].decode()) != "end":
+        received.append(message)
+    assert received == sorted(set(received), key=int)
+    assert set(received) >= {text for text, reply in published if reply.startswith(b":")}
+    publisher.call("rpush", "survivor", "x")
+    publisher.call("xadd", "events", "2-1", "new", "entry")
+    assert waiter.reply() == pair("survivor", "x")
+    assert b"2-1" in (entries := reader.reply())
+    assert b"1-1" not in entries
+
+
+def test_subscriber_that_does_not_read_is_disconnected(connect):
+    slow, publisher = connect(1), connect(1)
+    slow.call("subscribe", "flood")
+    sent = 0
+    while publisher.call("publish", "flood", b"x" * 1_000_000) != b":0\r\n":
+        sent += 1_000_000
+        assert sent < 3 * UNREAD_BYTES_MAX
+    assert sent > UNREAD_BYTES_MAX > len(slow.read_until_closed())
+
+
+def test_subscriber_with_resp3_may_send_other_commands(connect):
+    old, new = connect(1), connect(2)
+    new.call("hello", "3")
+    assert new.call("subscribe", "both") == b">3\r\n$9\r\nsubscribe\r\n$4\r\nboth\r\n:1\r\n"
+    old.call("subscribe", "both")
+    assert old.call("get", "k").startswith(b"-ERR Can't execute 'get'")
+    assert old.call("ping") == encode_command("pong", "")
+    new.send(encode_command("publish", "both", "x"))
+    message = encode_command("message", "both", "x")
+    assert {new.reply(), new.reply()} == {b":1\r\n", b">" + message[1:]}
+    assert old.reply() == message
+
+
+def test_waiters_and_messages_follow_a_shard(sharded, connect):
+    other, waiter, subscriber = (connect(sharded.addresses[1]) for _ in range(3))
+    publisher = connect(sharded.addresses[2])
+    subscriber.call("subscribe", "{q}news")
+    for turn, target in enumerate((1, 2, 1)):
+        other.blocked = 0
+        block(waiter, other, "brpop", "{q}a", "{q}b", "0")
+        move_shard(sharded.folder, shard_of(b"{q}", SHARDS), target)
+        for words in (["multi"], ["lpush", "{q}b", str(turn)], ["publish", "{q}news", "a"]):
+            publisher.call(*words)
+        assert publisher.call("exec") == b"*2\r\n:1\r\n:0\r\n"
+        publisher.call("publish", "{q}news", "b")
+        assert waiter.reply() == pair("{q}b", str(turn))
+        assert [subscriber.reply()[-3:], subscriber.reply()[-3:]] == [b"a\r\n", b"b\r\n"]
+    assert waiter.call("brpop", "a", "b", "0").startswith(b"-CROSSSLOT")
