@@ -6,7 +6,7 @@ from argparse import Namespace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from engine.kv.client.json_bytes import bytes_to_json
+from engine.kv.client.json_bytes import bytes_to_json, value_to_json
 from engine_cmd.flags import (
     Parser,
     connection_options,
@@ -18,6 +18,7 @@ from engine_cmd.flags import (
 if TYPE_CHECKING:
     from engine.kv.client.operations import KeyValue
     from engine.kv.client.store import Store
+    from engine.kv.client.watches.watch import Event
 
 
 CLUSTER = "the folder of `engine kv up` or `init`, or the replicas' client endpoints: A,B,C"
@@ -46,10 +47,15 @@ def count_keys(count: int) -> str:
     return "1 key" if count == 1 else f"{count} keys"
 
 
+def value_text(found: KeyValue | Event) -> bytes:
+    """Return a value for a line of text; that of a container is its kind, such as `<hash>`."""
+    return found.value if found.kind in ("string", "") else f"<{found.kind}>".encode()
+
+
 def key_value_json(found: KeyValue) -> dict[str, object]:
     return {
         "key": bytes_to_json(found.key),
-        "value": bytes_to_json(found.value),
+        **value_to_json(found.value),
         "created": found.created,
         "modified": found.modified,
         "version": found.version,

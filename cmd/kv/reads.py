@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv.client.json_bytes import bytes_to_json
 from engine_cmd.flags import Parser, kv_parser, non_negative_int, print_json, print_result
-from engine_cmd.kv.client_flags import connect, key_value_json, local_flag, parse_flags
+from engine_cmd.kv.client_flags import connect, key_value_json, local_flag, parse_flags, value_text
 from engine_cmd.kv.values import text_bytes, write_value
 
 if TYPE_CHECKING:
@@ -30,7 +30,8 @@ def get(argv: list[str]) -> int:
         "Print the value of a key and a newline; exit code 3 if a key does not exist.\n"
         "For a copy of the value, byte for byte, use --raw or --output. Several keys are\n"
         "read at one moment and printed as by `engine kv range`; so is one key with\n"
-        "--escape or --null.",
+        "--escape or --null. Of a hash, list, set, sorted set or stream, the members\n"
+        "are printed, one per line.",
     )
     parser.add_argument("key", metavar="KEY", nargs="+")
     parser.flag("--raw", "print the value without a newline")
@@ -45,8 +46,20 @@ def get(argv: list[str]) -> int:
         raise UsageError("--raw prints the bytes of the value: leave out --json and --output.")
     if len(flags.key) > 1 or flags.escape or flags.null:
         return _get_rows(flags)
+    from engine.kv.client.kinds import WrongKind
+
     with connect(flags) as store:
-        key_value = store.get(text_bytes(flags.key[0]), local=flags.local, revision=flags.revision)
+        key = text_bytes(flags.key[0])
+        try:
+            key_value = store.get(key, local=flags.local, revision=flags.revision)
+        except WrongKind as error:
+            from engine.kv.client.members import Content
+            from engine_cmd.kv.containers import print_container, read_container
+
+            found = read_container(flags, store, key, error.kind)
+            if isinstance(found, Content):
+                return print_container(flags, found)
+            key_value = found
     if key_value is None:
         raise _not_found(flags.key, flags.revision)
     row = key_value_json(key_value)
@@ -65,9 +78,12 @@ def _get_rows(flags: Namespace) -> int:
     """Print the keys that exist, and fail if others do not."""
     if flags.raw or flags.output is not None:
         raise UsageError("--raw and --output copy one value: give one key, and no other format.")
+    from engine.kv.client.reads import get_rows
+
     with connect(flags) as store:
         keys = map(text_bytes, flags.key)
-        results = store.get_many(keys, local=flags.local, revision=flags.revision)
+        steps = get_rows(keys, flags.revision, store.shard_count, local=flags.local)
+        results = store.run_steps(steps)
     found = [result for result in results if result is not None]
     missing = [key for key, result in zip(flags.key, results, strict=True) if result is None]
     error = _not_found(missing, flags.revision) if missing else None
@@ -154,13 +170,25 @@ def _print_rows(flags: Namespace, rows: Iterable[KeyValue], *, keys_only: bool) 
     write = sys.stdout.buffer.write
     for row in rows:
         fields = [row.key] if keys_only else [row.key, row.value]
-        if not flags.null:
+        if row.kind != "string" and not keys_only:
+            write(_container_line(flags, row))
+        elif not flags.null:
             write(b"\t".join(map(_escape, fields) if flags.escape else fields) + b"\n")
         elif any(b"\0" in field for field in fields):
             key = row.key[:100].decode("utf-8", "surrogateescape")
             raise RefusedError(f"The key {key!a} or its value has a NUL byte: use --escape.")
         else:
             write(b"\0".join(fields) + b"\0")
+
+
+def _container_line(flags: Namespace, row: KeyValue) -> bytes:
+    """Return the line of a container. In the formats for programs, no string looks like it."""
+    if flags.null:
+        key = row.key[:100].decode("utf-8", "surrogateescape")
+        raise RefusedError(f"The key {key!a} holds a {row.kind}: use --keys-only or --escape.")
+    if flags.escape:
+        return b"%b\t\\%b\n" % (_escape(row.key), value_text(row))
+    return b"%b\t%b\n" % (row.key, value_text(row))
 
 
 def _escape(data: bytes) -> bytes:

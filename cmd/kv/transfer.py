@@ -14,16 +14,22 @@ EXPORT_HELP = """\
 Write keys and values as JSON lines, with the remaining time of their leases. The keys are those of
 the printed revision, and `watch --after REVISION` has all later changes. If the store discards that
 revision during the export, the remaining keys are read as they are then, and a warning is printed.
+The same holds for a hash, list, set, sorted set or stream that changes before it is read.
 """
 IMPORT_HELP = """\
 Write the keys of `engine kv export`, one JSON object per line; other keys stay as they are:
   {"key": "greeting", "value": "hello"}
   {"key": "binary", "value": {"base64": "/w=="}, "ttl": 60}
+  {"key": "user", "kind": "hash", "members": [["name", "Ada"]]}
 All lines are checked before a key is written. An import that was interrupted can be repeated.
 """
 NOT_CONSISTENT = (
     "engine: warning: the first revision of the export could not be read until its end, so its "
     "keys are of different moments; `engine kv backup` always copies a single one."
+)
+CHANGED_CONTAINERS = (
+    "engine: warning: {:,} of the containers changed during the export, and were read as they were "
+    "then; `engine kv backup` always copies a single moment."
 )
 
 
@@ -49,14 +55,17 @@ def export(argv: list[str]) -> int:
             write_chunks(flags.file, _gzip(chunks) if flags.file.endswith(".gz") else chunks)
     if not keys.is_consistent:
         print(NOT_CONSISTENT, file=sys.stderr)
+    if keys.changed_containers:
+        print(CHANGED_CONTAINERS.format(keys.changed_containers), file=sys.stderr)
+    is_consistent = keys.is_consistent and not keys.changed_containers
     line = f"exported {count_keys(keys.count)} of revision {keys.revision}"
-    line += "" if keys.is_consistent else " or later"
+    line += "" if is_consistent else " or later"
     if flags.file == "-":
         print(f"engine: {line}", file=sys.stderr)
     else:
         # As text, because many readers of JSON round large numbers.
         result = {"file": flags.file, "keys": keys.count, "after": str(keys.revision)}
-        print_result(flags, {**result, "consistent": keys.is_consistent}, line)
+        print_result(flags, {**result, "consistent": is_consistent}, line)
     return 0
 
 

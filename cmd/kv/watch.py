@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from engine.errors import EngineError
-from engine.kv.client.json_bytes import bytes_to_json
+from engine.kv.client.json_bytes import bytes_to_json, value_to_json
 from engine_cmd.flags import kv_parser, non_negative_int, print_json
-from engine_cmd.kv.client_flags import connect, parse_flags
+from engine_cmd.kv.client_flags import connect, parse_flags, value_text
 from engine_cmd.kv.values import text_bytes
 
 if TYPE_CHECKING:
@@ -22,6 +22,7 @@ Print the changes of a key, one per line, until interrupted; or run a command fo
 order and one at a time. The command has the value on stdin, and these variables:
   ENGINE_WATCH_EVENT        put or delete
   ENGINE_WATCH_KEY          the key, with \\0 for a NUL byte; ENGINE_WATCH_KEY_BASE64 has its bytes
+  ENGINE_WATCH_KIND         string; or hash, list, set, zset or stream, which have no value
   ENGINE_WATCH_REVISION     the revision of the change
   ENGINE_WATCH_AFTER        the --after with which a later watch continues
 If the command fails, the watch ends with its exit code. Signals are passed on to the command.
@@ -66,12 +67,12 @@ def _print_events(flags: Namespace) -> None:
         for event, _ in _events(flags, stream, _check_stdout):
             kind = "delete" if event.deleted else "put"
             if flags.json:
-                key, value = bytes_to_json(event.key), bytes_to_json(event.value)
-                line = {"event": kind, "revision": event.revision, "key": key, "value": value}
+                line = {"event": kind, "revision": event.revision, "key": bytes_to_json(event.key)}
+                line |= value_to_json(event.value)
                 # As text, because many readers of JSON round large numbers.
                 print_json({**line, "after": str(stream.after)} if store.is_sharded else line)
             else:
-                _print_fields(event.revision, kind, event.key, event.value)
+                _print_fields(event.revision, kind, event.key, value_text(event))
 
 
 def _print_fields(revision: int, kind: str, key: bytes, value: bytes) -> None:

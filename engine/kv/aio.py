@@ -18,6 +18,7 @@ from engine.kv.client.connection import ConnectionSettings, import_transport
 from engine.kv.client.connection_aio import LoopConnections
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.group_directory import KnownStore
+from engine.kv.client.members import read_members
 from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
 from engine.kv.client.pending_requests import error_of_all
 from engine.kv.client.pipeline import AsyncPipeline, Batches, Pairs, put_requests
@@ -82,13 +83,11 @@ class AsyncStore:
     ) -> list[KeyValue | None]:
         """Return the result of `get` for each key, all of one moment: see `Store.get_many`."""
         shard_count = self._connections.current().core.shard_count
-        steps = reads.get_many(keys, revision, shard_count, local=local)
-        try:
-            requests = next(steps)
-            while True:
-                requests = steps.send(await self.run_all(requests))
-        except StopIteration as stop:
-            return list(stop.value)
+        return await self._run_steps(reads.get_many(keys, revision, shard_count, local=local))
+
+    async def members(self, key: Text, *, local: bool = False, consistent: bool = True) -> Any:
+        """Return the members of a container, or None if it does not exist: see `Store.members`."""
+        return await self._run_steps(read_members(key, local=local, consistent=consistent))
 
     async def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
         """Write a key and return the new revision: see `Store.put`."""
@@ -314,6 +313,15 @@ class AsyncStore:
             plan.decode(request.answer, request.send_count)
             for plan, request in zip(plans, requests, strict=True)
         ]
+
+    async def _run_steps(self, steps: reads.Steps[reads.Result]) -> reads.Result:
+        try:
+            requests = next(steps)
+            while True:
+                requests = steps.send(await self.run_all(requests))
+        except StopIteration as stop:
+            result: reads.Result = stop.value
+            return result
 
 
 class AsyncLease:

@@ -33,7 +33,9 @@ All reads of a frame, and of a transaction, share these limits: a GET that no lo
 answered with [TOO_LARGE, "answer"], and a RANGE is shortened and may be empty.
 
 For a container (`engine.kv.containers`), a row of RANGE has an empty value, and the kind in the
-highest byte of its version. `engine.kv.state.effects` has the arguments of EFFECTS.
+highest byte of its version. MEMBERS returns its rows from `row` on, within the limits of RANGE; of
+a sorted set only those by member. `at` is the Unix time in milliseconds at which the key expires,
+or 0 if it was given none. `engine.kv.state.effects` has the arguments of EFFECTS.
 
 Two reads have further forms, whose answer has one more field. They are not ops of their own, since
 a replica drops a frame with an unknown op; one of an older release answers them without that field,
@@ -69,7 +71,7 @@ Answers of failed requests::
     8 INVALID         what                    invalid argument
     9 COMPACTED       revision oldest         the revision to read is before the oldest available
     10 FUTURE         revision                the revision to read does not exist yet
-    11 WRONG_KIND     revision kind           the key holds a container, and not a string
+    11 WRONG_KIND     revision kind           the key holds a container, or for MEMBERS a string
 
 If a write is refused with TOO_LARGE or TOO_MANY, the leader appends the size (nil if it is unknown)
 and the limit; a leader of 0.2 or earlier does not.
@@ -121,6 +123,7 @@ LEASE_GET = 34
 LEASES = 35
 LIMITS = 36
 INFO = 37
+MEMBERS = 38
 
 OK = 0
 COMPARE_FAILED = 1
@@ -182,6 +185,7 @@ class Operation(Record):
         value        bytes that replace the value of the key
         addition     bytes that are added to the value of the key
         expected     bytes or nil
+        row          bytes; a row of a container
         lease        the id of the key's lease, 0 or -1; without it, a transaction keeps the lease
         limits       [limit|nil, …]
         compares then else    the lists of a transaction
@@ -227,6 +231,8 @@ OPERATIONS = {row.code: row for row in (
     Operation(LEASES, "leases", "limit", "more rows", 1),
     Operation(LIMITS, "limits", "", "limits", 1),
     Operation(INFO, "info", "", "time keys bytes sessions leases compacted", 1),
+    Operation(MEMBERS, "members", "key row limit",
+              "container create mod version lease remaining at more rows values", 3),
 )}  # fmt: skip
 
 

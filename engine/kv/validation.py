@@ -112,7 +112,7 @@ def _answers(value: Any) -> bool:
 
 
 _CHECKS: dict[str, Check] = {
-    **dict.fromkeys(("key", "start", "value", "addition"), _bytes),
+    **dict.fromkeys(("key", "start", "value", "addition", "row"), _bytes),
     **dict.fromkeys(("end", "expected"), _bytes_or_nil),
     **dict.fromkeys(("then", "else"), _branch),
     "lease": _lease,

@@ -61,6 +61,11 @@ class Addressed(Record):
     request: AnyMessage
 
 
+TAKES_EFFECTS = 1 << 61
+"""Flag in the number of a `FetchShard` of a group with format level 3. A shard of that level is not
+handed to any other, which could not load it; releases before 0.3 ignore the flag."""
+
+
 @register_message(184)
 class FetchShard(Record):
     """Request of `group`, which owns a shard since configuration `since`, for the items of the

@@ -10,8 +10,10 @@ take several requests. `core.py` is the I/O-free core: batching, retries, leader
 sessions against duplicate requests; `pending_requests.py` has its records. `watches` has the
 watches. `txn_json.py` reads the transactions of the command line.
 
-`key_export.py` and `key_import.py` transfer keys in the format of `key_records.py`.
-`json_bytes.py` converts keys and values for JSON.
+`kinds.py` marks containers among the keys, and `members.py` reads them.
+
+`key_export.py`, `key_import.py` and `container_import.py` transfer keys in the format of
+`key_records.py`. `json_bytes.py` and `member_json.py` convert keys, values and members for JSON.
 
 The public names are imported on first use, since the core does not need ZeroMQ.
 """
@@ -24,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 from engine.deprecation import keep_old_names
 
 if TYPE_CHECKING:
+    from engine.kv.client.kinds import WrongKind
     from engine.kv.client.operations import CompareFailed, Info, KeyValue, LeaseInfo, Page, Txn
     from engine.kv.client.pipeline import Pipeline
     from engine.kv.client.store import Lease, Store, VersionUnknown, WatchStream
@@ -44,6 +47,7 @@ __all__ = [
     "Txn",
     "VersionUnknown",
     "WatchStream",
+    "WrongKind",
 ]
 
 

@@ -15,6 +15,12 @@ def bytes_to_json(data: bytes) -> str | dict[str, str]:
         return {"base64": b64encode(data).decode()}
 
 
+def value_to_json(value: bytes) -> dict[str, object]:
+    """Return the fields for the value of a row or an event; a container has a kind instead."""
+    kind = getattr(value, "kind", None)
+    return {"value": None, "kind": kind} if kind else {"value": bytes_to_json(value)}
+
+
 def bytes_from_json(value: Any) -> bytes:
     """Return the bytes of a key or value. Raises ValueError, whose text follows its name."""
     if isinstance(value, str):

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from engine.errors import RefusedError
 from engine.kv import commands
-from engine.kv.client import operations
+from engine.kv.client import members, operations
 from engine.kv.client.key_records import KeyRecord, format_records
 from engine.kv.client.operations import KeyValue, LeaseInfo, Page, or_none
 from engine.kv.client.store import Store
@@ -15,13 +15,16 @@ from engine.kv.state.event_history import Compacted
 
 LOOKUPS_MAX = 1024
 """Number of leases that are looked up together."""
+SMALL_CONTAINERS, SMALL_ROWS = 64, 200
+"""Number of containers that are read together, and of their rows; a larger one is read alone."""
 
 
 class KeyExport:
     """Export of the keys with a prefix, as they were at `revision`.
 
     Pages after the first are read from the event history. If it no longer reaches back that far, or
-    a replica of an older release responds, the export continues with the current keys.
+    a replica of an older release responds, the export continues with the current keys. The
+    history has no members, so a container is always read as it is when its turn comes.
     """
 
     def __init__(self, store: Store, prefix: bytes) -> None:
@@ -31,6 +34,8 @@ class KeyExport:
         self.revision = self._page.revision
         self.is_consistent = True
         """False once a page was read at a later revision."""
+        self.changed_containers = 0
+        """Number of containers that have changed since `revision`."""
         self.count = 0
         """Number of keys that were exported so far."""
 
@@ -38,13 +43,24 @@ class KeyExport:
         """Yield the lines of all keys in order, a page at a time."""
         while True:
             found = self._page.found
-            for first in range(0, len(found), LOOKUPS_MAX):
-                records = list(self._records(found[first : first + LOOKUPS_MAX]))
-                self.count += len(records)
-                yield format_records(records)
+            has_containers = any(row.kind != "string" for row in found)
+            step = SMALL_CONTAINERS if has_containers else LOOKUPS_MAX
+            for first in range(0, len(found), step):
+                yield from self._format(self._records(found[first : first + step]))
             if not self._page.more:
                 return
             self._page = self._read_page(commands.next_key(found[-1].key))
+
+    def _format(self, records: Iterator[KeyRecord]) -> Iterator[bytes]:
+        """Yield the lines of records, of which at most one large container is in memory."""
+        batch = []
+        for record in records:
+            self.count += 1
+            batch.append(record)
+            if record.rows is not None:
+                yield format_records(batch)
+                batch = []
+        yield format_records(batch)
 
     def _read_page(self, start: bytes) -> Page:
         if self.is_consistent:
@@ -55,17 +71,35 @@ class KeyExport:
         return page
 
     def _records(self, rows: Sequence[KeyValue]) -> Iterator[KeyRecord]:
-        leases = look_up_leases(self._store, {row.lease: row.key for row in rows if row.lease})
+        store, keys = self._store, [row.key for row in rows if row.kind != "string"]
+        requests = [members.page_of(key, b"", SMALL_ROWS) for key in keys]
+        pages = dict(zip(keys, store.run_all(requests), strict=True))
+        leased = {row.lease: row.key for row in rows if row.lease and row.key not in pages}
+        leases = look_up_leases(store, leased)
         for row in rows:
-            if not row.lease:
+            if row.key in pages:
+                found = pages[row.key]
+                if found is None or found.more:
+                    found = store.run_steps(members.read_key(row.key, local=False))
+                is_same = isinstance(found, members.Content) and found.row == row
+                self.changed_containers += not is_same
+                yield from self._current_records(found)
+            elif not row.lease:
                 yield KeyRecord(row.key, row.value)
             elif row.lease in leases:
                 yield KeyRecord(row.key, row.value, row.lease, leases[row.lease].remaining)
             else:
                 # The lease has ended, but the key may have left it after the page was read.
-                current = self._store.get(row.key)
-                if current is not None and current.lease != row.lease:
-                    yield from self._records([current])
+                current = store.run_steps(members.read_key(row.key, local=False))
+                if not isinstance(current, KeyValue) or current.lease != row.lease:
+                    yield from self._current_records(current)
+
+    def _current_records(self, found: KeyValue | members.Content | None) -> Iterator[KeyRecord]:
+        if isinstance(found, members.Content):
+            row, ttl = found.row, found.remaining / 1000
+            yield KeyRecord(row.key, b"", 0, ttl, row.kind, found.rows, found.expires_at)
+        elif found is not None:
+            yield from self._records([found])
 
 
 def look_up_leases(store: Store, keys: dict[int, bytes]) -> dict[int, LeaseInfo]:

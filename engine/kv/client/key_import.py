@@ -7,10 +7,13 @@ from collections.abc import Iterable, Iterator
 from engine.errors import RefusedError
 from engine.kernels.request_frames import slot_of
 from engine.kv.client import operations
+from engine.kv.client.container_import import ContainerImport, check_level
 from engine.kv.client.key_export import look_up_leases
 from engine.kv.client.key_records import KeyRecord
-from engine.kv.client.operations import or_none
+from engine.kv.client.operations import KeyValue, or_none
 from engine.kv.client.store import Store
+from engine.kv.containers import BY_MEMBER
+from engine.kv.sharding import shard_of
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.limits import Limits
 
@@ -45,6 +48,7 @@ class KeyImport:
         self._limits = Limits(*store.run(operations.limits())[: len(Limits._fields)])
         self._shared: dict[int, _NewLease] = {}
         """Leases by their numbers in the file."""
+        self._containers = ContainerImport(store)
         self.expired = 0
         """Number of records whose lease ended before they were written."""
 
@@ -52,12 +56,17 @@ class KeyImport:
         """Check the records against the limits of the store, and return their number. Raises
         RefusedError."""
         limits, count = self._limits, 0
+        containers: dict[int, bytes] = {}
         for line, record in records:
             count += 1
             room = limits.request_bytes - REQUEST_OVERHEAD_BYTES - len(record.key)
             self._check_limit(line, "key", len(record.key), "bytes", limits.key_bytes)
             value_limit = min(limits.value_bytes, room)
             self._check_limit(line, "value", len(record.value), "bytes", value_limit)
+            if record.rows is not None:
+                containers[shard_of(record.key, self._store.shard_count())] = record.key
+                size = _largest_member(record)
+                self._check_limit(line, "largest member", size, "bytes", limits.value_bytes)
             if record.lease:
                 lease = self._lease_of(record)
                 lease.key_count += 1
@@ -65,6 +74,7 @@ class KeyImport:
                     lease.key = None
                 if not self._store.is_sharded:  # otherwise the limit is that of each shard
                     self._check_limit(line, "lease", lease.key_count, "keys", limits.lease_keys)
+        check_level(self._store, containers.values(), self._name)
         return count
 
     def _check_limit(self, line: int, what: str, size: int, unit: str, limit: int) -> None:
@@ -82,7 +92,9 @@ class KeyImport:
 
     def write(self, records: NumberedRecords) -> None:
         """Write the records that were checked. After an error, any part of them may be written."""
-        for batch in _batches(records):
+        for mixed in _batches(records):
+            self.expired += self._containers.write([one for one in mixed if one.rows is not None])
+            batch = [record for record in mixed if record.rows is None]
             leased = [(record, self._lease_of(record)) for record in batch if record.ttl]
             first_records = {lease: record for record, lease in reversed(leased) if not lease.id}
             self._reuse_leases(first_records)
@@ -99,11 +111,11 @@ class KeyImport:
         is the exported one, whose holder may still renew it: with a new one, its lock would expire.
         """
         store = self._store
-        stored = store.run_all([operations.get(record.key) for record in first_records.values()])
+        stored = store.run_all([operations.get_or_kind(one.key) for one in first_records.values()])
         candidates = [
             (lease, record, row.lease)
             for (lease, record), row in zip(first_records.items(), stored, strict=True)
-            if row is not None and row.lease and row.value == record.value
+            if isinstance(row, KeyValue) and row.lease and row.value == record.value
             if lease.key is not None or not store.is_sharded or row.lease >= ALL_SHARDS_LEASE
         ]
         active = look_up_leases(store, {number: record.key for _, record, number in candidates})
@@ -125,6 +137,13 @@ class KeyImport:
             lease.id = number
 
 
+def _largest_member(record: KeyRecord) -> int:
+    rows = record.rows or {}
+    if record.kind == "zset":
+        return max(map(len, rows)) - len(BY_MEMBER)
+    return max(max(map(len, rows)), max(map(len, rows.values())))
+
+
 def _batches(records: NumberedRecords) -> Iterator[list[KeyRecord]]:
     """Yield batches in which no key is twice, because their writes are carried out in any order."""
     batch: dict[bytes, KeyRecord] = {}
@@ -132,6 +151,8 @@ def _batches(records: NumberedRecords) -> Iterator[list[KeyRecord]]:
     for _, record in records:
         batch[record.key] = record
         size += len(record.key) + len(record.value)
+        if record.rows is not None:
+            size += sum(map(len, record.rows)) + sum(map(len, record.rows.values()))
         if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
             yield list(batch.values())
             batch, size = {}, 0

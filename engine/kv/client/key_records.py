@@ -5,6 +5,13 @@
 
 `ttl` is the remaining time in seconds. Keys with the same `lease` share one; the number has no
 other meaning. A line may also be the output of `engine kv get --json` or `range --json`.
+
+A container has the fields of `engine.kv.client.member_json` instead of a value, which releases
+before 0.3 refuse. It never shares a lease, and may have a Unix time instead of `ttl`. A large one
+takes consecutive lines, which differ only in `part` and their members::
+
+    {"key": "tags", "kind": "set", "members": ["a", "b"], "expires_at_ms": 1900000000000}
+    {"key": "jobs", "kind": "list", "members": ["a", …], "part": 1, "parts": 2}
 """
 
 from __future__ import annotations
@@ -16,43 +23,122 @@ from typing import Any
 from engine.bounded_input import parse_json
 from engine.errors import UsageError
 from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
+from engine.kv.client.kinds import key_text
+from engine.kv.client.member_json import add_members, members_to_json
+from engine.kv.client.members import Rows
 from engine.kv.client.operations import LEASE_SECONDS_MAX
+from engine.kv.commands import INTEGER_MAX
 from engine.record import Record
 
 _FIELDS = {"key", "value", "lease", "ttl", "created", "modified", "version", "error"}
 """Fields of a record. The last four are those of `get --json`, and are not imported."""
+_CONTAINER_FIELDS = _FIELDS | {"kind", "members", "stream", "expires_at_ms", "part", "parts"}
+PART_ROWS, PART_BYTES = 5000, 1 << 19
+"""Size at which a part of a container is complete."""
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 
 
 class KeyRecord(Record):
-    """Key and its value. `ttl` is 0 for a permanent key; `lease` is 0 unless it may be shared."""
+    """Key and its value. `ttl` is 0 for a permanent key; `lease` is 0 unless it may be shared. A
+    container has `rows` instead of a value, and `expires_at` in milliseconds, or 0."""
 
     key: bytes
     value: bytes
     lease: int = 0
     ttl: float = 0.0
+    kind: str = "string"
+    rows: Rows | None = None
+    expires_at: int = 0
+
+
+def split_rows(rows: Rows) -> list[Rows]:
+    """Divide the rows of a container into parts."""
+    parts: list[Rows] = [{}]
+    size = 0
+    for row, value in rows.items():
+        if size >= PART_BYTES or len(parts[-1]) >= PART_ROWS:
+            parts.append({})
+            size = 0
+        parts[-1][row] = value
+        size += len(row) + len(value)
+    return parts
 
 
 def format_records(records: Iterable[KeyRecord]) -> bytes:
     """Return the lines of these records, in UTF-8."""
-    lines = []
-    for key, value, lease, ttl in records:
+    lines: list[str] = []
+    for key, value, lease, ttl, kind, rows, expires_at in records:
+        if rows is not None:
+            lines += _container_lines(key, kind, rows, ttl, expires_at)
+            continue
         expiry = f', "lease": {lease}, "ttl": {ttl}' if ttl else ""
-        key_text, value_text = _encode(bytes_to_json(key)), _encode(bytes_to_json(value))
-        lines.append(f'{{"key": {key_text}, "value": {value_text}{expiry}}}\n')
+        key_json, value_json = _encode(bytes_to_json(key)), _encode(bytes_to_json(value))
+        lines.append(f'{{"key": {key_json}, "value": {value_json}{expiry}}}\n')
     return "".join(lines).encode()
+
+
+def _container_lines(key: bytes, kind: str, rows: Rows, ttl: float, at: int) -> Iterator[str]:
+    expiry = {"expires_at_ms": at} if at else {"ttl": ttl} if ttl else {}
+    parts = split_rows(rows)
+    for number, part in enumerate(parts, 1):
+        fields = {"key": bytes_to_json(key), **members_to_json(kind, part), **expiry}
+        if len(parts) > 1:
+            fields |= {"part": number, "parts": len(parts)}
+        yield _encode(fields) + "\n"
 
 
 def parse_records(lines: Iterable[str], name: str) -> Iterator[tuple[int, KeyRecord]]:
     """Yield each record of the file `name` with the number of its line. Raises UsageError."""
-    for number, line in enumerate(lines, 1):
-        if not line or line.isspace():
-            continue
-        try:
-            for fields in _objects_of(line):
-                yield number, _parse_record(fields)
-        except ValueError as error:
-            raise UsageError(f"{name}, line {number}: {error}.") from None
+    number, container = 0, None
+    try:
+        for number, line in enumerate(lines, 1):
+            for fields in _objects_of(line) if line and not line.isspace() else ():
+                if container is None and not (isinstance(fields, dict) and "kind" in fields):
+                    yield number, _parse_record(fields)
+                    continue
+                container = container or _Parts(fields)
+                if container.add(fields):
+                    yield number, container.record
+                    container = None
+        if container is not None:
+            raise container.missing_part()
+    except ValueError as error:
+        raise UsageError(f"{name}, line {number}: {error}.") from None
+
+
+class _Parts:
+    """Container whose parts are being read, given its first one. Raises ValueError."""
+
+    def __init__(self, fields: dict[str, Any]) -> None:
+        self._count, self._next = fields.get("parts", 1), 1
+        if type(self._count) is not int or self._count < 1:
+            raise ValueError('"parts" must be a whole number, 1 or more')
+        key, at = _parse_bytes(fields, "key"), fields.get("expires_at_ms")
+        if at is not None and (type(at) is not int or not 0 < at <= INTEGER_MAX):
+            raise ValueError('"expires_at_ms" must be a Unix time in milliseconds')
+        self._first = fields["key"], fields["kind"]
+        self._rows: Rows = {}
+        ttl = 0 if at else _parse_expiry(fields, key)[1]
+        self.record = KeyRecord(key, b"", 0, ttl, fields["kind"], self._rows, at or 0)
+
+    def add(self, fields: Any) -> bool:
+        """Add the next part, and return whether it is the last one."""
+        is_same = (
+            isinstance(fields, dict) and (fields.get("key"), fields.get("kind")) == self._first
+        )
+        if not is_same or fields.get("part", 1) != self._next:
+            raise self.missing_part()
+        if unknown := fields.keys() - _CONTAINER_FIELDS:
+            raise ValueError(
+                f"unknown field {min(unknown)!r:.60}; a container has kind and members"
+            )
+        add_members(self._rows, fields)
+        self._next += 1
+        return bool(self._next > self._count)
+
+    def missing_part(self) -> ValueError:
+        key = key_text(self.record.key)
+        return ValueError(f"part {self._next} of {self._count} of the key {key} is missing")
 
 
 def _objects_of(line: str) -> list[Any]:
@@ -81,6 +167,10 @@ def _parse_record(fields: Any) -> KeyRecord:
         unknown = min(fields.keys() - _FIELDS)
         raise ValueError(f"unknown field {unknown!r:.60}; a record has key, value, ttl and lease")
     key, value = _parse_bytes(fields, "key"), _parse_bytes(fields, "value")
+    return KeyRecord(key, value, *_parse_expiry(fields, key), "string", None, 0)
+
+
+def _parse_expiry(fields: dict[str, Any], key: bytes) -> tuple[int, float]:
     lease, ttl = fields.get("lease"), fields.get("ttl")
     if lease is not None and (type(lease) is not int or lease < 0):
         raise ValueError('"lease" must be a whole number, 0 or more')
@@ -90,10 +180,10 @@ def _parse_record(fields: Any) -> KeyRecord:
                 f'the key {key[:60].decode(errors="replace")!r} has a lease but no "ttl", and '
                 "would become permanent; `engine kv export` writes the remaining time"
             )
-        return KeyRecord(key, value)
+        return 0, 0.0
     if type(ttl) not in (int, float) or not 0 < ttl <= LEASE_SECONDS_MAX:
         raise ValueError(f'"ttl" must be a positive number of seconds, at most {LEASE_SECONDS_MAX}')
-    return KeyRecord(key, value, lease or 0, ttl)
+    return lease or 0, ttl
 
 
 def _parse_bytes(fields: dict[str, Any], name: str) -> bytes:

@@ -9,14 +9,17 @@ mean that nothing was done, OutcomeUnknown that the request may have been carrie
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine.kv import commands
+from engine.kv.client.kinds import NoValue, WrongKind, key_text, kind_of, with_kind
 from engine.kv.client.response_errors import NO_LEASE_FOR_KEY, older_release_error, unwrap
 from engine.kv.client.response_errors import CompareFailed as CompareFailed
 from engine.kv.commands import Answer
+from engine.kv.containers import KIND_NAMES, VERSION_MASK
 from engine.kv.messages import LOCAL, READ, WRITE
 from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.state.limits import by_position
@@ -39,6 +42,12 @@ class KeyValue(Record):
     modified: int
     version: int
     lease: int
+
+    @property
+    def kind(self) -> str:
+        """Return "string", or for a container, whose `value` is empty, "hash", "list", "set",
+        "zset" or "stream"."""
+        return kind_of(self.value)
 
 
 class Page(Record):
@@ -105,8 +114,12 @@ def as_bytes(text: Text) -> bytes:
             return text.encode("utf-8", "surrogateescape")
         except UnicodeEncodeError:
             raise UsageError(f"{text[:40]!a} cannot be encoded as UTF-8.") from None
+    if type(text) is bytes:
+        return text
+    if isinstance(text, NoValue):
+        raise UsageError(f"A {text.kind} has no value to write: copy it with `engine kv export`.")
     if isinstance(text, bytes):
-        return text if type(text) is bytes else bytes(text)  # kernels take no subclass
+        return bytes(text)  # kernels take no subclass
     raise UsageError(f"Keys and values must be bytes or text, not {type(text).__name__}.")
 
 
@@ -152,6 +165,17 @@ def _decode_success(answer: Answer, attempts: int) -> bool:
     return True
 
 
+def _decode_for_string(key: bytes, decode: Decode, answer: Answer, attempts: int) -> Any:
+    if answer[0] == commands.WRONG_KIND:
+        raise WrongKind(key, KIND_NAMES[answer[2]])
+    return decode(answer, attempts)
+
+
+def _with_kinds(answer: Answer) -> Answer:
+    """Return the answer to a RANGE in a transaction, with rows like those of a `Page`."""
+    return *answer[:4], tuple([with_kind(row, 1, 4) for row in answer[4]])
+
+
 # --- requests -------------------------------------------------------------------------------------
 
 
@@ -188,7 +212,8 @@ def put_with_own_lease(key: Text, value: Text, lease: int) -> PreparedRequest:
 
 
 def append(key: Text, value: Text) -> PreparedRequest:
-    return _write(commands.append(as_bytes(key), as_bytes(value)), _decode_revision)
+    command = commands.append(as_bytes(key), as_bytes(value))
+    return _write(command, partial(_decode_for_string, command[1], _decode_revision))
 
 
 def delete(key: Text) -> PreparedRequest:
@@ -203,7 +228,7 @@ def delete_range(start: Text, end: Text | None) -> PreparedRequest:
 def cas(key: Text, expected: Text | None, value: Text, lease: int = 0) -> PreparedRequest:
     old, new = as_optional_bytes(expected), as_bytes(value)
     command = commands.cas_value(as_bytes(key), old, new, _check_lease_id(lease))
-    return _write(command, _decode_success)
+    return _write(command, partial(_decode_for_string, command[1], _decode_success))
 
 
 def cas_revision(key: Text, expected: int, value: Text, lease: int = 0) -> PreparedRequest:
@@ -230,7 +255,15 @@ def txn(
     otherwise: Sequence[commands.Command] = (),
 ) -> PreparedRequest:
     def decode(answer: Answer, attempts: int) -> Txn:
+        if answer[0] == commands.WRONG_KIND:
+            raise _append_error(command, KIND_NAMES[answer[2]])
         revision, succeeded, answers = unwrap(answer, attempts, NO_LEASE_FOR_KEY)
+        ops = [operation[0] for operation in command[2 if succeeded else 3]]
+        if commands.RANGE in ops:
+            pairs = zip(ops, answers, strict=True)
+            answers = tuple(
+                [_with_kinds(one) if op == commands.RANGE else one for op, one in pairs]
+            )
         return Txn(revision, succeeded, answers)
 
     for name, part in (("compares", compares), ("operations", then), ("operations", otherwise)):
@@ -243,6 +276,17 @@ def txn(
     for branch in (then, otherwise):
         _check_written_once(branch)
     return _write(command, decode)
+
+
+def _append_error(command: commands.Command, kind: str) -> RefusedError:
+    """Return the error of a transaction that appends to a container."""
+    keys = sorted({one[1] for one in commands.operations_in(command) if one[0] == commands.APPEND})
+    if len(keys) == 1:
+        return WrongKind(keys[0], kind)
+    names = ", ".join(map(key_text, keys))
+    return RefusedError(
+        f"Nothing was done: one of {names:.500} holds a {kind}: do not append to it."
+    )
 
 
 def _check_written_once(branch: Sequence[commands.Command]) -> None:
@@ -262,11 +306,26 @@ def get(key: Text, *, local: bool = False) -> PreparedRequest:
     name = as_bytes(key)
 
     def decode(answer: Answer, attempts: int) -> KeyValue | None:
-        if answer[0] == commands.NOT_FOUND:
-            return None
-        return KeyValue(name, *unwrap(answer, attempts)[1:])
+        if answer[0] == commands.OK:
+            return KeyValue(name, *answer[2:])
+        if answer[0] != commands.NOT_FOUND:
+            _decode_for_string(name, unwrap, answer, attempts)
+        return None
 
     return _read(commands.get(name), decode, local=local)
+
+
+def get_or_kind(key: bytes, *, local: bool = False) -> PreparedRequest:
+    """Return a `get` whose result for a container is the error `WrongKind`."""
+    request = get(key, local=local)
+
+    def decode(answer: Answer, attempts: int) -> object:
+        try:
+            return request.decode(answer, attempts)
+        except WrongKind as error:
+            return error
+
+    return request._replace(decode=decode)
 
 
 def page(
@@ -282,8 +341,11 @@ def page(
         current, more, total, rows, *read_at = unwrap(answer, attempts)
         if revision is not None and not read_at:
             raise older_release_error("read keys at an earlier revision")
-        found = tuple([KeyValue(*row) for row in rows])
-        return Page(current if revision is None else revision, found, more, total)
+        found = [
+            KeyValue(*row) if row[4] <= VERSION_MASK else KeyValue(*with_kind(row, 1, 4))
+            for row in rows
+        ]
+        return Page(current if revision is None else revision, tuple(found), more, total)
 
     command = commands.key_range(as_bytes(start), as_optional_bytes(end), limit, flags)
     _validated(READ, command)

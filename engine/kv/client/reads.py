@@ -9,6 +9,7 @@ from typing import Any, TypedDict, TypeVar
 from engine.errors import UsageError
 from engine.kv import commands
 from engine.kv.client import operations
+from engine.kv.client.kinds import NoValue, WrongKind
 from engine.kv.client.operations import KeyValue, Page, PreparedRequest, Text, as_bytes
 from engine.kv.sharding import shard_of
 
@@ -80,6 +81,18 @@ class RangeCursor:
 
 def get_at(key: Text, revision: int, *, local: bool = False) -> PreparedRequest:
     """Read a key as it was at a revision; the result is that of `operations.get`."""
+    request = row_of(key, revision, local=local)
+    return request._replace(decode=lambda *answer: _string(request.decode(*answer)))
+
+
+def _string(row: KeyValue | None) -> KeyValue | None:
+    if row is not None and type(row.value) is NoValue:
+        raise WrongKind(row.key, row.kind)
+    return row
+
+
+def row_of(key: Text, revision: int | None, *, local: bool = False) -> PreparedRequest:
+    """Read a key of any kind as a range does; the result is None if it does not exist."""
     request = operations.page(key, None, local=local, revision=revision)
     return request._replace(decode=lambda *answer: next(iter(request.decode(*answer).found), None))
 
@@ -87,13 +100,21 @@ def get_at(key: Text, revision: int, *, local: bool = False) -> PreparedRequest:
 def get_many(
     keys: Iterable[Text], revision: int | None, shard_count: Callable[[], int], *, local: bool
 ) -> Steps[list[KeyValue | None]]:
-    """Read keys at one revision of each shard. `shard_count` is valid after the first response."""
+    """Read the result of `Store.get_many`: see `get_rows`."""
+    return list(map(_string, (yield from get_rows(keys, revision, shard_count, local=local))))
+
+
+def get_rows(
+    keys: Iterable[Text], revision: int | None, shard_count: Callable[[], int], *, local: bool
+) -> Steps[list[KeyValue | None]]:
+    """Read keys of any kind at one revision of each shard. `shard_count` is valid after the first
+    response."""
     if isinstance(keys, str | bytes):
         raise UsageError("get_many takes a list of keys: use get for one key.")
     names = [as_bytes(key) for key in keys]
     if revision is None:
         return (yield from _get_current(names, shard_count, local=local))
-    requests = [get_at(name, revision, local=local) for name in names]
+    requests = [row_of(name, revision, local=local) for name in names]
     first = yield requests[:1]
     shards = {shard_of(name, shard_count()) for name in names}
     if len(shards) > 1 and 0 < revision <= commands.INTEGER_MAX:
@@ -116,9 +137,10 @@ def _get_current(
     for shard, (revision, _) in zip(shards, results, strict=True):
         earliest[shard] = min(revision, earliest.get(shard, revision))
     repeats = {
-        index: get_at(names[index], earliest[shard], local=local)
+        index: row_of(names[index], earliest[shard], local=local)
         for index, (shard, (revision, found)) in enumerate(zip(shards, results, strict=True))
-        if (revision if found is None else found.modified) > earliest[shard]
+        if type(found) is WrongKind
+        or (revision if found is None else found.modified) > earliest[shard]
     }
     answers = yield from _in_batches(list(repeats.values()), OLD_GETS_AT_ONCE)
     repeated = dict(zip(repeats, answers, strict=True))
@@ -126,7 +148,7 @@ def _get_current(
 
 
 def _get_with_revision(key: bytes, *, local: bool) -> PreparedRequest:
-    request = operations.get(key, local=local)
+    request = operations.get_or_kind(key, local=local)
     return request._replace(decode=lambda answer, tries: (answer[1], request.decode(answer, tries)))
 
 

@@ -15,6 +15,7 @@ from engine.kv.client import operations, reads
 from engine.kv.client.connection import ConnectionSettings, import_transport
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.group_directory import KnownStore
+from engine.kv.client.kinds import WrongKind
 from engine.kv.client.operations import (
     CompareFailed,
     Info,
@@ -46,6 +47,7 @@ __all__ = [
     "Store",
     "VersionUnknown",
     "WatchStream",
+    "WrongKind",
 ]
 
 
@@ -94,7 +96,8 @@ class Store(Closeable):
     def get(
         self, key: Text, *, local: bool = False, revision: int | None = None
     ) -> KeyValue | None:
-        """Return a key and its value, or None if the key does not exist.
+        """Return a key and its value, or None if the key does not exist. Raises `WrongKind` for a
+        container: see `members`.
 
         With `revision`, return the key as it was then. Raises `Compacted` if the history no longer
         has that revision, and RefusedError if it does not exist yet.
@@ -111,13 +114,19 @@ class Store(Closeable):
     ) -> list[KeyValue | None]:
         """Return the result of `get` for each key, all of one moment; in a sharded store, of one
         moment for each shard."""
-        steps = reads.get_many(keys, revision, self._shard_count, local=local)
-        try:
-            requests = next(steps)
-            while True:
-                requests = steps.send(self.run_all(requests))
-        except StopIteration as stop:
-            return list(stop.value)
+        return self.run_steps(reads.get_many(keys, revision, self.shard_count, local=local))
+
+    def members(self, key: Text, *, local: bool = False, consistent: bool = True) -> Any:
+        """Return the members of a container of the Redis port, or None if the key does not exist.
+
+        A hash is a dict, a list a list, a set a set, a sorted set a dict of scores in their order,
+        and a stream a list of (ID, dict). Raises `WrongKind` for a string, and RefusedError if a
+        container of several pages changes all the time. With `consistent=False` that one is read
+        anyway, and members that come or go meanwhile may be missing.
+        """
+        from engine.kv.client.members import read_members
+
+        return self.run_steps(read_members(key, local=local, consistent=consistent))
 
     def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
         """Write a key and return the new revision. With `ttl` the key gets a lease of its own, and
@@ -366,6 +375,16 @@ class Store(Closeable):
             for plan, request in zip(plans, requests, strict=True)
         ]
 
+    def run_steps(self, steps: reads.Steps[reads.Result]) -> reads.Result:
+        """Run a procedure of several requests, and return its result."""
+        try:
+            requests = next(steps)
+            while True:
+                requests = steps.send(self.run_all(requests))
+        except StopIteration as stop:
+            result: reads.Result = stop.value
+            return result
+
     def _connections(self) -> ProcessConnections:
         """Return the connections of this process, which a forked child opens at its first call."""
         process = process_identity()
@@ -380,7 +399,8 @@ class Store(Closeable):
         """Return the newest known shard configuration; a forked child begins with its parent's."""
         return [*self._by_process.values()][-1].configuration
 
-    def _shard_count(self) -> int:
+    def shard_count(self) -> int:
+        """Return the number of shards, or 1 unless the store is known to be sharded."""
         configuration = self.configuration
         return 1 if configuration is None else len(configuration.owners)
 

@@ -8,9 +8,11 @@ from collections.abc import Callable, Sequence
 from engine.bounded_input import parse_json
 from engine.errors import UsageError
 from engine.kv import commands
-from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
+from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json, value_to_json
+from engine.kv.client.kinds import NoValue
 from engine.kv.client.response_errors import RESPONSE_TOO_LARGE
 from engine.kv.commands import EQUAL, GREATER, LESS, NOT_EQUAL, Answer, Command
+from engine.kv.containers import KIND_NAMES
 from engine.kv.validation import TXN_OPERATIONS, WRITES, well_formed_command
 
 TARGETS = {
@@ -112,14 +114,19 @@ def _format_answer(op: int, answer: Answer) -> dict[str, object] | None:
     code, *rest = answer
     if code == commands.TOO_LARGE:  # null would mean that the key does not exist
         return {"error": f"{RESPONSE_TOO_LARGE.capitalize()}."}
+    if code == commands.WRONG_KIND:
+        return {"value": None, "kind": KIND_NAMES[rest[1]]}
     if code != commands.OK:
         return None
     if op == commands.GET:
         exact = bytes_to_json(rest[1])
         return {"value": _decode_text(rest[1]), "exact_value": exact, "version": rest[4]}
     if op == commands.RANGE:
-        values = {_decode_text(row[0]): _decode_text(row[1]) for row in rest[3]}
-        rows = [{"key": bytes_to_json(row[0]), "value": bytes_to_json(row[1])} for row in rest[3]]
+        values = {
+            _decode_text(key): None if type(value) is NoValue else _decode_text(value)
+            for key, value, *_ in rest[3]
+        }
+        rows = [{"key": bytes_to_json(row[0]), **value_to_json(row[1])} for row in rest[3]]
         return {"keys": values, "rows": rows, "more": rest[1]}
     return dict(zip(commands.OPERATIONS[op].answer.split()[:1], rest[1:], strict=False))
 

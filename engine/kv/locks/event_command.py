@@ -65,6 +65,7 @@ class EventCommand:
             b"ENGINE_WATCH_EVENT": b"delete" if event.deleted else b"put",
             b"ENGINE_WATCH_KEY": event.key.replace(b"\0", b"\\0"),  # a variable ends at NUL
             b"ENGINE_WATCH_KEY_BASE64": b64encode(event.key),
+            b"ENGINE_WATCH_KIND": event.kind.encode(),
             b"ENGINE_WATCH_REVISION": b"%d" % event.revision,
             b"ENGINE_WATCH_AFTER": b"%d" % after,
         }

@@ -195,10 +195,10 @@ class LockProtocol(Generic[S]):
             ) from None
 
     def _read_prefix(self, prefix: bytes, flags: int, seconds: float | None) -> Steps[Page]:
-        """Read the keys with a prefix that are in the lock's shard."""
+        """Read the strings with a prefix that are in the lock's shard."""
         request = operations.page(prefix, commands.prefix_end(prefix), flags=flags)
         page: Page = yield Run(in_shard_of(self._tagged_prefix, request), seconds)
-        return page
+        return page._replace(found=tuple([row for row in page.found if row.kind == "string"]))
 
     def _wait_for_turn(self, prefix: bytes, claim: Claim, deadline: float | None) -> Steps[int]:
         """Wait until this client's key is the oldest one, and return its token."""
@@ -227,7 +227,7 @@ class LockProtocol(Generic[S]):
         found = []
         for start, end in ranges:
             page: Page = yield Run(operations.page(start, end), seconds)
-            found += [(entry, page.revision) for entry in page.found]
+            found += [(entry, page.revision) for entry in page.found if entry.kind == "string"]
         return min(found, key=lambda row: row[0].created, default=None)
 
     def _wait_for_deletion(

@@ -187,7 +187,9 @@ class SnapshotIterator:
         self.cursor = b""
         """Position of the iterator: the keys before it have been returned."""
         self.ended = False
-        self._key_table = key_table
+        self._key_table, records = key_table, key_table.records
+        self._end = b"".join(records.keys(max(0, len(records) - 1))) + b"\0"
+        """Key after the last one. New containers follow it, and could outrun the iterator."""
         self._preserved = OrderedHashTable()
         """Old records with one more byte, since rows may be empty; b"" if the key was missing."""
 
@@ -199,6 +201,9 @@ class SnapshotIterator:
     def read_chunk(self, bytes_max: int) -> tuple[list[bytes], list[bytes]] | None:
         """Return the next keys and their records, limited in bytes and in number. The lists may be
         empty; None means that the iteration is complete."""
+        if self.cursor >= self._end:
+            self.end()
+            return None
         keys, records, more = self._key_table.records.scan(self.cursor, STEP_KEYS, bytes_max)
         if not self._preserved:
             if not keys:

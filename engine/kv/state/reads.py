@@ -9,9 +9,10 @@ from itertools import islice
 
 from engine.kv import commands
 from engine.kv.commands import Answer
+from engine.kv.containers import BY_SCORE, ID_BYTES, SORTED_SET, STRING, end_of_rows
 from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.state.event_history import Compacted
-from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, visible_fields
+from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value, visible_fields
 from engine.kv.state.leases import LeaseEntry
 from engine.kv.state.old_revisions import changed_records
 from engine.kv.state.store_state import Arguments, StoreState
@@ -109,6 +110,37 @@ def range_at_any_revision(
     return commands.OK, state.revision, len(rows) < total, total, rows, revision
 
 
+def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
+    """Read a page of the rows of a container."""
+    key, row, limit = arguments
+    record = state.key_table.records.get(key)
+    if record is None:
+        return commands.NOT_FOUND, state.revision
+    head, table = unpack_head(record), state.row_table.records
+    if head.kind == STRING:
+        return commands.WRONG_KIND, state.revision, STRING
+    container = unpack_value(record)
+    end = container + BY_SCORE if head.kind == SORTED_SET else end_of_rows(container)
+    total = max(0, table.bisect(end) - table.bisect(container + row))
+    rows: list[bytes] = []
+    values: list[bytes] = []
+    if count := min(limit or total, total, max(1, budget.rows_left)):
+        names, found, _ = table.scan(container + row, count, max(1, budget.bytes_left))
+        for name, value in zip(names, found, strict=True):
+            if not budget.reserve(len(name) + len(value)):
+                break
+            rows.append(name[ID_BYTES:])
+            values.append(value)
+        if not rows:
+            return commands.TOO_LARGE, "answer"
+    remaining = at = 0
+    if head.lease:
+        remaining = max(1, _lease_row(state, state.leases.by_id[head.lease])[2])
+        at = state.row_table.own_lease(head.lease) or 0
+    fields = *visible_fields(record)[1:], remaining, at
+    return commands.OK, state.revision, container, *fields, len(rows) < total, rows, values
+
+
 def lease_get(state: StoreState, _: ResponseBudget, arguments: Arguments) -> Answer:
     lease = state.leases.get_active(arguments[0], state.time)
     if lease is None:
@@ -159,4 +191,5 @@ READ_HANDLERS: dict[int, Callable[[StoreState, ResponseBudget, Arguments], Answe
     commands.LEASES: leases,
     commands.LIMITS: limits,
     commands.INFO: info,
+    commands.MEMBERS: members,
 }

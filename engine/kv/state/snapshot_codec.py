@@ -8,7 +8,7 @@ Grammar: a chunk is one byte for its kind, and one msgpack array::
     sessions = 3 [[session, …], [row, …]]             in the order of the sweep
     history  = 4 [[revision, kind, key, record], …]
     keys     = 5 [[key, …], [record, …]]              in order
-    rows     = 7 [[row, …], [value, …]]               of `row_table`, in order; from version 3 on
+    rows     = 9 [[row, …], [value, …]]               of `row_table`, in order; from version 3 on
     end      = 6 [leases, sessions, events, keys, rows?]     their numbers; rows if there are any
 
 The chunks are in this order. There is one head and one end, and any number of the others. Records
@@ -23,7 +23,7 @@ rows never change, are copied when the snapshot begins.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any
 
@@ -39,7 +39,8 @@ from engine.kv.state.store_state import StoreState
 
 VERSION = FIRST_LEVEL
 """Lowest version; that of a snapshot is the format level of its state."""
-HEAD, LEASES, SESSIONS, HISTORY, KEYS, END, ROWS = range(1, 8)
+HEAD, LEASES, SESSIONS, HISTORY, KEYS, END = range(1, 7)
+ROWS = 9  # 7 and 8 are those of `engine.kv.class_data`
 _ORDER = (0, HEAD, LEASES, SESSIONS, HISTORY, KEYS, ROWS, END)
 CHUNK_BYTES = 1 << 17
 """Size at which a chunk is complete; only a chunk with a long value is much larger."""
@@ -87,10 +88,9 @@ def encode_snapshot(
         rest = iter(leases.items())
         while batch := [unpack_lease(*row) for row in islice(rest, _ROWS)]:
             yield pack_chunk(LEASES, batch)
-        for position in range(0, len(sessions), _ROWS):
-            names = sessions[position : position + _ROWS]
+        for names in _split(sessions, lambda name: len(rows[name])):
             yield pack_chunk(SESSIONS, (names, [rows[name] for name in names]))
-        for batch in _split_events(events):
+        for batch in _split(events, lambda event: len(event[2]) + len(event[3])):
             yield pack_chunk(HISTORY, batch)
         for kind, iterator in (KEYS, key_iterator), (ROWS, row_iterator):
             while found := _next_keys(iterator):
@@ -113,13 +113,13 @@ def _next_keys(snapshot: SnapshotIterator) -> tuple[list[bytes], list[bytes]] | 
     return snapshot.read_chunk(CHUNK_BYTES)
 
 
-def _split_events(events: list[tuple[int, int, bytes, bytes]]) -> Iterator[list[Any]]:
-    """Split events into parts of a limited size."""
+def _split(items: list[Any], size_of: Callable[[Any], int]) -> Iterator[list[Any]]:
+    """Split sessions or events into parts of a limited size."""
     batch: list[Any] = []
     size = 0
-    for event in events:
-        batch.append(event)
-        size += len(event[2]) + len(event[3])
+    for item in items:
+        batch.append(item)
+        size += size_of(item)
         if size >= CHUNK_BYTES or len(batch) == _ROWS:
             yield batch
             batch, size = [], 0

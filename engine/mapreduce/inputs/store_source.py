@@ -17,14 +17,16 @@ from typing import IO, TYPE_CHECKING
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.errors import ConnectionFailed, OutcomeUnknown
+from engine.errors import ConnectionFailed, JobFailed, OutcomeUnknown
 from engine.kv import commands
+from engine.kv.client.kinds import key_text
 from engine.kv.client.shard_operations import unpack_revisions
 from engine.kv.sharding import shard_of
 from engine.kv.state.event_history import Compacted
 from engine.mapreduce.store_url import StoreUrl
 
 if TYPE_CHECKING:
+    from engine.kv.client.operations import KeyValue
     from engine.kv.client.store import Store
     from engine.kv.client.watches.watch import Event
 
@@ -51,6 +53,16 @@ def save_keys(url: StoreUrl, file: IO[bytes], folder: str, *, as_pairs: bool) ->
     return changes is not None
 
 
+def _pair(found: KeyValue | Event) -> tuple[bytes, bytes]:
+    """Return key and value of a string. Raises JobFailed for a container."""
+    if found.kind != "string":
+        raise JobFailed(
+            f"The key {key_text(found.key)} holds a {found.kind}, and a job reads only strings: "
+            "choose a prefix without it, or read the output of `engine kv export`."
+        )
+    return found.key, found.value
+
+
 def _encode_line(key: bytes, value: bytes) -> bytes:
     return (key + b" " + value).replace(b"\n", b" ")
 
@@ -72,7 +84,7 @@ def _as_text(data: bytes) -> str | bytes:
 def _merge(rows: IO[bytes], changes: dict[bytes, Event]) -> Iterator[tuple[bytes, bytes]]:
     rows.seek(0)
     unchanged = (row for row in msgpack.Unpacker(rows, use_list=False) if row[0] not in changes)
-    written = sorted((key, event.value) for key, event in changes.items() if not event.deleted)
+    written = sorted(_pair(event) for event in changes.values() if not event.deleted)
     return heapq.merge(unchanged, written)
 
 
@@ -100,7 +112,7 @@ class _Scan:
         rows.truncate()
         pack = msgpack.Packer().pack
         while True:
-            rows.writelines([pack(row[:2]) for row in page.found])
+            rows.writelines([pack(_pair(row)) for row in page.found])
             for row in page.found:
                 self._note_row(row.key, row.created, row.modified, page.revision)
             if not page.more:

@@ -106,7 +106,7 @@ class StoreSink:
         if not self.inspect().complete:
             raise NotFoundError(f"{self.name} holds no complete output of a job.")
         with self._url.connect() as store:
-            found = store.prefix(self._prefix)
+            found = (row for row in store.prefix(self._prefix) if row.kind == "string")
             yield self.name, ((one.key[len(self._prefix) :], one.value) for one in found)
 
     def _read_pairs(self, folder: str) -> Iterator[tuple[bytes, bytes]]:

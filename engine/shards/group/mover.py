@@ -12,6 +12,7 @@ in `GroupState`, so a new leader continues from there. Its work, which never wai
 
 from __future__ import annotations
 
+from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.messages import Configuration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND, Link, Nanos, earliest, peer
@@ -34,6 +35,7 @@ from engine.shards.messages import (
     PART,
     PENDING,
     SUPERSEDED,
+    TAKES_EFFECTS,
     WAIT,
     Addressed,
     Admission,
@@ -280,7 +282,7 @@ class ShardMover:
         endpoints = state.endpoints[fetch.group].peers
         server = fetch.leader or (endpoints[fetch.server % len(endpoints)] if endpoints else "")
         self._number += 1
-        fetch.number = self._number
+        fetch.number = self._number | TAKES_EFFECTS * (state.format_level >= EFFECTS_LEVEL)
         digest = arriving.machine.digest if arriving.loader.complete and not fetch.loads else None
         position = (fetch.loads and fetch.ahead) or (arriving.copy, arriving.position)
         request = FetchShard(fetch.number, state.group, shard, fetch.since, *position, digest)
@@ -350,6 +352,8 @@ class ShardMover:
             self._refuse(link, request, ELSEWHERE)
         elif (state.configuration.owners[shard], state.configuration.since[shard]) != receiver:
             self._refuse(link, request, SUPERSEDED)
+        elif served.machine.format_level >= EFFECTS_LEVEL and not request.number & TAKES_EFFECTS:
+            self._refuse(link, request, WAIT)  # once frozen, no group would serve the shard
         else:
             self._send_part(link, request, served.machine)
 

@@ -426,7 +426,7 @@ def test_snapshot_step_is_bounded_during_writes(monkeypatch: pytest.MonkeyPatch)
     expected, digest, chunks_taken = dict(machine.key_table.records), machine.digest, []
     chunks = machine.snapshot_chunks()
     for at in range(1000, 3 * STEP_KEYS + 1000, 100):
-        apply(machine, *[c.put(b"%06d" % n, b"new") for n in range(at, at + 100)])
+        apply(machine, *[c.put(b"000500/%d" % n, b"new") for n in range(at, at + 100)])
     for chunk in chunks:
         chunks_taken.append(chunk)
         assert steps <= 1
@@ -480,7 +480,7 @@ def test_a_store_by_itself() -> None:
         store.write(key, pack_record(1, 2, 3, 4, b"v"))
     assert store.head(b"a") == (1, 2, 3, 4, 0)
     assert (store.value(b"a"), store.value_bytes(b"a"), store.size) == (b"v", 1, 2 * 34)
-    assert (store.head(b"c"), store.value(b"c"), store.value_bytes(b"c")) == ((0,) * 4, None, 0)
+    assert (store.head(b"c"), store.value(b"c"), store.value_bytes(b"c")) == ((0,) * 5, None, 0)
 
 
 # --- determinism ----------------------------------------------------------------------------------

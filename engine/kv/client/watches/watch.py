@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from engine.kv.client.kinds import kind_of, with_kind
+from engine.kv.containers import VERSION_MASK
 from engine.kv.messages import Watch, WatchEvents
 from engine.kv.state.event_history import Compacted
 from engine.record import Record
@@ -22,6 +24,11 @@ class Event(Record):
     value: bytes
     created: int
     version: int
+
+    @property
+    def kind(self) -> str:
+        """Return the kind of the key after a write, as `KeyValue.kind`; "" for a deletion."""
+        return "" if self.deleted else kind_of(self.value)
 
 
 class Progress:
@@ -95,7 +102,11 @@ class WatchState:
             if not self._events:
                 self._read_revision = position
             # A lagging replica may resend events that another replica already sent.
-            self._events.extend([Event(*event) for event in message.events if event[0] > position])
+            self._events += [
+                Event(*event) if event[5] <= VERSION_MASK else Event(*with_kind(event, 3, 5))
+                for event in message.events
+                if event[0] > position
+            ]
             self.request = self.request._replace(after=message.after)
         if self._on_ready is not None and (self._events or self.error):
             self._on_ready()

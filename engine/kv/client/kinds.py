@@ -1,0 +1,53 @@
+"""Containers among the keys that a client reads: their kind, and the error for a wrong one."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from engine.errors import RefusedError
+from engine.kv.containers import KIND_NAMES, KIND_SHIFT, STRING, VERSION_MASK
+
+
+class WrongKind(RefusedError):
+    """`key` holds another `kind` of data than the request needs; nothing was done."""
+
+    def __init__(self, key: bytes, kind: str) -> None:
+        super().__init__(key, kind)
+        self.key, self.kind = key, kind
+
+    def __str__(self) -> str:
+        advice = "`get`" if self.kind == "string" else "`Store.members` or `engine kv get`"
+        return f"The key {key_text(self.key)} holds a {self.kind}: read it with {advice}."
+
+
+class NoValue(bytes):
+    """Value of a container in a row or an event. It is empty, and cannot be written. It carries the
+    kind, since programs unpack those records and would break on a further field."""
+
+    kind: str
+
+    def __repr__(self) -> str:
+        return f"<{self.kind}>"
+
+    __str__ = __repr__
+
+
+def key_text(key: bytes) -> str:
+    """Return the beginning of a key in quotes, for a message."""
+    return repr(key[:100].decode("utf-8", "backslashreplace"))
+
+
+def kind_of(value: bytes) -> str:
+    """Return the kind of the key that has this value."""
+    return value.kind if type(value) is NoValue else KIND_NAMES[STRING]
+
+
+def with_kind(fields: tuple[Any, ...], value_at: int, version_at: int) -> tuple[Any, ...]:
+    """Return a row or an event as programs get it, given the positions of these two fields."""
+    version = fields[version_at]
+    if version <= VERSION_MASK:
+        return fields
+    changed, value = list(fields), NoValue()
+    value.kind = KIND_NAMES[version >> KIND_SHIFT]
+    changed[value_at], changed[version_at] = value, version & VERSION_MASK
+    return tuple(changed)

@@ -1,0 +1,138 @@
+"""Reads the members of a container page by page: the I/O-free logic that `Store`, `AsyncStore` and
+the command line share.
+
+The store keeps no old members, so a read starts again if the key changes between two pages. A busy
+queue always does. The last attempts therefore go on: a member keeps its row, except near an element
+that LINSERT adds, so the result has each member once that existed all the time, and perhaps those
+that came or went.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.errors import RefusedError
+from engine.kv import commands
+from engine.kv.client import operations
+from engine.kv.client.kinds import WrongKind, key_text, with_kind
+from engine.kv.client.operations import KeyValue, PreparedRequest, Text, as_bytes
+from engine.kv.client.reads import Steps
+from engine.kv.client.response_errors import unwrap
+from engine.kv.commands import Answer
+from engine.kv.containers import BY_MEMBER, unpack_score
+from engine.kv.messages import LOCAL, READ
+from engine.record import Record
+
+ATTEMPTS = 3
+"""Number of reads that start again after any change."""
+REPLACEMENTS_MAX = 5
+"""Number of further ones, which start again only if the whole container was replaced."""
+STREAM_ID = struct.Struct(">QQ")
+
+Rows = dict[bytes, bytes]
+"""Rows of `engine.kv.containers` with their values, in order; of a sorted set only `BY_MEMBER`."""
+
+
+class Content(Record):
+    """Key of a container, and all its rows or a page of them."""
+
+    row: KeyValue
+    container: bytes
+    remaining: int
+    expires_at: int
+    """Milliseconds until the key expires, and the Unix time if one was given; or 0."""
+    rows: Rows
+    more: bool
+    is_consistent: bool = True
+    """False if the rows are of different moments."""
+
+
+def page_of(key: bytes, first: bytes, limit: int = 0, *, local: bool = False) -> PreparedRequest:
+    """Read rows from `first` on. The result is a `Content`, or None unless the key is a container.
+    A replica of an earlier release does not answer."""
+
+    def decode(answer: Answer, attempts: int) -> Content | None:
+        if answer[0] in (commands.NOT_FOUND, commands.WRONG_KIND):
+            return None
+        _, container, *head, remaining, at, more, rows, values = unwrap(answer, attempts)
+        row = KeyValue(*with_kind((key, b"", *head), 1, 4))
+        return Content(row, container, remaining, at, dict(zip(rows, values, strict=True)), more)
+
+    command = commands.MEMBERS, key, first, limit
+    return PreparedRequest(LOCAL if local else READ, command, False, decode)
+
+
+def read_content(key: bytes, *, local: bool = False) -> Steps[Content | None]:
+    """Read all rows of a key that was a container; the result is None if it no longer is one."""
+    for attempt in range(ATTEMPTS + REPLACEMENTS_MAX):
+        (page,) = yield [page_of(key, b"", local=local)]
+        first, rows = page, {}
+        while page is not None and page.container == first.container:
+            is_consistent = page.row.modified == first.row.modified
+            if not is_consistent and attempt < ATTEMPTS:
+                break
+            rows.update(page.rows)
+            if not page.more:
+                content: Content = page._replace(rows=rows, is_consistent=is_consistent)
+                return content
+            (page,) = yield [page_of(key, commands.next_key(next(reversed(rows))), local=local)]
+        if page is None:
+            return None
+    raise RefusedError(f"The key {key_text(key)} is replaced faster than it can be read: retry.")
+
+
+def read_key(key: bytes, *, local: bool) -> Steps[KeyValue | Content | None]:
+    """Read a key of any kind."""
+    while True:
+        (found,) = yield [operations.get_or_kind(key, local=local)]
+        if not isinstance(found, WrongKind):
+            row: KeyValue | None = found
+            return row
+        if content := (yield from read_content(key, local=local)):
+            return content
+
+
+def read_members(key: Text, *, local: bool, consistent: bool) -> Steps[Any]:
+    """Read the result of `Store.members`."""
+    found = yield from read_key(as_bytes(key), local=local)
+    if found is None:
+        return None
+    if isinstance(found, KeyValue):
+        raise WrongKind(found.key, found.kind)
+    if consistent and not found.is_consistent:
+        raise RefusedError(
+            f"The {found.row.kind} {key_text(found.row.key)} changes faster than it can be read at "
+            "one moment: pass consistent=False."
+        )
+    return _AS_PYTHON[found.row.kind](found.rows)
+
+
+def scores(rows: Rows) -> dict[bytes, float]:
+    """Return the members of a sorted set with their scores, the lowest first."""
+    ordered = sorted(zip(rows.values(), rows, strict=True))
+    return {row[len(BY_MEMBER) :]: unpack_score(score) for score, row in ordered}
+
+
+def stream_entries(rows: Rows) -> list[tuple[str, list[bytes]]]:
+    """Return the ID of each entry of a stream, with its fields and values in turn."""
+    return [(format_stream_id(row), msgpack.unpackb(value)) for row, value in rows.items() if row]
+
+
+def format_stream_id(packed: bytes) -> str:
+    return "{}-{}".format(*STREAM_ID.unpack(packed))
+
+
+_AS_PYTHON: Mapping[str, Callable[[Rows], Any]] = {
+    "hash": lambda rows: rows,
+    "list": lambda rows: list(rows.values()),
+    "set": set,
+    "zset": scores,
+    "stream": lambda rows: [
+        (name, dict(zip(fields[::2], fields[1::2], strict=True)))
+        for name, fields in stream_entries(rows)
+    ],
+}

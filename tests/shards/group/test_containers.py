@@ -1,0 +1,115 @@
+"""Containers when a store is split into shards, and when a shard moves."""
+
+from __future__ import annotations
+
+from collections import deque
+
+import pytest
+from kv.effects import effects, numbered_rows, write_rows
+from shards.memory_groups import RAFT_GROUP, MemoryNetwork, keys_of, run_reads, run_writes
+
+from engine.errors import DamagedData
+from engine.kv import commands as c
+from engine.kv.format_level import EFFECTS_LEVEL, encode_level
+from engine.kv.state.state_machine import KvStateMachine
+from engine.sansio import SECOND
+from engine.shards.group.group_snapshot import encode_group, read_snapshot
+from engine.shards.group.group_state import GroupState, split_store
+from engine.shards.group.held_shards import ArrivingShard
+from engine.shards.group.log_commands import SNAPSHOT_CHUNK, EnableSharding
+
+KEYS = [keys_of(shard, 2, 2) for shard in range(2)]
+ROWS = numbered_rows(5000)
+HOUR_MS = 3_600_000
+
+
+def members(state: GroupState, shard: int, key: bytes) -> tuple[int, dict[bytes, bytes]]:
+    """Return the Unix time at which a container expires, and its rows."""
+    ((*_, at, _, rows, values),) = run_reads(state, shard, (c.MEMBERS, key, b"", 0))
+    state.serving[shard].machine.check()
+    return at, dict(zip(rows, values, strict=True))
+
+
+def test_split_gives_rows_and_leases_to_the_shard_of_their_key() -> None:
+    store = KvStateMachine(RAFT_GROUP)
+    store.apply(encode_level(EFFECTS_LEVEL))
+    writes = [
+        write_rows(KEYS[0][0], 3, {b"a": b"1"}, ttl=HOUR_MS, at=77),
+        write_rows(KEYS[0][1], 1, {b"b": b""}),
+        write_rows(KEYS[1][0], 2, ROWS),
+        write_rows(KEYS[1][1], 4, ROWS),
+    ]
+    requests = [c.request(b"", 1, one) for one in (effects(*writes), c.delete(KEYS[1][1]))]
+    store.apply(c.pack_entry(RAFT_GROUP, 0, [(0, c.pack_frame(1, *requests))]))
+    assert store.row_table.has_garbage
+    split = split_store(store, EnableSharding(0, 1, 2, (), True))
+    for state in split, read_snapshot(RAFT_GROUP, filter(None, encode_group(split))):
+        assert members(state, 0, KEYS[0][0]) == (77, {b"a": b"1"})
+        assert members(state, 0, KEYS[0][1]) == (0, {b"b": b""})
+        assert members(state, 1, KEYS[1][0]) == (0, ROWS)
+        assert len(state.serving[1].machine.row_table.records) == len(ROWS)
+        assert deque(state.state_hash(), 1) == deque(split.state_hash(), 1)
+
+
+def raise_level(state: GroupState) -> None:
+    state.apply(encode_level(EFFECTS_LEVEL))
+    state.identity = str(state.group)
+
+
+@pytest.fixture
+def network() -> MemoryNetwork:
+    """Return a store whose first group has level 3, and both shards."""
+    made = MemoryNetwork(2, 2)
+    raise_level(made.groups[1].state)
+    made.join(1)
+    made.settle()
+    write = write_rows(KEYS[0][0], 1, ROWS, ttl=HOUR_MS, at=77)
+    assert run_writes(made.groups[1].state, 0, effects(write), time=made.now) == [(c.OK, 1)]
+    return made
+
+
+def test_only_a_shard_with_effects_has_their_level(network: MemoryNetwork) -> None:
+    serving = network.groups[1].state.serving
+    assert [serving[shard].machine.format_level for shard in range(2)] == [EFFECTS_LEVEL, 1]
+
+
+def test_rows_that_change_during_a_move_arrive(network: MemoryNetwork) -> None:
+    source, target = network.groups[1].state, network.groups[2]
+    raise_level(target.state)
+    expected = dict(ROWS)
+
+    def change(_: object) -> None:
+        old, new = next(iter(expected)), b"new %d" % len(network.delivered)
+        write = write_rows(KEYS[0][0], 1, {old: None, new: b""}, ttl=c.KEEP_LEASE)
+        if run_writes(source, 0, effects(write), time=network.now):
+            del expected[old]
+            expected[new] = b""
+
+    network.on_delivery = change
+    network.join(2)
+    network.run_until(lambda: 0 in target.state.arriving and target.state.arriving[0].position > 0)
+    target.elect(1)
+    target.state = read_snapshot(RAFT_GROUP, filter(None, encode_group(target.state)))
+    network.settle()
+    assert expected != ROWS
+    assert members(target.state, 0, KEYS[0][0]) == (77, expected)
+
+
+def test_shard_is_served_until_its_new_owner_has_the_level(network: MemoryNetwork) -> None:
+    network.part_bytes, source, target = 1 << 20, network.groups[1], network.groups[2].state
+    source.elect(1)
+    network.join(2)
+    later = network.now + 2 * SECOND
+    network.run_until(lambda: network.now > later)
+    assert 0 in target.arriving
+    assert members(source.state, 0, KEYS[0][0]) == (77, ROWS)
+    raise_level(target)
+    network.settle()
+    assert members(target, 0, KEYS[0][0]) == (77, ROWS)
+
+
+def test_group_of_a_lower_level_does_not_load_the_shard(network: MemoryNetwork) -> None:
+    head = next(network.groups[1].state.serving[0].machine.export_chunks())
+    arriving = ArrivingShard(network.groups[2].state.new_machine(0), 2)
+    with pytest.raises(DamagedData, match="higher level"):
+        arriving.load((SNAPSHOT_CHUNK, (head,)))
