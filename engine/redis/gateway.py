@@ -444,7 +444,7 @@ class Gateway:
         """Send the replies that are next in order, and go on with the connection."""
         client, slots = pipeline.client, pipeline.slots
         while slots and (reply := slots[0].reply) is not None:
-            client.stream.reply(reply)
+            client.stream.reply(bytes(reply))  # it takes no subclass
             slots.popleft()
         if not slots:
             client.pipeline, client.busy = None, False

@@ -8,7 +8,7 @@ succeeds only if they are unchanged. Otherwise it starts again.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
 from engine.kv import commands
@@ -41,8 +41,6 @@ from engine.sansio import NEVER, SECOND, Nanos
 
 SHARED_TIME: Nanos = SECOND // 4
 """Time of conflicts after which the first task goes on alone."""
-UNGUARDED = {b"mset", b"del", b"unlink"}
-"""Commands whose writes depend on no value, so that they may take several transactions."""
 _LEASE_RANGE = 1 << 24
 _LEASE_BASE = (1 + int.from_bytes(os.urandom(8)) % (ALL_SHARDS_LEASE // _LEASE_RANGE - 1)) << 24
 """This process chooses the IDs of leases from here on, and so recognizes them."""
@@ -75,7 +73,7 @@ class Fallback:
     ) -> None:
         self._part, self._lua, self._scripts, self._on_done = part, lua, scripts, on_done
         self._count, self._started_at, self._due_at = len(tasks), part.clock(), 0
-        self._tasks = [tasks[0]]
+        self._tasks, self._has_lost = [tasks[0]], False
         keys = _declared_keys(tasks[0])
         for task in tasks[1:]:
             if len(keys := keys | _declared_keys(task)) > TXN_OPS_MAX // 2:
@@ -181,10 +179,11 @@ class Fallback:
         if not writes and (is_atomic or is_long):
             return True
         compares = [commands.compare(key, MOD, EQUAL, mod) for key, mod in space.guards.items()]
-        if is_long:
-            if not _are_unguarded(self._tasks):
-                raise _FailedError(NEEDS_UPGRADE)
-            compares = []
+        if all(_is_blind(task, is_long) for task in self._tasks):
+            if is_long or self._has_lost:
+                compares, unused = [], []  # the leases may belong to other keys by now
+        elif is_long:
+            raise _FailedError(NEEDS_UPGRADE)
         starts = range(0, len(writes) or 1, TXN_OPS_MAX)
         txns = [commands.txn(compares, writes[start : start + TXN_OPS_MAX]) for start in starts]
         responses = yield WRITE, [*grants, *txns]
@@ -192,13 +191,21 @@ class Fallback:
             is_partial = any(response[0] == OK for response in responses[len(grants) :])
             error = encode_error(PARTLY_WRITTEN if is_partial else store_error(failed[0]))
             raise _FailedError(error, is_final=error.startswith(b"-UNKNOWN"))
-        if responses[-1][2] and unused:
+        self._has_lost = not responses[-1][2]
+        if unused and not self._has_lost:
             self._part.call(WRITE, unused, lambda _: None)  # otherwise they expire by themselves
-        return bool(responses[-1][2])
+        return not self._has_lost
 
 
-def _are_unguarded(tasks: Collection[Task]) -> bool:
-    return all(task[4] is None and task[3][0][0].lower() in UNGUARDED for task in tasks)
+def _is_blind(task: Task, is_long: bool) -> bool:
+    """Return whether a task may write whatever its keys hold by then. A long one has to, since it
+    takes several transactions; so the count of a long DEL may be out of date."""
+    if task[4] is not None:
+        return False
+    name, *args = task[3][0]
+    if (name := name.lower()) == b"set":
+        return not {b"nx", b"xx", b"get", b"keepttl"} & {option.lower() for option in args[2:]}
+    return name in (b"mset", b"setex", b"psetex") or (is_long and name in (b"del", b"unlink"))
 
 
 def _declared_keys(task: Task) -> set[bytes]:
