@@ -21,13 +21,12 @@ _MOVES = {
     ("engine.raft", "engine.testing"): "trial_explorer=model_checker",
     ("engine.redis", "engine.redis.commands"): "client_commands cluster_commands command_info "
     "command_table connection_commands info key_pages keyspace_commands multi pending_command "
-    "scan script_commands scripts simple_commands strings transaction txn_view",
-    ("engine.redis", "engine.redis.lua"): "lua_jobs=jobs lua_process=process lua_sandbox=sandbox "
+    "scan script_commands scripts",
+    ("engine.redis", "engine.redis.lua"): "lua_process=process lua_sandbox=sandbox "
     "lua_worker=worker",
     ("engine.redis", "engine.redis.net"): "inline_commands networking tls",
-    ("engine.redis", "engine.redis.store"): "divided_batch divided_command expire "
-    "group_connections in_flight_frame leader_forwarder optimistic_batches request_buffers "
-    "shard_forwarder shard_leases sharded_store store_access store_part whole_store",
+    ("engine.redis", "engine.redis.store"): "divided_batch divided_command "
+    "group_connections in_flight_frame request_buffers store_access store_part",
     ("engine.replica", "engine.replica"): "readiness=reporting",
     ("engine.runtime", "engine.runtime"): "gc_control=server_loop",
     ("engine.runtime", "engine.runtime.workers"): "process_starters progress_pages supervisor "

@@ -1,5 +1,5 @@
-"""A gateway in a thread of the test process, with a state machine instead of a replica, for tests
-of authentication and TLS; and users and certificates for it."""
+"""A gateway in a thread of the test process, on a `FakeReplica`; and users and certificates for
+it."""
 
 from __future__ import annotations
 
@@ -7,24 +7,22 @@ import os
 import select
 import ssl
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
-import msgpack  # type: ignore[import-untyped]
+from fake_replica import FakeReplica
 from raw_redis_client import RawRedisClient
 from support import import_or_skip, scaled_timeout
 
-from engine.kv.commands import pack_entry
-from engine.kv.messages import READ, ClientResponse
+from engine.kv.format_level import CURRENT_LEVEL
+from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis import users
-from engine.redis.gateway import LINK, Gateway
+from engine.redis.gateway import Gateway
 from engine.redis.users import UserList
-from engine.sansio import SECOND
 
-NODE_ID = 1
 LOCALHOST = "127.0.0.1"
 
 
@@ -64,21 +62,14 @@ class UserFile:
 class InProcessGateway:
     """Serves until `close`; `machine` has the stored data."""
 
-    def __init__(self, **options: Any) -> None:
+    def __init__(self, level: int = CURRENT_LEVEL, **options: Any) -> None:
         self.machine = KvStateMachine()
-        self.raft = SimpleNamespace(
-            leader=NODE_ID, term=1, node_id=NODE_ID, commit_index=0, role=None,
-            membership=SimpleNamespace(current=SimpleNamespace(members=())),
-        )  # fmt: skip
+        self.handler = KvRequestHandler(self.machine, lambda reason: None)
+        self.replica: Any = FakeReplica(self.handler, time.monotonic_ns, level)
         self.gateway = Gateway((LOCALHOST, 0), dict, **options)
-        handler = SimpleNamespace(state_machine=self.machine, store=self.machine, is_sharded=False)
-        replica: Any = SimpleNamespace(
-            raft=self.raft, request_handler=handler, applied_index=0, up_seconds=0
-        )
-        self.gateway.attach(replica)
+        self.gateway.attach(self.replica)
         self.listener = self.gateway.listener
         self.address = self.listener.address
-        self.now = SECOND
         self._ended = threading.Event()
         self._failed: BaseException | None = None
         self._thread = threading.Thread(target=self._run)
@@ -90,24 +81,18 @@ class InProcessGateway:
     def _run(self) -> None:
         try:
             while not self._ended.is_set():
-                ready, _, _ = select.select(self.gateway.pollables(), [], [], 0.002)
-                if ready or self.gateway.needs_polling:  # as in a replica's event loop
-                    self.run_once()
+                due_at, now = self.handler.next_wakeup, time.monotonic_ns()
+                is_due = self.gateway.needs_polling or (due_at is not None and due_at <= now)
+                ready, _, _ = select.select(
+                    self.gateway.pollables(), [], [], 0 if is_due else 0.002
+                )
+                has_input = ready or self.gateway.needs_polling  # as in a replica's event loop
+                events = self.gateway.poll(100, 1 << 20) if has_input else []
+                for link, message in self.replica.step(events):
+                    self.gateway.send(link, message)
         except BaseException as error:
             self._failed = error
             self.listener.close()  # so that clients do not wait for a reply
-
-    def run_once(self) -> None:
-        self.now += 1
-        for event in self.gateway.poll(100, 1 << 20):
-            for _, body in event.requests:  # type: ignore[union-attr]
-                how, frame = msgpack.unpackb(body)
-                self.gateway.send(LINK, ClientResponse(NODE_ID, (self._respond(how, frame),)))
-
-    def _respond(self, how: int, frame: bytes) -> bytes:
-        if how == READ:
-            return self.machine.read(frame)
-        return self.machine.apply(pack_entry(1, self.now, [(0, frame)]))[0]
 
     def value(self, key: bytes) -> bytes | None:
         return self.machine.key_table.value(key)
@@ -115,6 +100,7 @@ class InProcessGateway:
     def close(self) -> None:
         self._ended.set()
         self._thread.join(scaled_timeout(10))
+        self.replica.close()
         if self._failed is not None:
             raise self._failed
         self.gateway.close()

@@ -105,7 +105,7 @@ def redis_server(folder: Path) -> Iterator[str]:
     """Run a real Redis server and return the path of its socket."""
     path = str(folder / "redis")
     command = [require_program("redis-server"), "--port", "0", "--unixsocket", path]
-    command += ["--save", "", "--databases", "1"]
+    command += ["--save", ""]
     process = subprocess.Popen(
         command, cwd=folder, stdout=subprocess.DEVNULL, stdin=subprocess.DEVNULL
     )

@@ -254,6 +254,16 @@ def test_auth_without_name_uses_the_default_user(
 # --- permissions ----------------------------------------------------------------------------------
 
 
+WRITE_COMMANDS = """
+    set setnx setex psetex getset getdel getex mset msetnx incr decr incrby decrby incrbyfloat
+    append setrange del unlink expire pexpire expireat pexpireat persist rename renamenx copy
+    flushall flushdb eval evalsha publish hset hsetnx hmset hdel hincrby hincrbyfloat
+    lpush rpush lpushx rpushx lpop rpop lset linsert lrem ltrim lmove rpoplpush lmpop
+    blpop brpop blmove brpoplpush blmpop sadd srem spop smove sinterstore sunionstore sdiffstore
+    zadd zincrby zrem zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax zmpop
+    bzpopmin bzpopmax bzmpop zrangestore zunionstore zinterstore zdiffstore xadd xdel xtrim"""
+
+
 def test_read_only_role_excludes_exactly_the_write_commands(server: InProcessGateway) -> None:
     """The list is complete, so that a new command needs a decision."""
     writes = set()
@@ -264,13 +274,7 @@ def test_read_only_role_excludes_exactly_the_write_commands(server: InProcessGat
         except CommandError as problem:
             if str(problem).startswith("NOPERM"):
                 writes.add(name)
-    assert writes == {
-        "set", "setnx", "setex", "psetex", "getset", "getdel", "getex", "del", "unlink", "mset",
-        "msetnx", "incr", "decr", "incrby", "decrby", "append", "expire", "pexpire", "expireat",
-        "pexpireat", "persist", "evalsha", "eval", "flushall",
-        "flushdb", "rename", "renamenx",
-    }  # fmt: skip
-    assert {one.name for one in COMMANDS.values() if "write" in one.flags} < writes
+    assert writes == set(WRITE_COMMANDS.split())
 
 
 def test_read_only_user_cannot_write(server: InProcessGateway) -> None:

@@ -9,19 +9,18 @@ from typing import Any
 import pytest
 from in_process_gateway import InProcessGateway
 from raw_redis_client import RawRedisClient, encode_command
-from sharded_gateway import ShardedHarness
+from simulated_store import SimulatedStore
 from support import import_or_skip
 
-from engine.kv.format_level import CURRENT_LEVEL
-from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL
 from engine.redis import replies
-from engine.redis.commands import simple_commands
+from engine.redis.commands import scan
 from engine.redis.commands.scan import ScanCommands
-from engine.redis.commands.simple_commands import write_answers
+from engine.redis.datatypes.keyspace import Keyspace
+from engine.redis.executor.tasks import TaskRunner
 from engine.redis.internal_errors import INTERNAL_ERROR
 from engine.redis.lua import process as lua_process
-from engine.redis.replies import PARTLY_WRITTEN, CommandError
-from engine.redis.store.optimistic_batches import OptimisticBatch
+from engine.redis.store.fallback import Fallback
 from engine.runtime import stderr_log
 
 OK = b"+OK\r\n"
@@ -47,10 +46,6 @@ def pairs(count: int, value: bytes = b"v" * 1000) -> list[bytes]:
     return [word for key in keys(count) for word in (key, value)]
 
 
-def set_limits(machine: KvStateMachine, **limits: int) -> None:
-    machine.limits = machine.limits._replace(**limits)
-
-
 # --- commands with several keys -------------------------------------------------------------------
 
 
@@ -60,36 +55,41 @@ def set_limits(machine: KvStateMachine, **limits: int) -> None:
 )
 @pytest.mark.parametrize("limit", ["key", "value", "space"])
 def test_write_beyond_a_limit_sets_no_key(
-    gateway: InProcessGateway,
-    client: RawRedisClient,
-    sharded: bool,
-    command: bytes,
-    count: int,
-    limit: str,
+    sharded: bool, command: bytes, count: int, limit: str
 ) -> None:
-    harness = ShardedHarness()
-    shards = [served.machine for served in harness.groups[1].serving.values()]
-    machines = shards if sharded else [gateway.machine]
-    words = pairs(count)
+    store, words = SimulatedStore(sharded=sharded), pairs(count)
     if limit != "space":
         words[-2 if limit == "key" else -1] += b"x" * 5000
-    for machine in machines:
-        machine.group_level = CURRENT_LEVEL
-        space = count * 750 if limit == "space" else 1 << 30
-        set_limits(machine, value_bytes=5000, state_bytes=space)
-    if sharded:
-        reply = str(harness.run_command(command, *words))
-    else:
-        reply = client.call(command, *words)[1:].decode()
-    assert reply.startswith("OOM" if limit == "space" else f"ERR the {limit} is longer")
-    assert not any(machine.info().keys for machine in machines)
+    store.set_limits(value_bytes=5000, state_bytes=count * 750 if limit == "space" else 1 << 30)
+    reply = store.run([command, *words]).decode()
+    assert reply.startswith("-OOM" if limit == "space" else f"-ERR the {limit} is longer")
+    assert not any(machine.info().keys for machine in store.machines)
 
 
-def test_large_mset_and_del_reach_all_keys() -> None:
-    harness = ShardedHarness()
-    assert harness.run_command(b"mset", *pairs(900, b"v")) == "OK"
-    assert harness.run_command(b"mget", *keys(900)) == [b"v"] * 900
-    assert harness.run_command(b"del", *reversed(keys(2000)), *keys(5)) == 900
+@pytest.mark.parametrize("level", [FIRST_LEVEL, CURRENT_LEVEL])
+@pytest.mark.parametrize("limits", [{"value_bytes": 10}, {"state_bytes": 500}])
+def test_refused_command_does_not_fail_others_in_its_batch(level: int, limits: Any) -> None:
+    store = SimulatedStore(level=level)
+    store.set_limits(**limits)
+    first, refused, last = store.run("incr c", f"append k {'x' * 999}", "incr c").splitlines()
+    assert (first, refused[:1], last) == (b":1", b"-", b":2")
+
+
+@pytest.mark.parametrize("level", [FIRST_LEVEL, CURRENT_LEVEL])
+def test_oversized_reply_is_refused_and_nothing_is_written(level: int) -> None:
+    store = SimulatedStore(level=level)
+    store.run(["set", "k", bytes(1 << 20)])
+    lines = store.run("multi", "set other x", *["get k"] * 65, "exec", "incr c").splitlines()
+    assert lines[-2:] == [b"-" + replies.TASK_REPLY_TOO_LONG.encode(), b":1"]
+    assert store.run("exists other") == b":0\r\n"
+
+
+@pytest.mark.parametrize("level", [FIRST_LEVEL, CURRENT_LEVEL])
+def test_large_mset_and_del_reach_all_keys(level: int) -> None:
+    store = SimulatedStore(sharded=True, level=level)
+    assert store.run([b"mset", *pairs(900, b"v")]) == OK
+    assert store.run([b"mget", *keys(900)]) == b"*900\r\n" + b"$1\r\nv\r\n" * 900
+    assert store.run([b"del", *reversed(keys(2000)), *keys(5)]) == b":900\r\n"
 
 
 def test_del_may_be_longer_than_a_frame(client: RawRedisClient) -> None:
@@ -102,30 +102,9 @@ def test_del_may_be_longer_than_a_frame(client: RawRedisClient) -> None:
 def test_full_session_table_does_not_divide_a_delete(
     gateway: InProcessGateway, client: RawRedisClient, command: str
 ) -> None:
-    gateway.machine.format_level = CURRENT_LEVEL
     assert client.call("mset", *pairs(900)) == OK
-    set_limits(gateway.machine, sessions=1)
+    gateway.machine.limits = gateway.machine.limits._replace(sessions=1)
     assert client.call(command, *keys(900)) == b":900\r\n"
-
-
-def test_mset_in_parts_below_format_level_2_reports_a_partial_write(
-    gateway: InProcessGateway, client: RawRedisClient
-) -> None:
-    set_limits(gateway.machine, state_bytes=200_000)
-    assert client.call("mset", *pairs(900)) == replies.encode_error(PARTLY_WRITTEN)
-
-
-def test_error_in_a_later_part_of_del_is_reported_as_partial(
-    client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse_short_frame(responses: list[Any]) -> list[Any]:
-        if len(responses) == 1:
-            raise CommandError("OOM nothing was executed")
-        return write_answers(responses)
-
-    assert client.call("mset", *pairs(900)) == OK
-    monkeypatch.setattr(simple_commands, "write_answers", refuse_short_frame)
-    assert client.call("del", *keys(901)) == replies.encode_error(PARTLY_WRITTEN)
 
 
 # --- cursors --------------------------------------------------------------------------------------
@@ -148,40 +127,38 @@ SCRIPT = ("eval", "return redis.call('get', KEYS[1])", "1", "n")
 
 
 @pytest.mark.parametrize(
-    ("owner", "name", "command"),
+    ("level", "owner", "name", "command"),
     [
-        (ScanCommands, "_parse_options", ("scan", "0")),
-        (simple_commands, "write_answers", ("mset", "n", "0")),
-        (OptimisticBatch, "_read", ("incr", "n")),
-        (OptimisticBatch, "_execute", ("incr", "n")),
-        (OptimisticBatch, "_on_lua_result", SCRIPT),
-        (lua_process, "unnamed_file", SCRIPT),
+        (CURRENT_LEVEL, ScanCommands, "_parse_options", ("scan", "0")),
+        (CURRENT_LEVEL, scan, "matching_keys", ("keys", "*")),
+        (CURRENT_LEVEL, Keyspace, "end_command", ("incr", "n")),
+        (CURRENT_LEVEL, TaskRunner, "_serve_script", SCRIPT),
+        (CURRENT_LEVEL, lua_process, "_Child", SCRIPT),
+        (FIRST_LEVEL, Fallback, "_commit", ("incr", "n")),
     ],
-    ids=["command", "response", "batch-start", "batch", "script-result", "lua-start"],
+    ids=["command", "response", "task", "script", "lua-start", "fallback"],
 )
 def test_exception_fails_only_its_command(
-    gateway: InProcessGateway,
-    client: RawRedisClient,
-    capfd: pytest.CaptureFixture[str],
-    owner: Any,
-    name: str,
-    command: tuple[str, ...],
+    capfd: pytest.CaptureFixture[str], level: int, owner: Any, name: str, command: tuple[str, ...]
 ) -> None:
+    """If it is raised at the gateway, the state of the connection cannot be trusted."""
+
     def fail(*_: Any) -> None:
         raise KeyError("secret key")
 
     if command == SCRIPT:
         import_or_skip("lupa", "test")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(stderr_log, "REPEAT_SECONDS", 0)
-        patch.setattr(owner, name, fail)
-        client.send(encode_command(*command) + encode_command("ping"))
-        if owner is lua_process:
-            assert client.reply() == replies.encode_error(lua_process.CRASHED)
-        else:
-            assert client.read_until_closed() == INTERNAL_ERROR
-    with RawRedisClient(gateway.address) as other:
-        assert other.call("incr", "n") == b":1\r\n"
+    with InProcessGateway(level) as gateway:
+        with RawRedisClient(gateway.address) as client, pytest.MonkeyPatch.context() as patch:
+            patch.setattr(stderr_log, "REPEAT_SECONDS", 0)
+            patch.setattr(owner, name, fail)
+            client.send(encode_command(*command) + encode_command("ping"))
+            if owner in (ScanCommands, scan):
+                assert client.read_until_closed() == INTERNAL_ERROR
+            else:
+                assert [client.reply(), client.reply()] == [INTERNAL_ERROR, b"+PONG\r\n"]
+        with RawRedisClient(gateway.address) as other:
+            assert other.call("incr", "n") == b":1\r\n"
     log = capfd.readouterr().err
     assert f"ERROR Redis command failed: this is a bug: KeyError at {__file__}:" in log
     assert "secret" not in log

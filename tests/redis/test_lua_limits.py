@@ -6,6 +6,7 @@ import os
 import resource
 import select
 import signal
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,15 +20,18 @@ from support import eventually, import_or_skip
 from engine.redis.commands import script_commands
 from engine.redis.commands.script_commands import ScriptCache
 from engine.redis.commands.scripts import script_digest
+from engine.redis.datatypes import keyspace
+from engine.redis.executor.executor import BATCH_TIME
 from engine.redis.lua import process as lua_process
-from engine.redis.store import in_flight_frame
+from engine.redis.store import forwarder, store_access
 
 WRITE = "redis.call('set', KEYS[1], 'written') "
 COUNT = "return redis.call('incr', KEYS[1])"
 FILL_WITH_REPLIES = """
-    local kept = {}
-    redis.call('set', KEYS[1], ('x'):rep(2^22))
-    for n = 1, 20 do kept[n] = redis.call('get', KEYS[1]) redis.call('append', KEYS[1], n) end"""
+    local kept, text = {}, ('x'):rep(2^19)
+    for n = 1, 100 do kept[-n] = text .. n end
+    redis.call('set', KEYS[1], text)
+    for n = 1, 50 do kept[n] = redis.call('get', KEYS[1]) redis.call('append', KEYS[1], n) end"""
 SLOW_FIND = "string.find(string.rep('a', 5000), '.-.-.-.-b')"
 
 
@@ -68,8 +72,9 @@ def test_globals_outside_the_allow_list_do_not_exist(client: RawRedisClient) -> 
         getfenv setfenv newproxy coroutine collectgarbage"""
     for name in names.split():
         assert b"nonexistent global variable" in client.call("eval", f"return {name}", "0"), name
-    hidden = "return {type(string.dump), getmetatable(''), getmetatable(_G), getmetatable(redis)}"
-    assert client.call("eval", hidden, "0") == b"*4\r\n$3\r\nnil\r\n" + b"$-1\r\n" * 3
+    hidden = "return {type(string.dump), getmetatable(''), getmetatable(redis), getmetatable(_G)}"
+    assert client.call("eval", hidden, "0") == b"*4\r\n$3\r\nnil\r\n$-1\r\n$-1\r\n*0\r\n"
+    assert b"readonly table" in client.call("eval", "getmetatable(_G).__index = {}", "0")
     assert b"precompiled code" in client.call("eval", b"\x1bLuaQ\0", "0")
 
 
@@ -107,28 +112,32 @@ def test_process_has_limits_and_none_of_the_gateways_files(client: RawRedisClien
         ("local t = {} t[1] = t return t", "100 levels"),
         ("local s = ('x'):rep(2^20) return {s, s, s, s, s, s, s, s, s}", "longer than 8 MiB"),
         ("redis.call('set', 'b', ('x'):rep(2^20 + 1))", "longer than the store allows"),
-        ("redis.call('set', 'b', ('x'):rep(2^23))", "more than the store allows (it has 8,388,6"),
-        ("redis.call('get', ('x'):rep(5000))", "at most 4096 bytes, not 5000"),
-        ("for n = 1, 200 do pcall(redis.call, 'get', n) end", "at most 128 keys, not 129"),
+        ("redis.call('set', 'b', ('x'):rep(2^23))", "it has 8,388,608 bytes"),
+        ("redis.call('set', ('x'):rep(5000), 1)", "the key is longer than the store allows"),
+        ("for n = 1, 200 do pcall(redis.call, 'get', n) end", "at most 100 keys"),
     ],
 )
-def test_script_over_a_limit_has_no_effect(client: RawRedisClient, script: str, error: str) -> None:
+def test_script_over_a_limit_has_no_effect(
+    client: RawRedisClient, script: str, error: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keyspace, "KEYS_MAX", 100)
     assert error in client.call("eval", WRITE + script, "1", "k").decode()
     assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
 
 
 def test_oversized_input_is_refused(client: RawRedisClient) -> None:
     assert b"at most 256 KiB" in client.call("eval", " " * 300_000, "0")
-    assert b"at most 128 keys" in client.call("eval", "", "129", *map(str, range(129)))
     assert b"too many results" in client.call("eval", "return unpack({}, 0, 2^31 - 1)", "0")
 
 
-def test_script_may_not_read_too_much(client: RawRedisClient) -> None:
-    keys = [f"k{number}" for number in range(17)]
-    for key in keys:
-        client.call("set", key, bytes(1 << 20))
-    assert client.call("eval", "return 1", "16", *keys[:16]) == b":1\r\n"
-    assert b"at most 16 MiB" in client.call("eval", "return 1", "17", *keys)
+def test_script_may_not_read_too_much(
+    client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.call("set", "k", bytes(1 << 20))
+    script = "for n = 1, ARGV[1] do redis.call('get', 'k') end return 1"
+    monkeypatch.setattr(keyspace, "READ_BYTES_MAX", 3 << 20)
+    assert client.call("eval", script, "0", "2") == b":1\r\n"
+    assert client.call("eval", script, "0", "4").endswith(b"nothing was executed\r\n")
 
 
 def test_cache_drops_the_least_recently_used_script(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,7 +152,7 @@ def test_cache_drops_the_least_recently_used_script(monkeypatch: pytest.MonkeyPa
 def test_time_limit_fails_only_the_slow_script(
     server: InProcessGateway, client: RawRedisClient
 ) -> None:
-    """Three scripts share one job, because an earlier script holds their key."""
+    """Three scripts share one frame, because they wait for an earlier script."""
     child = running_child(client)
     child.suspend()
     send_and_wait(server, client, "eval", COUNT, "1", "k")
@@ -168,7 +177,7 @@ def test_time_limit_fails_only_the_slow_script(
 # --- failures ------------------------------------------------------------------------------------
 
 
-def test_other_clients_do_not_wait_for_a_stopped_process(
+def test_plain_commands_do_not_wait_for_a_stopped_process(
     server: InProcessGateway, client: RawRedisClient
 ) -> None:
     """The argument is larger than the socket's buffer."""
@@ -177,8 +186,7 @@ def test_other_clients_do_not_wait_for_a_stopped_process(
     send_and_wait(server, client, "eval", "return #ARGV[1]", "1", "k", bytes(4 << 20))
     client.send(encode_command("ping"))
     with RawRedisClient(server.address) as other:
-        assert other.call("incr", "n") == b":1\r\n"
-        assert other.call("eval", INCREMENT, "1", "n", "1") == b":2\r\n"
+        assert other.call("set", "n", "1") == b"+OK\r\n"
         assert other.call("get", "k") == b"$-1\r\n"
     child.resume()
     assert [client.reply(), client.reply()] == [b":%d\r\n" % (4 << 20), b"+PONG\r\n"]
@@ -189,27 +197,26 @@ def test_process_that_gets_no_cpu_time_is_replaced(
 ) -> None:
     running_child(client).suspend()
     with monkeypatch.context() as patch:
-        patch.setattr(lua_process, "JOB_TIMEOUT", 1_000_000)
+        patch.setattr(lua_process, "TIMEOUT", 1_000_000)
         assert b"did not end within" in client.call("eval", COUNT, "1", "k")
     assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
 
 
-@pytest.mark.parametrize("key", ["k", "other"])
 def test_script_that_has_waited_too_long_is_refused(
-    server: InProcessGateway, client: RawRedisClient, monkeypatch: pytest.MonkeyPatch, key: str
+    server: InProcessGateway, client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The script waits for the key of an earlier script, or only for the Lua process."""
+    """It shares a frame with a slow script, which uses up the time of the batch."""
     child = running_child(client)
     child.suspend()
-    send_and_wait(server, client, "eval", COUNT, "1", "k")
-    eventually(lambda: server.gateway._lua.next_wakeup, description="the job to start")
-    with RawRedisClient(server.address) as late, monkeypatch.context() as patch:
-        send_and_wait(server, late, "eval", WRITE, "1", key)
-        patch.setattr(lua_process, "WAIT_MAX", 0)
-        child.resume()
-        assert client.reply() == b":1\r\n"
-        assert late.reply().startswith(b"-BUSY")
-    assert b"written" not in client.call("get", key)
+    monkeypatch.setattr(store_access, "WAIT_MAX", 0)
+    client.send(encode_command("eval", COUNT, "1", "k") + encode_command("eval", WRITE, "1", "k"))
+    eventually(lambda: server.gateway.store.lua.is_busy, description="the script to start")
+    started = time.monotonic_ns()
+    eventually(lambda: time.monotonic_ns() > started + BATCH_TIME)
+    child.resume()
+    assert client.reply() == b":1\r\n"
+    assert client.reply().startswith(b"-BUSY")
+    assert client.call("get", "k") == b"$1\r\n1\r\n"
 
 
 def test_script_kill_ends_a_script_without_an_effect(
@@ -250,9 +257,9 @@ def test_process_that_cannot_start_fails_the_script(
 def test_counter_of_django_redis_gets_no_error_reply_without_a_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(in_flight_frame, "FRAME_TIMEOUT", 1_000_000)
+    monkeypatch.setattr(forwarder, "FRAME_TIMEOUT", 1_000_000)
     with InProcessGateway() as gateway, RawRedisClient(gateway.address) as client:
-        gateway.raft.leader = 0
+        gateway.replica.raft.leader = 0
         increment = encode_command("eval", INCREMENT, "1", "k", "1")
         client.send(encode_command("incr", "k") + increment + encode_command("ping"))
         assert client.reply().startswith(b"-CLUSTERDOWN")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from support import ci_or_full
 
 from engine.errors import UsageError
-from engine.redis.commands.scan import glob_matches, key_bounds
+from engine.redis.datatypes.patterns import glob_matches, key_bounds
 from engine.redis.net.inline_commands import split_args
 from engine.redis.net.networking import USERS, is_remote
 from engine.redis.replies import CommandError, SimpleString, VerbatimString, encode_reply

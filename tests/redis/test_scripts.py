@@ -1,5 +1,5 @@
-"""Known scripts of client libraries, sent by redis-py to a gateway without lupa whose clock hardly
-moves."""
+"""Known scripts of client libraries, sent by redis-py to a gateway without lupa whose clock stands
+still."""
 
 from __future__ import annotations
 
@@ -40,6 +40,7 @@ def without_lupa(monkeypatch: pytest.MonkeyPatch) -> None:
 def client(request: pytest.FixtureRequest) -> Iterator[Any]:
     redis = import_or_skip("redis", "test")
     with InProcessGateway() as inside:
+        inside.handler.replicated_time = lambda now: 0
         host, port = inside.address
         with redis.Redis(host, port, protocol=request.param) as made:
             yield made
