@@ -4,20 +4,10 @@ have a prefix: the byte 0xff, `redis-db-`, two digits and a colon. A hash tag ke
 from __future__ import annotations
 
 from engine.kv.commands import prefix_end
-from engine.redis.replies import NOT_AN_INTEGER, CommandError
 
 DATABASES = 16
 _RESERVED = b"\xffredis-db-"
 _PREFIXES = [b"", *[b"%b%02d:" % (_RESERVED, number) for number in range(1, DATABASES)]]
-
-
-def parse_database(text: bytes) -> int:
-    """Return the database that SELECT names. Raises CommandError."""
-    if len(text) > 11 or not text.removeprefix(b"-").isdigit() or text != b"%d" % int(text):
-        raise NOT_AN_INTEGER.with_traceback(None)
-    if not 0 <= int(text) < DATABASES:
-        raise CommandError("ERR DB index is out of range")
-    return int(text)
 
 
 def key_prefix(database: int) -> bytes:

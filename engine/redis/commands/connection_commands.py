@@ -13,8 +13,7 @@ from engine.redis.commands.client_commands import check_printable, run_client_co
 from engine.redis.commands.cluster_commands import run_cluster_command
 from engine.redis.commands.command_info import run_command_info
 from engine.redis.commands.command_table import unknown_subcommand
-from engine.redis.databases import parse_database
-from engine.redis.datatypes.arguments import parse_integer
+from engine.redis.datatypes.arguments import parse_database, parse_integer
 from engine.redis.datatypes.command import wrong_argument_count
 from engine.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, SimpleString, VerbatimString
 

@@ -6,6 +6,7 @@ import math
 import re
 from collections.abc import Callable
 
+from engine.redis.databases import DATABASES
 from engine.redis.datatypes.command import Args
 from engine.redis.datatypes.long_double import FLOAT, parse_long_double, round_long_double
 from engine.redis.replies import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
@@ -28,6 +29,16 @@ def parse_integer(text: bytes, error: str = "", minimum: int = INT64_MIN) -> int
         if minimum <= number <= INT64_MAX:
             return number
     raise CommandError(error) if error else NOT_AN_INTEGER.with_traceback(None)
+
+
+def parse_database(text: bytes) -> int:
+    """Return the number of a database. Raises CommandError."""
+    database, low, high = parse_integer(text), -(1 << 31), (1 << 31) - 1
+    if not low <= database <= high:
+        raise CommandError(f"ERR value is out of range, value must between {low} and {high}")
+    if not 0 <= database < DATABASES:
+        raise CommandError("ERR DB index is out of range")
+    return database
 
 
 def parse_count(text: bytes) -> int:

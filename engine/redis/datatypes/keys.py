@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 from engine.kv.containers import KIND_NAMES, STRING
-from engine.redis.databases import DATABASES
-from engine.redis.datatypes.arguments import INT64_MAX, INT64_MIN, parse_integer, syntax_error
+from engine.redis.datatypes.arguments import (
+    INT64_MAX,
+    INT64_MIN,
+    parse_database,
+    parse_integer,
+    syntax_error,
+)
 from engine.redis.datatypes.command import Args, Command, CommandFunction, key_command
 from engine.redis.datatypes.keyspace import Expiry, Keyspace
 from engine.redis.replies import OK, CommandError, Reply, SimpleString
@@ -13,7 +18,6 @@ TIME_UNITS = {"EX": 1000, "PX": 1, "EXAT": 1000, "PXAT": 1}
 """Milliseconds of the unit of each option of SET that gives an expiry."""
 NO_SUCH_KEY = "ERR no such key"
 _NO_KEY, _NO_EXPIRY = -2, -1
-_INT32_MIN, _INT32_MAX = -(1 << 31), (1 << 31) - 1
 
 
 def delete(space: Keyspace, args: Args) -> Reply:
@@ -81,12 +85,7 @@ def _parse_copy_options(options: Args, database: int) -> tuple[bool, int]:
         if word.upper() == b"REPLACE":
             replace = True
         elif word.upper() == b"DB" and (number := next(words, None)) is not None:
-            database = parse_integer(number)
-            if not _INT32_MIN <= database <= _INT32_MAX:
-                limits = f"{_INT32_MIN} and {_INT32_MAX}"
-                raise CommandError(f"ERR value is out of range, value must between {limits}")
-            if not 0 <= database < DATABASES:
-                raise CommandError("ERR DB index is out of range")
+            database = parse_database(number)
         else:
             raise syntax_error()
     return replace, database

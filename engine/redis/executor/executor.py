@@ -27,7 +27,7 @@ from engine.redis.executor.batch import Batch
 from engine.redis.executor.feeds import Feeds
 from engine.redis.executor.requests import FEED, KILL, PENDING, READS, Request, unpack_request
 from engine.redis.executor.shard_queue import ShardQueue
-from engine.redis.executor.tasks import TaskRunner
+from engine.redis.executor.tasks import Shortage, TaskRunner
 from engine.redis.lua.process import POLL_INTERVAL, LuaProcess
 from engine.redis.replies import store_error
 from engine.sansio import NEVER, SECOND, Link, Nanos, ReadState
@@ -38,6 +38,7 @@ BATCH_TIME: Nanos = SECOND // 50
 SCRIPT_TIME: Nanos = SECOND // 200
 """Further time for which the loop waits for a script."""
 SWEEP_INTERVAL: Nanos = SECOND // 2
+_UNKNOWN_ROOM = Shortage(1, "")
 _PLACEHOLDER = Link(EXECUTOR, -1), b""
 """Stands for a request among the handler's writes, so that it builds an entry in its usual way."""
 
@@ -202,7 +203,7 @@ class Executor:
             space = Keyspace(machine, handler.deadlines.wall_clock_ms(), time, self._next_id)
             self._next_id += 1 << 20  # more than a batch can create
             waiters = queue.waiters if requests is queue.writes else None
-            runner = TaskRunner(space, self.lua, self.count_subscribers, queue.refusals)
+            runner = TaskRunner(space, self.lua, self.count_subscribers, queue.shortages)
             queue.running = Batch(runner, requests, waiters, time, clock, deadline)
             self._advance(queue, queue.running, deadline)
 
@@ -258,7 +259,7 @@ class Executor:
 
     def _propose(self, queue: ShardQueue, batch: Batch) -> Frames:
         number = 0 if queue.shard == UNSHARDED else number_for(0, queue.shard)
-        effects = batch.effects(growth_counts="space" not in queue.refusals)
+        effects = batch.effects(growth_counts=queue.shortages.get("space", _UNKNOWN_ROOM).room > 0)
         frame = commands.pack_frame(number, commands.request(b"", 1, effects))
         if len(frame) > FRAME_BYTES_MAX:
             queue.complete = None
@@ -284,7 +285,7 @@ class Executor:
             queue.forget(batch.taken)
             self._refuse([*batch.taken, *queue.take_all()])
         elif result[0] == OK:
-            queue.is_contested, queue.refusals = False, {}
+            queue.is_contested, queue.shortages = False, {}
             queue.forget(batch.taken)
             if self._feeds.waiting:
                 self._answer(self._feeds.take_answered())
@@ -295,8 +296,11 @@ class Executor:
         elif result[0] == COMPARE_FAILED:
             queue.is_contested = True
             queue.repeat(batch)
-        elif len(result) > 1 and result[1] not in queue.refusals:
-            queue.refusals[result[1]] = store_error((*result, *self._usage(batch, result[1])))
+        elif len(result) > 1 and queue.shortages.get(result[1], _UNKNOWN_ROOM).room:
+            used, limit = self._usage(batch, result[1])
+            room = 0 if result[1] in queue.shortages else max(0, limit - used)  # it was too much
+            shown = limit if result[1] == "space" else min(used, limit)  # lower if memory is short
+            queue.shortages[result[1]] = Shortage(room, store_error((*result, used, shown)))
             queue.repeat(batch)
         else:
             self._fail(queue, batch, result)
@@ -309,8 +313,8 @@ class Executor:
         if what == "space":
             quota = self._handler.admission.figures()
             return quota.quota_used_bytes, quota.quota_bytes
-        count = len(batch.space.state.leases.rows)
-        return count, min(count, batch.space.state.limits.leases)
+        state = batch.space.state
+        return len(state.leases.rows), state.limits.leases
 
     def on_rejected(self, link: Link, reason: str, leader: int, *, unknown: bool) -> None:
         """Handle effects that were not appended, or whose outcome is unknown."""
@@ -322,7 +326,7 @@ class Executor:
 
     def _fail(self, queue: ShardQueue, batch: Batch, result: Sequence[object]) -> None:
         """Answer the requests of a batch that the store will never accept."""
-        failed, batch.taken, queue.refusals = batch.taken, [], {}
+        failed, batch.taken, queue.shortages = batch.taken, [], {}
         for request in failed:
             request.answer = msgpack.packb(result)
         queue.forget(failed)

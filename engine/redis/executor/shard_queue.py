@@ -14,6 +14,7 @@ from operator import attrgetter
 
 from engine.redis.executor.batch import Batch
 from engine.redis.executor.requests import ABANDONED_AFTER, READS, WAITS, Request
+from engine.redis.executor.tasks import Shortage
 from engine.redis.executor.waiters import Waiters
 from engine.sansio import Link, Nanos
 
@@ -33,7 +34,7 @@ class ShardQueue:
         self.is_proposed = False
         self.is_contested = False
         """Set if the last batch has lost against another write."""
-        self.refusals: dict[str, str] = {}
+        self.shortages: dict[str, Shortage] = {}
         """See `TaskRunner`; for the batch after one that the store has refused."""
         self.held: list[tuple[Link, bytes]] = []
         """Frames of other writes that wait for a contested batch."""

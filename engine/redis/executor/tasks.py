@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Mapping, Sequence
 from time import time_ns
 
+from engine.record import Record
 from engine.redis.commands.command_table import BY_WORD, EVAL_COMMANDS, check_arity
 from engine.redis.commands.scripts import find_known_script
-from engine.redis.databases import parse_database
-from engine.redis.datatypes.command import Args, Command, WouldBlockError
+from engine.redis.datatypes.arguments import parse_database
+from engine.redis.datatypes.command import Args, Command, WouldBlockError, wrong_argument_count
 from engine.redis.datatypes.keyspace import AbortError, Keyspace, OtherShardError
 from engine.redis.datatypes.patterns import check_pattern, key_bounds, matching_keys
 from engine.redis.executor.requests import TIMED_OUT, WAITS, Result, Scripts, Task
@@ -30,12 +31,21 @@ from engine.redis.replies import (
     encode_reply,
 )
 
+_NOT_IN_SCRIPTS = "ERR This Redis command is not allowed from script"
+
+
+class Shortage(Record):
+    """Room that the store has left for bytes or leases, and the error for a task that needs more."""
+
+    room: int
+    error: str
+
 
 class TaskRunner:
     """Runs the tasks of a batch, one after the other.
 
-    `count_subscribers` gives the reply to PUBLISH. `refusals` has the error for tasks that need
-    more "space" or more "leases", if the store has refused these.
+    `count_subscribers` gives the reply to PUBLISH. `shortages` has an item "space" or "leases" if
+    the store has refused a batch for that reason.
     """
 
     def __init__(
@@ -43,9 +53,9 @@ class TaskRunner:
         space: Keyspace,
         lua: LuaProcess,
         count_subscribers: Callable[[bytes], int],
-        refusals: Mapping[str, str],
+        shortages: Mapping[str, Shortage],
     ) -> None:
-        self.space, self._lua, self._refusals = space, lua, refusals
+        self.space, self._lua, self._shortages = space, lua, shortages
         self._count_subscribers = count_subscribers
         self.size = 0
         """Bytes of the replies and of what failed tasks have left among the guards."""
@@ -54,7 +64,7 @@ class TaskRunner:
         """Run a task of a frame of this kind. Raises WouldBlockError if that kind may wait."""
         space = self.space
         savepoint, size = space.savepoint(), space.size
-        before = space.growth() if self._refusals else (0, 0)
+        before = space.growth() if self._shortages else (0, 0)
         try:
             database, resp3, slot, commands, watched = task
             space.begin(database, slot)
@@ -79,7 +89,7 @@ class TaskRunner:
                 reply_bytes += len(encoded) + 5
                 if reply_bytes + space.size - size > TASK_BYTES_MAX:
                     raise AbortError(TASK_REPLY_TOO_LONG)
-            if self._refusals:
+            if self._shortages:
                 self._check_growth(before)
             self.size += reply_bytes
             return replies[0] if watched is None else replies
@@ -106,8 +116,8 @@ class TaskRunner:
 
     def _check_growth(self, before: tuple[int, int]) -> None:
         for what, old, new in zip(("space", "leases"), before, self.space.growth(), strict=True):
-            if new > old and what in self._refusals:
-                raise AbortError(self._refusals[what])
+            if what in self._shortages and new > max(old, self._shortages[what].room):
+                raise AbortError(self._shortages[what].error)
 
     def _run_other(
         self, command: Command, args: Args, scripts: Scripts, resp3: bool
@@ -141,17 +151,16 @@ class TaskRunner:
                 raise CommandError("ERR Unknown Redis command called from script")
             if not check_arity(command, len(args)):
                 raise CommandError("ERR Wrong number of args calling Redis command from script")
+            if "noscript" in command.flags:
+                raise CommandError(_NOT_IN_SCRIPTS)
             if is_read_only and ("write" in command.flags or command.name == "publish"):
                 raise CommandError("ERR Write commands are not allowed from read-only scripts.")
-            if (
-                command.name == "xread"
-                and command.find_timeout
-                and command.find_timeout(args) is not None
-            ):
+            if command.name == "xread" and _may_wait(command, args):
+                name = args[0].decode()
                 raise CommandError(
-                    "ERR xread command is not allowed with BLOCK option from scripts"
+                    f"ERR {name} command is not allowed with BLOCK option from scripts"
                 )
-            if command.run is not None and "noscript" not in command.flags:
+            if command.run is not None:
                 reply = command.run(self.space, args)
             else:
                 reply = self._run_without_keys(command.name, args)
@@ -174,9 +183,15 @@ class TaskRunner:
             return matching_keys(pattern, self.space.keys(*key_bounds(pattern)))
         if name == "time":
             return [b"%d" % part for part in divmod(time_ns() // 1000, 1_000_000)]
-        if name in ("ping", "echo") and len(args) <= 2:
+        if name in ("ping", "echo"):
+            if len(args) > 2:
+                raise wrong_argument_count(name)
             return args[1] if len(args) == 2 else SimpleString("PONG")
-        raise CommandError("ERR This Redis command is not allowed from script")
+        raise CommandError(_NOT_IN_SCRIPTS)
+
+
+def _may_wait(command: Command, args: Args) -> bool:
+    return command.find_timeout is not None and command.find_timeout(args) is not None
 
 
 def _unknown(space: Keyspace, args: Args) -> Reply:

@@ -112,9 +112,9 @@ def test_transaction_with_thousands_of_keys_is_one_revision(group, client):
         pipeline(client, [("multi",), *writes, ("exec",)])[-1] == b"*5000\r\n" + b"+OK\r\n" * 5000
     )
     with Store(group.dir) as store:
-        assert len({row.mod_revision for row in store.range()}) == 1
+        assert len({row.modified for row in store.range()}) == 1
         assert client.call("del", *[words[1] for words in writes]) == b":5000\r\n"
-        assert not store.leases()
+        assert not list(store.leases())
 
 
 def test_transaction_over_a_limit_has_no_effect(client):
