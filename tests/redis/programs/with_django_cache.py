@@ -21,6 +21,12 @@ assert cache.get_many(["a", "b", "c"]) == {"a": 11, "b": 2}
 cache.delete_many(["a", "b"])
 assert cache.get_or_set("a", "default") == "default"
 
+pages = {f"page:{number}": number for number in range(5000)}
+cache.set_many(pages, 3600)
+assert cache.get_many(pages) == pages
+cache.delete_many(pages)
+assert cache.get_many(pages) == {}
+
 session = SessionStore()
 session["user"] = "alice"
 session.create()

@@ -1,4 +1,4 @@
-"""django-redis: a counter of four threads, a lock, sessions, and `clear()`."""
+"""django-redis: a counter of four threads, a lock, 5,000 keys at once, sessions, and `clear()`."""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -24,9 +24,11 @@ with cache.lock("report", timeout=3600):
     assert not cache.lock("report").acquire(blocking=False)
 assert not cache.lock("report").locked()
 
-cache.set_many({"page:1": "one", "page:2": "two"})
-assert sorted(cache.iter_keys("page:*")) == ["page:1", "page:2"]
-assert cache.delete_pattern("page:*") == 2
+pages = {f"page:{number}": number for number in range(5000)}
+cache.set_many(pages)
+assert set(cache.iter_keys("page:*", itersize=1000)) == set(pages)
+assert cache.delete_pattern("page:*") == len(pages)
+assert cache.get_many(pages) == {}
 
 session = SessionStore()
 session["user"] = "alice"

@@ -1,4 +1,4 @@
-"""Flask-Limiter and limits: three requests an hour, in a fixed and in a sliding window."""
+"""Flask-Limiter and limits: three requests an hour, in each kind of window, and `reset()`."""
 
 import sys
 
@@ -9,7 +9,7 @@ from limits import parse, storage, strategies
 
 url = sys.argv[1]
 
-for strategy in ("fixed-window", "sliding-window-counter"):
+for strategy in ("fixed-window", "sliding-window-counter", "moving-window"):
     app = Flask(__name__)
     app.testing = True
     limiter = Limiter(
@@ -19,6 +19,9 @@ for strategy in ("fixed-window", "sliding-window-counter"):
     responses = [app.test_client().get("/") for _ in range(5)]
     assert [response.status_code for response in responses] == [200, 200, 200, 429, 429]
     assert [response.headers["X-RateLimit-Remaining"] for response in responses] == list("21000")
+    limiter.reset()
+    assert app.test_client().get("/").headers["X-RateLimit-Remaining"] == "2"
+    limiter.reset()
 
 window, limit = (
     strategies.SlidingWindowCounterRateLimiter(storage.storage_from_string(url)),

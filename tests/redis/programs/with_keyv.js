@@ -1,4 +1,4 @@
-// keyv and @keyv/redis: values in a namespace, an iterator, and `clear()`.
+// keyv and @keyv/redis: values in a namespace, an iterator, 5,000 keys at once, and `clear()`.
 const assert = require("node:assert/strict");
 const {createKeyv} = require("@keyv/redis");
 
@@ -14,6 +14,11 @@ async function main(url) {
   const names = [];
   for await (const [name] of users.iterator()) names.push(name);
   assert.deepEqual(names.sort(), ["alice", "carol"]);
+  const keys = Array.from({length: 5000}, (_, number) => `user${number}`);
+  await users.setMany(keys.map((key) => ({key, value: key, ttl: 3_600_000})));
+  assert.deepEqual(await users.get(keys), keys);
+  assert.ok(await users.deleteMany(keys));
+  assert.ok(!(await users.hasMany(keys)).includes(true));
   await users.clear();
   assert.equal(await users.has("alice"), false);
   assert.equal(await pages.get("home"), "hello");
