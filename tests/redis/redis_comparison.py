@@ -1,541 +1,145 @@
-"""Command scripts, one command a line, for a real Redis and for the gateway: all replies must be
-equal."""
+"""Comparison of the gateway with a real Redis, reply by reply."""
 
 from __future__ import annotations
 
+import io
 import json
+from collections.abc import Iterator
+from random import Random
+from typing import Any
 
-from redis_scripts import (
-    EXTEND_8_1,
-    EXTEND_8_2,
-    INCREMENT,
-    INCREMENT_EXISTING,
-    REACQUIRE_8_1,
-    REACQUIRE_8_2,
-    RELEASE,
-    UNLOCK,
-)
+import pytest
+from random_commands import ALL, FAR_FUTURE, KEYS, SCRIPT_COMMANDS, SCRIPTS, Step, Words
+from raw_redis_client import Address, RawRedisClient, encode_command
+
+Parsed = tuple[bytes, Any]
+"""The type marker of a reply, and its bytes or its items."""
+
+_UNORDERED = {b"SMEMBERS", b"SINTER", b"SUNION", b"SDIFF", b"HKEYS", b"HVALS", b"KEYS"}
+_SAMPLES = {b"SRANDMEMBER", b"SPOP", b"HRANDFIELD", b"ZRANDMEMBER"}
+_SCANS = {b"SCAN": 1, b"SSCAN": 1, b"HSCAN": 2, b"ZSCAN": 2}
+_TIME_UNITS = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
+_TOLERANCE_SECONDS = 20
+_READ_ALL = b"GET", b"HGETALL", b"SMEMBERS", b"PEXPIRETIME"
+_READ_RANGES = b"LRANGE 0 -1", b"ZRANGE 0 -1 WITHSCORES", b"XRANGE - +"
 
 
-def with_scripts(script: str, **texts: str) -> str:
-    """Return the commands with quoted Lua scripts in place of their names in braces."""
-    return script.format(**{name: json.dumps(text) for name, text in texts.items()})
+def _parse(stream: io.BytesIO) -> Parsed:
+    line = stream.readline()
+    marker, text = line[:1], line[1:-2]
+    if marker in b"$*" and text == b"-1":
+        return marker + text, b""
+    if marker in b"$=":
+        return marker, stream.read(int(text) + 2)[:-2]
+    if marker in b"*%~>":
+        return marker, [_parse(stream) for _ in range(int(text) * (2 if marker == b"%" else 1))]
+    return marker, text
 
 
-COMMAND_SCRIPTS = {
-    "strings": r"""
-        get k
-        set k v
-        get k
-        strlen k
-        append k 123
-        append new abc
-        get k
-        getset k other
-        getset absent x
-        getdel absent
-        getdel absent
-        exists k k nope
-        type k
-        type nope
-        setnx k 1
-        setnx k2 1
-        get k2
-        set k ""
-        get k
-        strlen k
-        append k ""
-        set bin "a\x00\r\nb\xff"
-        get bin
-        strlen nope
-        del k k2 nope
-        unlink bin
-        del bin
-        touch absent new
-        SeT mixed Case
-        GET mixed
-    """,
-    "set": """
-        set k v nx
-        set k w nx
-        set k w xx
-        set nope w xx
-        get nope
-        set k x get
-        set nope2 x get
-        set k y nx get
-        set fresh y nx get
-        get k
-        set k z xx get
-        set k v ex 100
-        ttl k
-        set k w keepttl
-        ttl k
-        set k w
-        ttl k
-        set k v px 100000
-        ttl k
-        set k v exat 33177117420
-        set k v pxat 33177117420000
-        set k v nx ex 100
-        set k3 v nx ex 100
-        ttl k3
-        setex k 100 v
-        ttl k
-        psetex k 100000 v
-        ttl k
-        set k v nx xx
-        set k v xx nx
-        set k v ex 1 px 1
-        set k v ex 1 keepttl
-        set k v keepttl ex 1
-        set k v ex
-        set k v ex x
-        set k v ex 0
-        set k v ex -1
-        set k v px 0
-        set k v exat 0
-        set k v ex 9223372036854775807
-        set k v bogus
-        setex k 0 v
-        setex k -5 v
-        setex k x v
-        psetex k 0 v
-        set k v exat 1
-        get k
-    """,
-    "numbers": """
-        incr c
-        incr c
-        incrby c 10
-        incrby c -3
-        decr c
-        decrby c 5
-        get c
-        set c 9223372036854775807
-        incr c
-        decr c
-        set c -9223372036854775808
-        decr c
-        decrby c -9223372036854775808
-        incrby c x
-        incrby c 1.5
-        incrby c " 1"
-        set c abc
-        incr c
-        set c ""
-        incr c
-        set c 1.0
-        incr c
-        set c " 1"
-        incr c
-        set c 01
-        incr c
-        set c -0
-        incr c
-        set c 9223372036854775808
-        incr c
-        set c 5 ex 100
-        incr c
-        ttl c
-        append c 0
-        incr c
-    """,
-    "many keys": """
-        mset a 1 b 2 c 3
-        mget a b nope c a
-        mset a 1 b
-        msetnx a 1 d 2
-        get d
-        msetnx d 1 e 2
-        mget d e
-        mset x 1 x 2
-        get x
-        exists a b c d e f
-        del a b c nope
-        mget a b c
-    """,
-    "expiry": """
-        ttl nope
-        pttl nope
-        set k v
-        ttl k
-        pttl k
-        expire nope 10
-        expire k 100
-        ttl k
-        expire k 200 nx
-        expire k 200 xx
-        ttl k
-        expire k 100 gt
-        expire k 300 gt
-        expire k 400 lt
-        expire k 100 lt
-        ttl k
-        expire k 1 nx xx
-        expire k 1 gt lt
-        expire k 1 bogus
-        expire k x
-        expire k 9223372036854775807
-        expire k -9223372036854775807
-        persist k
-        persist k
-        ttl k
-        expire k 100 gt
-        expire k 100 lt
-        ttl k
-        persist nope
-        pexpire k 100000
-        ttl k
-        expireat k 1
-        get k
-        set k v
-        expire k -1
-        exists k
-        set k v
-        pexpire k 0
-        exists k
-        set k v
-        pexpireat k 33177117420000
-        getex k
-        getex k ex 50
-        ttl k
-        getex k persist
-        ttl k
-        getex k persist
-        getex nope ex 10
-        getex k ex 0
-        getex k ex x
-        getex k bogus
-        getex k ex 1 px 1
-        getex k exat 1
-        get k
-    """,
-    "rename": """
-        rename nope k
-        renamenx nope k
-        rename nope nope
-        rename k
-        set k v
-        rename k k
-        renamenx k k
-        set timed w ex 100000000
-        rename k timed
-        mget k timed
-        ttl timed
-        expiretime timed
-        pexpiretime timed
-        expiretime k
-        pexpiretime k
-        renamenx timed k
-        set other x
-        renamenx k other
-        mget k other timed
-        multi
-        expire k 100
-        rename k other
-        ttl other
-        renamenx other k
-        ttl k
-        rename other k
-        exec
-        mget k other
-        persist k
-    """,
-    "flush": """
-        flushdb
-        mset a 1 b 2
-        set c 3 ex 100
-        flushdb bogus
-        flushall sync async
-        dbsize
-        flushdb
-        dbsize
-        ttl c
-        set c 1 keepttl
-        ttl c
-        flushall async
-        get c
-        set a 1
-        watch a
-        flushdb SYNC
-        multi
-        set a 2
-        exec
-    """,
-    "introspection": """
-        client list id 99999
-        client list id 0 -1
-        client list id x
-        client list id
-        client list type pubsub
-        client list type MASTER
-        client list type wrong
-        client list type
-        client list type normal x
-        client list x
-        client help x
-        command help x
-        command list filterby pattern GETD*
-        command list filterby pattern nothing*
-        command list filterby module x
-        command list filterby aclcat nope
-        command list filterby aclcat
-        command list filterby a b
-        command list x
-        command getkeys eval x 3 k1 k2 k3 a
-        command getkeys evalsha x 1 k
-        command getkeys eval x 0
-        command getkeys eval x 3 k1
-        command getkeys eval x y k1
-        command getkeys eval x -1 k1
-        command getkeys eval x
-        command getkeys rename a b
-        command getkeys mset a b c
-        command getkeys get a b
-        command getkeys get
-        command getkeys ping a
-        command getkeys nope a
-    """,
-    "transactions": """
-        multi
-        set a 1
-        incr a
-        get a
-        exec
-        multi
-        multi
-        set a 5
-        exec
-        get a
-        exec
-        discard
-        multi
-        set a 9
-        discard
-        get a
-        multi
-        set a
-        exec
-        multi
-        nonsense
-        set a 11
-        exec
-        get a
-        multi
-        incr text
-        set text abc
-        incr text
-        append text d
-        get text
-        del text
-        exists text
-        exec
-        multi
-        exec
-        multi
-        ping
-        echo hello
-        set b 2
-        select 0
-        exec
-        watch a
-        set a 20
-        multi
-        set a 21
-        exec
-        get a
-        watch a nope
-        multi
-        set a 22
-        mget a nope
-        exec
-        watch a
-        unwatch
-        set a 23
-        multi
-        get a
-        exec
-        watch a
-        multi
-        watch b
-        incr a
-        exec
-        watch gone
-        set gone 1
-        del gone
-        set gone 1
-        multi
-        ping
-        exec
-        multi
-        set t v ex 100
-        ttl t
-        persist t
-        ttl t
-        expire t 50
-        ttl t
-        getex t persist
-        ttl t
-        exec
-        multi
-        set a 1
-        set a 2
-        set b 3
-        mset a 4 b 5
-        getset a 6
-        getdel a
-        setnx a 7
-        incrby a 10
-        exec
-        mget a b
-    """,
-    "errors": r"""
-        get
-        get a b
-        set a
-        nonsense
-        nonsense a b "c d"
-        strlen
-        mget
-        exec
-        discard
-        multi x
-        watch
-        select 1
-        select x
-        select 0
-        echo
-        ping a b
-        ping
-        ping hello
-        echo "a\r\nb"
-        auth x
-        auth default x
-        auth nobody x
-        client setname "a b"
-        client setname me
-        client getname
-        client setname ""
-        client getname
-        client bogus
-        client setname
-        hello 4
-        hello x
-        hello 2 bogus
-        scan x
-        scan 0 count 0
-        scan 0 count x
-        scan 0 bogus
-        scan 0 match
-        cluster bogus
-        evalsha ffffffffffffffffffffffffffffffffffffffff 0
-        command count x
-        config bogus
-        quit extra
-    """,
-    "keys": """
-        mset one 1 two 2 three 3 "f[x]" 4 f* 5
-        keys ?ne
-        keys o[a-n]e
-        keys t[^w]ree
-        keys "f\\\\[x\\\\]"
-        keys f\\\\*
-        keys nothing*
-        keys one
-        scan 0 match one count 1000
-        scan 0 match t?o count 1000
-        scan 0 count 1000 match three type string
-        scan 0 count 1000 type hash
-        keys tw*
-        dbsize
-        reset
-        ping
-    """,
-    "lock scripts": with_scripts(
-        """
-        set k token ex 1000
-        eval {extend_8_2} 1 k other 5000 0
-        eval {extend_8_2} 1 absent token 5000 0
-        eval {extend_8_2} 1 k token 5000 0
-        eval {extend_8_2} 1 k token -9000000 0
-        eval {extend_8_2} 1 k token 0 1
-        eval {extend_8_2} 1 k token -1 1
-        eval {extend_8_2} 1 k token 1.5 1
-        eval {extend_8_2} 1 k token 1.5 0
-        eval {extend_8_2} 1 k token 9223372036854775807 0
-        eval {extend_8_2} 1 k token 9223372036854775807 1
-        evalsha f335028e570b0f7f958d558097d9857b8dd9b09b 1 k token 5000000 1
-        eval {reacquire_8_2} 1 k other 5000
-        eval {reacquire_8_2} 1 k token 0
-        eval {reacquire_8_2} 1 k token -1
-        eval {reacquire_8_2} 1 k token 1.5
-        eval {reacquire_8_2} 1 k token 5000000
-        get k
-        eval {extend_8_1} 1 k token 5000 0
-        eval {extend_8_1} 1 k token x 1
-        eval {extend_8_1} 1 k token -9000000 0
-        exists k
-        set k token ex 1000
-        eval {extend_8_1} 1 k token 0 1
-        exists k
-        set k token
-        eval {extend_8_1} 1 k token 5000 1
-        eval {extend_8_2} 1 k token 5000 1
-        ttl k
-        eval {reacquire_8_1} 1 k token x
-        eval {reacquire_8_1} 1 k token 0
-        exists k
-        set k token
-        eval {reacquire_8_1} 1 k token -1
-        exists k
-        set k token
-        eval {release} 1 k other
-        eval {release} 1 k token
-        eval {release} 1 k token
-        set k token
-        eval {unlock} 1 k other
-        eval {unlock} 1 k token
-        eval {unlock} 1 k token
-        script load {unlock}
-        script exists 4e92fdc63815b3a0a2dd1c1df3694de73607c88d ffff
-        """,
-        extend_8_1=EXTEND_8_1,
-        extend_8_2=EXTEND_8_2,
-        reacquire_8_1=REACQUIRE_8_1,
-        reacquire_8_2=REACQUIRE_8_2,
-        release=RELEASE,
-        unlock=UNLOCK,
-    ),
-    "counter scripts": with_scripts(
-        """
-        eval {existing} 1 n 1
-        eval {existing} 1 n x
-        exists n
-        eval {any} 1 n 5
-        eval {existing} 1 n -7
-        evalsha 4D15273b16b10c15e1d9202cbe93c959ab7d250b 1 n 1
-        eval {any} 1 n x
-        eval {existing} 1 n 9223372036854775808
-        get n
-        set n 9223372036854775807
-        eval {any} 1 n 1
-        eval {existing} 1 n 1
-        set n 9223372036854775808
-        eval {existing} 1 n 1
-        set n text
-        eval {any} 1 n 1
-        get n
-        multi
-        set n 1
-        eval {existing} 1 n 1
-        eval {existing} 1 absent 1
-        eval {any} 1 n x
-        get n
-        exec
-        """,
-        any=INCREMENT,
-        existing=INCREMENT_EXISTING,
-    ),
-}
-"""Scripts by name. Each starts without keys, and KEYS may match only one, as Redis has no order."""
+def _shape(reply: Parsed) -> Parsed:
+    marker, content = reply
+    return marker, [_shape(item) for item in content] if type(content) is list else None
+
+
+def _sorted(reply: Parsed, width: int = 1) -> Parsed:
+    marker, items = reply
+    return marker, sorted(items[start : start + width] for start in range(0, len(items), width))
+
+
+def _normalise(words: Words, reply: Parsed) -> Parsed:
+    """Remove from a reply what Redis leaves open: orders, random choices, and the time."""
+    name, (marker, content) = words[0].upper(), reply
+    if marker in (b"-", b"+") or content == []:
+        return reply
+    if name in SCRIPT_COMMANDS and words[2:4] == [b"1", KEYS[0]]:
+        return _normalise(words[4:], reply)
+    if name in _UNORDERED or name == b"HGETALL":
+        return _sorted(reply, 2 if name == b"HGETALL" else 1)
+    if name in _SAMPLES and words[2:3] == [ALL]:
+        return _sorted(reply, 2 if len(words) > 3 and content[0][0] == b"$" else 1)
+    if name in _SAMPLES or name in (b"RANDOMKEY", b"TIME") or (name == b"XADD" and b"*" in words):
+        return _shape(reply)
+    if name in _SCANS:
+        cursor, (page_marker, page) = content
+        if name == b"ZSCAN":  # the notation depends on the size of the set
+            page[1::2] = [(kind, float(score)) for kind, score in page[1::2]]
+        return marker, [cursor, _sorted((page_marker, page), _SCANS[name])]
+    if name in _TIME_UNITS:
+        time, unit = int(content), _TIME_UNITS[name]
+        if time > 0 and (name.endswith(b"TTL") or time < FAR_FUTURE * unit):
+            return marker, pytest.approx(time, abs=_TOLERANCE_SECONDS * unit)
+    if name == b"XINFO":
+        pairs = zip(content[::2], content[1::2], strict=True)
+        return marker, sorted(pair for pair in pairs if not pair[0][1].startswith(b"radix-tree"))
+    return reply
+
+
+def _replies(client: RawRedisClient, pipelines: list[list[Words]]) -> Iterator[Parsed]:
+    queued: list[Words] = []
+    for pipeline in pipelines:
+        client.send(b"".join([encode_command(*words) for words in pipeline]))
+        for words in pipeline:
+            marker, content = reply = _parse(io.BytesIO(client.reply()))
+            if words[0].upper() == b"EXEC" and marker == b"*" and len(content) == len(queued):
+                yield marker, list(map(_normalise, queued, content))
+            else:
+                yield _normalise(words, reply)
+            if reply == (b"+", b"QUEUED"):
+                queued.append(words)
+            elif marker != b"-" and words[0].upper() == b"MULTI":
+                queued = []
+
+
+def read_everything() -> Step:
+    """Return commands that read all that random commands can have left in `KEYS`."""
+    reads = [read.split() for read in (*_READ_ALL, *_READ_RANGES)]
+    step = [[name, key, *options] for key in KEYS for name, *options in reads]
+    return [*step, [b"SELECT", b"0"], *step, [b"KEYS", b"*"]]
+
+
+class Comparison:
+    """Runs commands on a real Redis and on a gateway, which are emptied first."""
+
+    def __init__(self, redis: Address, gateway: Address, protocol: int) -> None:
+        self._addresses, self._protocol = (redis, gateway), str(protocol)
+
+    def difference(self, steps: list[Step], pipeline_max: int = 1) -> str | None:
+        """Describe the first replies that differ; a pipeline has up to `pipeline_max` commands."""
+        commands, pipelines, random = [words for step in steps for words in step], [], Random(0)
+        left = commands
+        while left:
+            count = random.randint(1, pipeline_max)
+            pipelines.append(left[:count])
+            left = left[count:]
+        with (
+            RawRedisClient(self._addresses[0]) as theirs,
+            RawRedisClient(self._addresses[1]) as ours,
+        ):
+            for client in (theirs, ours):
+                client.call("HELLO", self._protocol)
+                assert client.call("FLUSHALL") == b"+OK\r\n"
+                for script in SCRIPTS:
+                    client.call("SCRIPT", "LOAD", script)
+            replies = _replies(theirs, pipelines), _replies(ours, pipelines)
+            results = list(zip(commands, *replies, strict=True))
+        for words, expected, got in results:
+            if got != expected:
+                return f"{_show(words)}\n  Redis: {expected}\n  ours:  {got}"
+        return None
+
+    def check(self, steps: list[Step], pipeline_max: int = 1) -> None:
+        """Fail with a shortened sequence if any reply differs."""
+        if (difference := self.difference(steps, pipeline_max)) is None:
+            return
+        size = len(steps)
+        while size := size // 2:
+            for start in reversed(range(0, len(steps), size)):
+                shorter = steps[:start] + steps[start + size :]
+                if found := self.difference(shorter, pipeline_max):
+                    steps, difference = shorter, found
+        shown = "\n".join(_show(words) for step in steps for words in step)
+        pytest.fail(f"RESP{self._protocol}:\n{shown}\nReplies differ for {difference}")
+
+
+def _show(words: Words) -> str:
+    return " ".join(json.dumps(word.decode("latin-1")) for word in words)
