@@ -74,6 +74,8 @@ class Executor:
             handler.malformed += 1
         elif reason := self._check_leadership():
             self._reject([request], reason)
+        elif request.kind == READS and self.lua.is_busy and self._has_read(request):
+            self._answer_pending([request])
         elif request.kind == READS:
             self._unconfirmed.append(request)
             self.wake_at = 0
@@ -90,6 +92,12 @@ class Executor:
                 self._answer_pending([known])
             if known is None or (queue.has_writes and not self._placeholders):
                 self._request_entry()
+
+    def _has_read(self, request: Request) -> bool:
+        """Return whether a frame of reads repeats one that waits for a script."""
+        queue = self._queue(shard_in(request.number))
+        known = [*queue.reads, *(queue.running.taken if queue.running else ())]
+        return any((one.link, one.number) == (request.link, request.number) for one in known)
 
     def on_disconnect(self, link: Link) -> None:
         self._feeds.waiting.pop(link, None)
@@ -229,7 +237,7 @@ class Executor:
         if batch.queue is queue.writes and batch.taken:
             queue.complete, queue.is_proposed = batch, False
         else:
-            queue.is_contested = False
+            queue.is_contested &= bool(queue.writes)  # reads pass a batch that has lost
             self._answer(batch.taken)
 
     def prepare(self, batch: Frames) -> Frames:

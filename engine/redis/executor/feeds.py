@@ -21,14 +21,16 @@ class Feeds:
         """Keep a request until there are messages. Returns True instead if it has its answer."""
         earlier = self.waiting.pop(request.link, None)
         is_repeated = earlier is not None and earlier.number == request.number
-        if not 0 < request.sequence <= applied_index + 1:  # the second: the log is another one
-            request.answer = msgpack.packb((OK, (applied_index, not request.sequence, ())))
-            return True
-        if is_repeated or self._has_news(request):
+        if request.sequence and self._has_news(request):
             self._answer(request)
-            return True
-        self.waiting[request.link] = request
-        return False
+        elif is_repeated or not request.sequence:
+            # A gateway that is still ahead has followed another log: a deposed leader has stepped
+            # down by now.
+            is_complete = request.sequence <= applied_index + 1
+            request.answer = msgpack.packb((OK, (applied_index, is_complete, ())))
+        else:
+            self.waiting[request.link] = request
+        return bool(request.answer)
 
     def take_answered(self) -> list[Request]:
         """Return the requests for which there are messages now."""

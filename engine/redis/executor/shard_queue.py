@@ -98,6 +98,9 @@ class ShardQueue:
             if is_gone and request.awaited is not None:
                 self.waiters.remove(request)
                 self.forget([request])
+            elif is_gone and request.kind == WAITS and request in self.writes:
+                self.writes.remove(request)
+                self.forget([request])
 
     def take_all(self) -> list[Request]:
         """Give up all requests whose effects are not proposed, and return them."""

@@ -35,7 +35,7 @@ _NOT_IN_SCRIPTS = "ERR This Redis command is not allowed from script"
 
 
 class Shortage(Record):
-    """Room that the store has left for bytes or leases, and the error for a task that needs more."""
+    """Bytes or leases that the store has room for, and the error for a task that needs more."""
 
     room: int
     error: str

@@ -36,6 +36,8 @@ class MessageFeeds:
         self._on_messages, self._on_gap = on_messages, on_gap
         self._sequences: dict[int, int] = {}
         """Sequence of the request in flight, by group."""
+        self._paused: dict[int, int] = {}
+        """The same for groups that have left and did not answer."""
         self._callbacks: list[Callable[[bytes], None]] = []
         self._needed_until: Nanos = 0
 
@@ -44,11 +46,12 @@ class MessageFeeds:
         reply."""
         self._needed_until = NEVER
         self._callbacks.append(on_ready)
-        groups = (
-            self._connections.active_groups if self._sequences else self._connections.all_groups
-        )
-        for group in groups - self._sequences.keys():
-            self._request(group, _LATEST, now)
+        if self._sequences:
+            self._follow_new_groups(now)
+        else:
+            self._paused.clear()
+            for group in self._connections.all_groups:
+                self._request(group, _LATEST, now)
         self._report(b"")
 
     def stop(self, now: Nanos) -> None:
@@ -63,6 +66,14 @@ class MessageFeeds:
             for callback in callbacks:
                 callback(error)
 
+    def _follow_new_groups(self, now: Nanos) -> None:
+        """Ask groups that have joined, or are reachable again, for all that is new here. One that
+        has left serves its shards until others have taken them over."""
+        connections = self._connections
+        for group in connections.all_groups - self._sequences.keys():
+            if group in connections.active_groups or connections.leader_of(group, now):
+                self._request(group, self._paused.pop(group, _EARLIEST), now)
+
     def _request(self, group: int, sequence: int, now: Nanos) -> None:
         self._sequences[group] = sequence
         shard = UNSHARDED if self._connections.state is None else 0
@@ -73,11 +84,14 @@ class MessageFeeds:
     def _on_done(self, group: int, frame: TaskFrame, error: bytes, now: Nanos) -> None:
         sequence, active = self._sequences.pop(group), self._connections.active_groups
         results = None if error else frame.results
-        if now >= self._needed_until or (results is None and group not in active):
+        if now >= self._needed_until:
+            self._paused[group] = _LATEST
+            return
+        if results is None and group not in active:
+            self._paused[group] = sequence
             return
         self._request(group, sequence if results is None else results[0] + 1, now)
-        for joined in active - self._sequences.keys():  # it has only messages that are new here
-            self._request(joined, _EARLIEST, now)
+        self._follow_new_groups(now)
         if results is not None:
             if not results[1] and sequence != _EARLIEST:
                 self._on_gap()
