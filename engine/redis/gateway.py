@@ -332,6 +332,8 @@ class Gateway:
         except CommandError as error:
             if args[0].lower() in (b"post", b"host:"):
                 self.listener.drop(client)
+            elif args[0].lower() == b"exec" and len(args) > 1:
+                error = multi.abort(client, error)
             client.queue_failed = client.queue is not None
             self.reply(client, error.with_traceback(None))
         if client.pipeline is not None and client.pipeline.is_closed:

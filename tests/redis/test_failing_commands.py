@@ -107,6 +107,12 @@ def test_full_session_table_does_not_divide_a_delete(
     assert client.call(command, *keys(900)) == b":900\r\n"
 
 
+def test_exec_with_an_argument_discards_the_transaction() -> None:
+    *_, refused, value = SimulatedStore().run("multi", "set k v", "exec x", "get k").splitlines()
+    assert refused.startswith(b"-EXECABORT Transaction discarded because of: wrong number of arg")
+    assert value == b"$-1"
+
+
 # --- cursors --------------------------------------------------------------------------------------
 
 

@@ -65,6 +65,13 @@ def discard(gateway: CommandGateway, client: Client, args: Args) -> None:
     gateway.reply(client, OK)
 
 
+def abort(client: Client, error: CommandError) -> CommandError:
+    """End the transaction because EXEC itself is refused, and return the error for that."""
+    client.end_transaction()
+    reason = str(error).removeprefix("ERR ")
+    return CommandError(f"EXECABORT Transaction discarded because of: {reason}")
+
+
 def exec_(gateway: CommandGateway, client: Client, args: Args) -> None:
     queued, scripts, size = client.queue, client.queued_scripts, client.queued_bytes
     if queued is None:

@@ -26,6 +26,7 @@ from engine.redis.replies import (
 )
 from engine.redis.store.jobs import Job, words_size
 from engine.redis.store.message_feeds import MessageFeeds
+from engine.redis.store.store_part import StorePart
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -80,12 +81,13 @@ class PubSub:
         check_limit("a subscription may have", max(map(len, args)), PATTERN_BYTES_MAX, "bytes")
         count = client.subscription_count + len(args) - 1
         check_limit("a connection may have", count, SUBSCRIPTIONS_MAX, "subscriptions")
-        is_ready = False
+        is_ready, parts = False, list[StorePart]()
 
         def on_ready(error: bytes) -> None:
             nonlocal is_ready
             is_ready = True
-            if error and gateway.request_handler.store.format_level < EFFECTS_LEVEL:
+            levels = [part.level for part in parts if part.probed_until]
+            if error and min([gateway.request_handler.store.format_level, *levels]) < EFFECTS_LEVEL:
                 error = NEEDS_UPGRADE
             names = () if error or client.stream.closed else args[1:]
             reply = EncodedReply(error or b"".join([self._add(kind, client, one) for one in names]))
@@ -97,6 +99,12 @@ class PubSub:
 
         self._feeds.start(on_ready, gateway.store.clock())
         client.busy = not is_ready
+        if client.busy and (state := gateway.store.connections.state) is not None:
+            # A group of 0.2 ignores the feed, so only its level tells it from one that is down.
+            shards = {owner: shard for shard, owner in enumerate(state.configuration.owners)}
+            parts += map(gateway.store.part, shards.values())
+            for part in parts:
+                part.probe(lambda error: None)
 
     def _add(self, kind: int, client: Client, name: bytes) -> bytes:
         client.subscriptions[kind][name] = None
