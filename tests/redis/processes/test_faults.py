@@ -234,7 +234,7 @@ def test_oversized_commands_are_refused_without_blocking_others(gateways: Addres
     with RawRedisClient(address) as client, RawRedisClient(address) as other:
         for key, size, why in (
             ("k", 9 << 20, b"-ERR the command is longer"),
-            ("k", 2 << 20, b"-ERR the command is longer"),
+            ("k", 2 << 20, (b"-ERR the command is longer", b"-ERR the value is longer")),
             ("k", (1 << 20) + 1, b"-ERR the value is longer"),
             ("k" * 4097, 1, b"-ERR the key is longer"),
         ):

@@ -51,10 +51,10 @@ def test_scripts_count_once_while_the_leader_is_killed(tmp_path: Path) -> None:
         with RawRedisClient(addresses.pop(leader)) as client:
             assert client.call("eval", "return 1", "0") == b":1\r\n"
         (child,) = psutil.Process(group.pids()[leader]).children()
-        child.suspend()
         clients = [threads.submit(count, address) for address in 4 * list(addresses.values())]
         try:
             wait_for_counts()
+            child.suspend()
             group.kill(leader)
             eventually(lambda: not is_running(child), description="the Lua process to end")
             wait_for_counts()
@@ -64,7 +64,7 @@ def test_scripts_count_once_while_the_leader_is_killed(tmp_path: Path) -> None:
             finished.result()
         with RawRedisClient(addresses.popitem()[1]) as client:
             total = int(client.call("get", "count").split()[1])
-    assert set(errors) <= {b"-UNKNOWN", b"-CLUSTERDOWN", b"-TRYAGAIN"}
+    assert set(errors) <= {b"-UNKNOWN", b"-CLUSTERDOWN"}
     assert len(set(counts)) == len(counts)
     assert len(counts) <= total <= len(counts) + errors.count(b"-UNKNOWN")
 

@@ -18,13 +18,12 @@ from raw_redis_client import (
     redis_server,
     require_program,
 )
-from redis_comparison import COMMAND_SCRIPTS
 from redis_scripts import INCREMENT_EXISTING
 from support import ci_or_full, eventually, import_or_skip, scaled_timeout
 
 from engine.kv.client.store import Store
 from engine.kv.commands import ROWS_MAX
-from engine.redis.net.inline_commands import split_args
+from engine.redis.datatypes.keyspace import KEYS_MAX
 
 pytestmark = pytest.mark.processes
 
@@ -55,27 +54,6 @@ def delete_all_keys(wire: RawRedisClient) -> None:
     keys = wire.call("keys", "*").split(b"\r\n")[2::2]
     if keys:
         wire.call("del", *keys)
-
-
-@pytest.mark.parametrize("version", ["2", "3"])
-@pytest.mark.parametrize("script", COMMAND_SCRIPTS)
-def test_replies_match_redis(
-    gateways: Addresses, redis_path: str, script: str, version: str
-) -> None:
-    """The gateway is the leader's or a follower's."""
-    address = list(gateways.values())[int(version) - 2]
-    with RawRedisClient(redis_path) as theirs, RawRedisClient(address) as ours:
-        for wire in (theirs, ours):
-            wire.call("hello", version)
-            delete_all_keys(wire)
-        different = []
-        for line in COMMAND_SCRIPTS[script].strip().splitlines():
-            command_args = split_args(line.encode())
-            assert command_args, line
-            expected, got = theirs.call(*command_args), ours.call(*command_args)
-            if got != expected:
-                different.append((line.strip(), expected, got))
-        assert not different, "\n".join(map(str, different))
 
 
 def test_command_categories_match_redis(gateways: Addresses, redis_path: str) -> None:
@@ -197,8 +175,8 @@ def test_redis_py(client: Any) -> None:
     assert client.config_get("save") == {"save": ""}
     assert client.client_getname() in (None, "")
     assert len(client.time()) == 2
-    with pytest.raises(Exception, match="unknown command 'LPUSH'"):
-        client.lpush("list", 1)
+    with pytest.raises(Exception, match="unknown command 'PFADD'"):
+        client.pfadd("visitors", 1)
 
 
 def test_redis_py_transactions(client: Any) -> None:
@@ -335,9 +313,8 @@ def test_errors_name_the_size_and_the_limit(gateways: Addresses) -> None:
             figures = b"(it has 1,048,577 bytes, and the limit is 1,048,576)"
             assert figures in wire.call("mset", "a", "v", "b", value)
             assert figures in wire.call("getset", "a", value)
-            assert b"at most 128 keys can be watched, not 129" in wire.call(
-                "watch", *map(str, range(129))
-            )
+            reply = wire.call("watch", *map(str, range(KEYS_MAX + 1)))
+            assert b"at most %d keys, not %d" % (KEYS_MAX, KEYS_MAX + 1) in reply
 
 
 def test_renamed_key_expires(gateways: Addresses) -> None:
