@@ -21,7 +21,7 @@ CURRENT = "current"
 UNUSED_KERNELS = """corpus count_merge counts groups histories history_parser linear linearizability
 record_sort shuffle text_generator words"""
 """Kernels of jobs and of the checker, which are half of a release's build."""
-NEW_OPERATION = 16
+NEW_OPERATION = 30
 WITH_NEW_OPERATION = f"""
 from engine.kv import commands, format_level
 

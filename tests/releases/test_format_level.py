@@ -7,6 +7,7 @@ import re
 
 import pytest
 from harness import programs
+from kv.effects import sample
 from kv.running_cluster import Cluster, cluster
 from releases.installation import CURRENT, NEW_OPERATION
 from support import engine, eventually, scaled_timeout
@@ -60,8 +61,12 @@ def test_level_rises_only_when_every_member_supports_it(installation, tmp_path):
 
         eventually(asked_often, description="questions that the old replica does not answer")
         assert levels(group) == [FIRST_LEVEL, FIRST_LEVEL, None]
-        with pytest.raises(RefusedError, match="operation 16 needs a newer release on all"):
+        with pytest.raises(RefusedError, match=f"operation {NEW_OPERATION} needs a newer release"):
             put_with_new_operation(group, b"early")
+        (tmp_path / "keys").write_text(json.dumps(sample("tags", "set")))
+        importing = "kv", "import", str(tmp_path / "keys"), "--cluster", group.dir
+        assert "format level 3" in installation.run(CURRENT, *importing).err
+        assert "unknown field 'kind'" in installation.run("0.2", *importing).err
         assert_replicas_agree(group, 3)
 
         restart(group, 2)  # the way back is still open
@@ -75,16 +80,18 @@ def test_level_rises_only_when_every_member_supports_it(installation, tmp_path):
         assert_replicas_agree(group, 3)
         listed = installation.run("0.2", "kv", "range", "--cluster", group.dir, "--json")
         assert [row["key"] for row in json.loads(listed.out)["keys"]] == ["late", "old"]
+        assert engine(*importing).code == 0
+        assert installation.run("0.2", "kv", "get", "tags", "--cluster", group.dir).code == 2
         assert engine("kv", "snapshot", "backup", "--cluster", group.dir).code == 0
 
     for version in ("0.1", "0.2"):
         refused = installation.run(version, "kv", "serve", "--dir", f"{group.dir}/1")
         assert refused.code != 0
-        assert re.search("member (has|is of) version 2", refused.err)
+        assert re.search(f"member (has|is of) version {CURRENT_LEVEL}", refused.err)
     assert installation.run("0.2", "kv", "restore", "backup", "--dir", "restored").code == 0
     refused = installation.run("0.2", "kv", "up", "--dir", "restored", "--detach")
     assert refused.code != 0
-    assert "version 2 of group 1 is not supported" in refused.err
+    assert f"version {CURRENT_LEVEL} of group 1 is not supported" in refused.err
 
 
 def test_old_release_gets_no_data_and_no_vote(installation, tmp_path):
@@ -96,7 +103,7 @@ def test_old_release_gets_no_data_and_no_vote(installation, tmp_path):
         installation.install("0.2")
         adding = start("kv", "member", "add", "--cluster", group.dir, "--timeout", "never")
         log = tmp_path / "store" / "1.log"
-        eventually(lambda: "does not know format level 2" in log.read_text())
+        eventually(lambda: f"does not know format level {CURRENT_LEVEL}" in log.read_text())
         joining = status_of(group, 2)
         assert (version_of(joining), joining.last, joining.leader) == ("0.1.0", 0, 0)
         assert sorted(seat.role for seat in status_of(group, 1).seats) == ["joining", "voter"]

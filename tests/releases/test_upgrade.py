@@ -22,7 +22,7 @@ from engine import __version__
 from engine.kv.admin.cluster_control import get_statuses
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import load_cluster
-from engine.kv.format_level import FORMAT_LEVEL
+from engine.kv.format_level import CURRENT_LEVEL, FORMAT_LEVEL
 
 PATIENT = scaled_timeout(120)
 KEYS = {f"key {number}".encode(): f"value {number}".encode() for number in range(100)}
@@ -159,7 +159,7 @@ def test_sharded_store_and_its_backup(installation, tmp_path, rolling):
         assert_whole(folder, lease)
     refused = installation.run("0.1", "kv", "serve", "--dir", f"{folder}/1")
     assert refused.code != 0
-    assert "is of version 2" in refused.err
+    assert f"is of version {CURRENT_LEVEL}" in refused.err
     if not rolling:
         succeed("shards", "restore", "backup", "--dir", "restored", "--groups=2", "--replicas=1")
         with sharded_store(tmp_path / "restored") as restored:
@@ -167,7 +167,8 @@ def test_sharded_store_and_its_backup(installation, tmp_path, rolling):
 
 
 def test_groups_of_different_releases_serve_together(installation, tmp_path):
-    """Shards move both ways, and the Redis port of each group reaches the keys of the other."""
+    """Shards move both ways, and the Redis port of each group reaches the keys of the other. A
+    shard with effects waits for the upgrade of its new group."""
     flags = "--groups=2", "--replicas=1", "--redis=0"
     with sharded_store(tmp_path / "store", *flags) as folder:
         lease = fill(folder)
@@ -177,7 +178,8 @@ def test_groups_of_different_releases_serve_together(installation, tmp_path):
 
         def is_upgraded():
             return any(
-                dict(one.figures).get(FORMAT_LEVEL) == 2 for one in get_statuses(groups[1]).values()
+                dict(one.figures).get(FORMAT_LEVEL) == CURRENT_LEVEL
+                for one in get_statuses(groups[1]).values()
             )
 
         eventually(is_upgraded)
@@ -188,7 +190,11 @@ def test_groups_of_different_releases_serve_together(installation, tmp_path):
                     assert client.call("set", key, value) == b"+OK\r\n"
                 words = [word for number in range(200) for word in (f"{{a}}{number}", "v")]
                 assert client.call("mset", *words) == b"+OK\r\n"
-            for shard in (0, 15):
+            for shard in (0, 15) if moved_to == 2 else (0,):
                 succeed("shards", "move", shard, moved_to, "--dir", folder, "--wait")
+        succeed("shards", "move", 15, 1, "--dir", folder)  # it has the keys of the MSET
         succeed("kv", "lock", "name", "--cluster", folder, "--", "true")
         assert_whole(folder, lease)
+        os.kill(get_statuses(groups[0])[1].pid, signal.SIGKILL)
+        succeed("shards", "move", 15, 1, "--dir", folder, "--wait")
+        assert succeed("kv", "get", "{a}199", "--cluster", folder) == "v\n"
