@@ -23,6 +23,7 @@ MODULES = {
     "requests": "store.request_targets",
     "crowds": "store.crowds",
     "gateway": "store.gateway",
+    "queues": "store.queues",
     "shards": "store.shards",
     "counter": "store.replicated_counter",
     "log": "store.log",

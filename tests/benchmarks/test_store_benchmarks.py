@@ -8,7 +8,8 @@ import sys
 import pytest
 from code_rules import ROOT
 from raw_redis_client import require_program
-from support import ci_or_full, run
+from redis_packages import interpreter
+from support import ci_or_full, import_or_skip, run
 
 from engine.bench.machine import IN_MEMORY, filesystem
 
@@ -56,6 +57,17 @@ def test_one_command_prints_the_targets_of_requests(results_of):
     assert len(goals) == 11
     assert all(goal["value"] is not None for goal in goals)
     assert goals[-1]["met"], "the disk space of an idle store"
+
+
+def test_one_command_prints_the_targets_of_queues(results_of, monkeypatch):
+    require_program("redis-server")
+    import_or_skip("lupa", "lua")
+    for suffix, variable in ((".py", "PYTHONPATH"), (".js", "NODE_PATH")):
+        monkeypatch.setenv(variable, interpreter(suffix)[1][variable])
+    flags = "--clients", "4", "--workers", "1", "--jobs", "50", "--hashes", "4000"
+    goals = results_of("queues", *SHORT, *flags)["goals"]
+    assert len(goals) == 7
+    assert all(goal["value"] > 0 for goal in goals if goal["at_least"])
 
 
 soak_only = pytest.mark.skipif(ci_or_full(True, False), reason="only in a soak")

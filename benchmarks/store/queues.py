@@ -1,0 +1,284 @@
+"""Benchmark of job queues on the Redis port, beside redis-server.
+
+The store has three replicas, and the clients use the leader's port. Redis has `appendfsync always`.
+Both are measured in turns, and a ratio is that of the medians.
+
+* *list*: 64 connections send LPUSH to one list, with 256 bytes, and 64 send BRPOP. The figure is
+  the elements that are popped. Redis has one replica, and WAIT 1 follows every command.
+* *script*: 64 connections run a script that takes an ID and stores a value under it. Its CPU time
+  is that of all replicas and their Lua processes. Redis is set up as for *list*.
+* *celery*, *bullmq*: empty jobs, as peers/celery_jobs.py and peers/bullmq_jobs.js describe. The
+  libraries cannot send WAIT, so Redis has no replica here. Unless they are on PYTHONPATH and
+  NODE_PATH, the versions of tests/redis/programs are installed for the run.
+* *memory*: growth of the resident memory of the largest replica, and of one Redis, for hashes of
+  five short fields. If it is linear, the second half of them takes as much as the first.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from hashlib import sha1
+from importlib.util import find_spec
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple, TypeVar
+
+import psutil
+from harness.system_info import describe
+from harness.targets import Target, target_lines, target_values
+from harness.workload import (
+    HERE,
+    make_parser,
+    parse_names,
+    print_machine,
+    progress,
+    save_report,
+    wait_until,
+    work_folder,
+)
+
+from engine.bench.stopwatch import rotated
+from engine.testing import TemporaryStore
+from store.servers.base import PEERS, VALUE_BYTES, WAIT_SECONDS, build_c, cpu_of, free_ports
+
+T = TypeVar("T")
+Options = argparse.Namespace
+PINS = HERE.parent / "tests" / "redis" / "programs"
+VALUE = "v" * VALUE_BYTES
+SCRIPT = "local id = redis.call('INCR', KEYS[1]) redis.call('SET', 'job:' .. id, ARGV[1]) return id"
+FIELDS = "name", "alice", "state", "waiting", "tries", "0", "time", "1700000000", "queue", "mail"
+HASHES_PER_PIPELINE = 1000
+
+
+def encode(*words: str) -> str:
+    return f"*{len(words)}\r\n" + "".join([f"${len(word)}\r\n{word}\r\n" for word in words])
+
+
+class Server(NamedTuple):
+    port: int
+    pids: list[int]
+    wait: str = ""
+    """Command that follows each write."""
+
+    def call(self, *commands: Sequence[str]) -> list[str]:
+        """Send a pipeline of commands whose replies are a line or a string, and return these."""
+        with socket.create_connection(("127.0.0.1", self.port), WAIT_SECONDS) as link:
+            link.sendall("".join([encode(*words) for words in commands]).encode())
+            replies = []
+            with link.makefile(newline="") as received:
+                for _ in commands:
+                    kind, line = received.read(1), received.readline().strip()
+                    assert kind not in ("", "-"), line or "the server has closed the connection"
+                    replies.append(received.read(int(line) + 2)[:-2] if kind == "$" else line)
+        return replies
+
+    def cpu_seconds(self) -> float:
+        children = [child.pid for pid in self.pids for child in psutil.Process(pid).children()]
+        return cpu_of(self.pids + children)
+
+    def resident_bytes(self) -> int:
+        return max([int(psutil.Process(pid).memory_info().rss) for pid in self.pids])
+
+
+@contextmanager
+def redis_server(folder: Path, *flags: str) -> Iterator[Server]:
+    folder.mkdir()
+    (port,) = free_ports(1)
+    command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", ""]
+    command += ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync", "no"]
+    # Linux shares CPU time by session, and engine's store has its own too.
+    with subprocess.Popen(
+        [*command, *flags], cwd=folder, stdout=subprocess.DEVNULL, start_new_session=True
+    ) as process:
+        server = Server(port, [process.pid])
+
+        def is_listening() -> bool:
+            with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+                return True
+            return False
+
+        try:
+            wait_until("redis-server", is_listening)
+            yield server
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)  # with a child that rewrites its log
+
+
+@contextmanager
+def servers(options: Options, work: Path, *, replicated: bool) -> Iterator[list[Server]]:
+    """Run the store and Redis during the block, and return them in this order."""
+    with ExitStack() as stack:
+        redis = stack.enter_context(redis_server(work / "primary"))
+        if replicated:
+            flags = "--replicaof", "127.0.0.1", str(redis.port)
+            replica = stack.enter_context(redis_server(work / "replica", *flags))
+            wait_until("the replica of Redis", lambda: "state=online" in redis.call(["INFO"])[0])
+            redis = Server(redis.port, redis.pids + replica.pids, encode("WAIT", "1", "0"))
+        store = stack.enter_context(TemporaryStore(redis=True, proxy=False, dir=work))
+        used = store.leader() % 3 + 1 if options.follower else store.leader()
+        yield [Server(store.redis_ports[used], store.pids()), redis]
+
+
+def in_turns(pair: list[Server], rounds: int, measure: Callable[[Server], T]) -> list[list[T]]:
+    """Return the results of each server, which is empty at the start of a turn."""
+    results: dict[int, list[T]] = {server.port: [] for server in pair}
+    for turn in range(rounds):
+        for server in rotated(pair, turn):
+            server.call(["FLUSHALL"])
+            results[server.port].append(measure(server))
+    return list(results.values())
+
+
+def rate_target(what: str, ours: float, redis: float, bound: float, note: str = "") -> Target:
+    text = f"{what} per second ({ours:,.0f}) ÷ Redis' ({redis:,.0f}){note}"
+    return Target(text, ours / redis, bound, "x", at_least=True)
+
+
+# --- commands -------------------------------------------------------------------------------------
+
+
+class Turn(NamedTuple):
+    per_second: float
+    cpu_ms: float
+    tryagain: float
+    generator_cores: float
+
+
+def run_commands(options: Options, work: Path, *commands: Sequence[str]) -> list[Turn]:
+    """Send each command on connections of its own. Return the figures of the last one for both
+    servers: medians, and the sum of TRYAGAIN."""
+    program = build_c(work / "redis_load", PEERS / "redis_load.c")
+
+    def measure(server: Server) -> Turn:
+        server.call(["SCRIPT", "LOAD", SCRIPT])
+        sizes = server.port, options.seconds, options.clients, 2 if server.wait else 1
+        requests = [encode(*words) + server.wait for words in commands]
+        before = server.cpu_seconds()
+        result = json.loads(subprocess.check_output([str(program), *map(str, sizes), *requests]))
+        cpu, done = server.cpu_seconds() - before, result["done"][-1]
+        cpu_ms, cores = 1000 * cpu / max(done, 1), result["cpu"] / options.seconds
+        return Turn(done / options.seconds, cpu_ms, result["tryagain"], cores)
+
+    with servers(options, work, replicated=True) as pair:
+        results = in_turns(pair, 1 + options.rounds, measure)  # new replicas prepare their logs
+    medians = [Turn(*map(median, zip(*turns[1:], strict=True))) for turns in results]
+    refused = [sum([turn.tryagain for turn in turns]) for turns in results]
+    return [one._replace(tryagain=count) for one, count in zip(medians, refused, strict=True)]
+
+
+def one_list(options: Options, work: Path) -> Iterator[Target]:
+    ours, redis = run_commands(options, work, ["LPUSH", "jobs", VALUE], ["BRPOP", "jobs", "0"])
+    note = f"; the generator took {ours.generator_cores:.2f} and {redis.generator_cores:.2f} cores"
+    yield rate_target("pairs of LPUSH and BRPOP", ours.per_second, redis.per_second, 0.7, note)
+
+
+def script(options: Options, work: Path) -> Iterator[Target]:
+    digest = sha1(SCRIPT.encode(), usedforsecurity=False).hexdigest()
+    ours, redis = run_commands(options, work, ["EVALSHA", digest, "1", "id", VALUE])
+    text = f"CPU time of a script that takes an ID ({ours.per_second:,.0f} per second; Redis: "
+    text += f"{redis.cpu_ms:.3f} ms, {redis.per_second:,.0f} per second)"
+    yield Target(text, ours.cpu_ms, 0.5, "ms")
+    yield Target("its replies TRYAGAIN", ours.tryagain, 0, "replies")
+
+
+# --- libraries ------------------------------------------------------------------------------------
+
+
+def run_jobs(
+    options: Options, work: Path, program: Sequence[str], count: int, variables: dict[str, str]
+) -> list[float]:
+    """Return the median of the jobs per second of both servers."""
+
+    def measure(server: Server) -> float:
+        command = [*program, f"redis://127.0.0.1:{server.port}", str(options.jobs), str(count)]
+        return float(subprocess.check_output(command, env=os.environ | variables))
+
+    with servers(options, work, replicated=False) as pair:
+        return [median(turns) for turns in in_turns(pair, options.rounds, measure)]
+
+
+def celery(options: Options, work: Path) -> Iterator[Target]:
+    variables = {}
+    if not find_spec("celery"):
+        variables["PYTHONPATH"] = folder = str(work / "packages")
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", folder]
+        subprocess.run([*pip, "--requirement", str(PINS / "requirements.txt")], check=True)
+    program = sys.executable, str(PEERS / "celery_jobs.py")
+    ours, redis = run_jobs(options, work, program, options.workers, variables)
+    yield rate_target("Celery's jobs", ours, redis, 0.7, " without WAIT")
+
+
+def bullmq(options: Options, work: Path) -> Iterator[Target]:
+    variables = {}
+    if subprocess.call(["node", "-e", "require('bullmq')"], stderr=subprocess.DEVNULL):
+        variables["NODE_PATH"] = str(work / "node_modules")
+        for pin in PINS.glob("package*.json"):
+            shutil.copy(pin, work)
+        subprocess.run(["npm", "ci", "--ignore-scripts", "--silent"], cwd=work, check=True)
+    program = "node", str(PEERS / "bullmq_jobs.js")
+    ours, redis = run_jobs(options, work, program, options.clients, variables)
+    yield rate_target("BullMQ's jobs", ours, redis, 0.3, " without WAIT")
+
+
+# --- memory ---------------------------------------------------------------------------------------
+
+
+def growth(server: Server, numbers: range) -> int:
+    """Store hashes, and return the bytes by which the resident memory has grown."""
+    before = server.resident_bytes()
+    for start in range(0, len(numbers), HASHES_PER_PIPELINE):
+        part = numbers[start : start + HASHES_PER_PIPELINE]
+        server.call(*[["HSET", f"hash:{number}", *FIELDS] for number in part])
+    return max(server.resident_bytes() - before, 1)
+
+
+def memory(options: Options, work: Path) -> Iterator[Target]:
+    count = options.hashes
+    halves = range(count // 2), range(count // 2, count)
+    with servers(options, work, replicated=False) as pair:
+        ours, redis = [[growth(server, half) for half in halves] for server in pair]
+    text = f"memory for each of {count:,} hashes ({sum(ours) / count:.0f} bytes) ÷ Redis' "
+    yield Target(f"{text}({sum(redis) / count:.0f})", sum(ours) / sum(redis), 2.5, "x")
+    text = f"memory for their second half ÷ the first (Redis: {redis[1] / redis[0]:.2f})"
+    yield Target(text, ours[1] / ours[0], 1.25, "x")
+
+
+PARTS = {"list": one_list, "script": script, "celery": celery, "bullmq": bullmq, "memory": memory}
+
+
+def main() -> int:
+    parser = make_parser(__doc__, rounds=5)
+    add, about = parser.add_argument, f"of {','.join(PARTS)} (default: all)"
+    add("--parts", type=partial(parse_names, tuple(PARTS)), default="all", help=about)
+    add("--seconds", type=float, default=3.0, help="of a turn of list and script")
+    add("--clients", type=int, default=64, help="for each command; BullMQ's concurrency")
+    add("--jobs", type=int, default=5000, help="of a turn of celery and bullmq")
+    add("--workers", type=int, default=4, help="Celery's worker processes, and its producers")
+    add("--hashes", type=int, default=1_000_000)
+    add("--follower", action="store_true", help="use the port of a follower")
+    options = parser.parse_args()
+    for program in ("redis-server", *["npm"] * ("bullmq" in options.parts)):
+        if not shutil.which(program):
+            parser.error(f"{program} is not here: install the package of that name")
+    targets: list[Target] = []
+    with work_folder(options.folder, "queues") as work:
+        for name in options.parts:
+            progress(name)
+            (work / name).mkdir()
+            targets += PARTS[name](options, work / name)
+        machine = describe(work)
+    save_report(options.folder / "queues.json", machine, {"goals": target_values(targets)})
+    progress("")
+    print(target_lines(targets), end="\n\n")
+    print_machine(machine)
+    return 0
