@@ -175,6 +175,7 @@ end
 -- Lua 5.1 computes the number of results with an integer that can overflow.
 local unpack = unpack
 function globals.unpack(list, first, last)
+  if first == nil and last == nil then return unpack(list) end -- leaves more of the stack
   local from, to = tonumber(first) or 1, tonumber(last) or 1
   if not (math.abs(from) < 2 ^ 30 and math.abs(to) < 2 ^ 30) then
     error("too many results to unpack", 2)

@@ -93,7 +93,7 @@ class MessageFeeds:
         self._request(group, sequence if results is None else results[0] + 1, now)
         self._follow_new_groups(now)
         if results is not None:
-            if not results[1] and sequence != _EARLIEST:
+            if not results[1]:
                 self._on_gap()
             self._on_messages(results[2])
         if self._callbacks:
