@@ -106,7 +106,7 @@ def test_process_has_limits_and_none_of_the_gateways_files(client: RawRedisClien
 @pytest.mark.parametrize(
     ("script", "error"),
     [
-        ("return string.rep('x', 2^27)", "64 MiB of memory"),
+        ("local s = 'x' for n = 1, 27 do s = s .. s end", "64 MiB of memory"),
         ("local s, t = ('x'):rep(2^20), {} for n = 1, 99 do t[n] = s .. n end", "64 MiB of memory"),
         (FILL_WITH_REPLIES, "64 MiB of memory"),
         ("local t = {} t[1] = t return t", "100 levels"),
