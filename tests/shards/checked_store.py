@@ -17,7 +17,7 @@ from engine.sansio import Link, Nanos
 from engine.shards.admin.group_records import shards_in_state
 from engine.shards.deployments.deployment import Deployment
 from engine.shards.deployments.lookup import open_deployment
-from engine.shards.messages import PART, Addressed, FetchShard, ShardPart
+from engine.shards.messages import PART, TAKES_EFFECTS, Addressed, FetchShard, ShardPart
 
 KEYS_PER_SHARD = 5
 
@@ -87,7 +87,7 @@ class CheckedStore:
         with store.connect_controller() as controller:
             since, registry = controller.move(shard, receiver).since[shard], controller.registry()
         assert registry is not None
-        request = FetchShard(1, receiver, shard, since, 0, 0, None)
+        request = FetchShard(TAKES_EFFECTS, receiver, shard, since, 0, 0, None)
         message = Addressed(registry.groups[holder], receiver, registry.groups[receiver], request)
         with closing(CallRunner(role="replica", timeout=scaled_timeout(60))) as runner:
             runner.run(_Fetch(store.endpoints(holder).peers[0], message, runner.timeout_ns))

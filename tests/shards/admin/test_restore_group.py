@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kv.effects import AS_PYTHON, import_records, sample
 from shards.checked_store import CheckedStore
 from shards.memory_groups import MemoryNetwork, endpoints, keys_of
 from shards.running_store import Commands, sharded_store, start
@@ -113,6 +114,22 @@ def test_connected_client_goes_on_with_greater_revisions_and_tokens(
             client.run(operations.lease_time_to_live(lease))
         client.run(operations.lease_revoke(lease))
         assert lease not in [one.id for one in client.leases()]
+    store.check()
+
+
+def test_restored_group_has_its_containers(
+    store: CheckedStore, shards: Commands, tmp_path: Path
+) -> None:
+    key = "{" + keys_of(2, SHARDS, 1)[0].decode() + "}scores"
+    with store.connect() as client:
+        import_records(client, sample(key, "zset", ttl=3600))
+        save(store.location, str(tmp_path / "later"))
+        stop_cluster(f"{store.location}/shards/2")
+        shutil.rmtree(f"{store.location}/shards/2")
+        shards.json("restore", str(tmp_path / "later"), "--group", "2")
+        assert client.members(key) == AS_PYTHON["zset"]
+        client.run(operations.lease_revoke(next(client.prefix(key)).lease))
+        assert client.members(key) is None
     store.check()
 
 
