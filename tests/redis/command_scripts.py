@@ -195,6 +195,47 @@ COMMAND_SCRIPTS = {
         mget k other
         persist k
     """,
+    "sorted sets": """
+        zadd z nx xx 1 a
+        zadd z gt lt 1 a
+        zadd z incr 1 a 2 b
+        zadd z nx ch
+        zincrby z nx a
+        zincrby z inf a
+        zincrby z -inf a
+        zadd z 5e-324 b -5e-324 c 0 d
+        zrangebyscore z (0 (inf withscores
+        zcount z (-0x1p99999 (0
+        zrange z 0 -1 byscore bylex
+        zunionstore z 2 z z weights 1 -1
+        zrange z 0 -1 withscores
+        bzpopmin z x
+        bzmpop -1 1 z min
+    """,
+    "streams": """
+        xadd s 0-0 a b
+        xadd s 0-* a b
+        xadd s 99999999999999-18446744073709551615 a b
+        xadd s * a b
+        xadd s 18446744073709551615-18446744073709551615 a b
+        xadd s * a b
+        xread streams s 18446744073709551615-18446744073709551615
+        xread block -1 streams s 0
+        xread block x streams s 0
+        xread group g c streams s 0
+        xread noack streams s 0
+        xtrim s limit 0
+        xtrim s limit 1
+        xtrim s maxlen ~ 0
+        xinfo stream s
+        xinfo stream
+        xinfo bogus s
+    """,
+    "cmsgpack": """
+        eval "return cmsgpack.unpack(cmsgpack.pack({1, 'a', {2}}))" 0
+        eval "local value = cmsgpack.unpack('') return value" 0
+        eval "local value = cmsgpack.unpack(string.char(193)) return value" 0
+    """,
     "flush": """
         flushdb
         mset a 1 b 2

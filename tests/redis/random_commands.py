@@ -190,7 +190,8 @@ KINDS = {
         "XLEN key",
         "XRANGE key start end [COUNT index]",
         "XREVRANGE key end start [COUNT index]",
-        "XREAD [COUNT index] [BLOCK 2] STREAMS key id|id|$|>",
+        "XREAD [COUNT index] STREAMS key id|id|$|>",
+        "!XREAD BLOCK 2 [COUNT count] STREAMS key id|$",
         "XREAD [COUNT count] STREAMS {t}a {t}b id id|$",
         "!XINFO STREAM key",
     ],
@@ -204,6 +205,7 @@ ANY_KIND = [
     "EXPIRE|PEXPIRE key duration [NX|XX|GT|LT] [XX|GT]",
     "EXPIREAT key seconds_at|seconds_at|1 [NX|XX|GT|LT]",
     "PEXPIREAT key milliseconds_at|milliseconds_at|1 [NX|XX|GT|LT]",
+    "!PEXPIREAT key milliseconds_at ; RENAME|COPY same key ; !PEXPIRETIME same",
     "PUBLISH channel value",
     "PING [value]",
     "ECHO value",
@@ -229,7 +231,6 @@ CONNECTION = [
 ]
 """Templates that are used outside transactions and scripts."""
 SCRIPT_COMMANDS = [b"EVAL", b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO"]
-_BLOCKING = re.compile(rb"B[LRZ].*|XREAD")
 
 
 def generated_names() -> set[str]:
@@ -298,7 +299,9 @@ class RandomCommands:
             template, found = re.subn(r"\[([^][]+)\]|\{(?!t\})([^{}]+)\}", choose, template)
         for command in template.split(" ; "):
             words = [word for part in command.lstrip("!").split() for word in self._words(part)]
-            is_fixed = command[0] == "!" or (may_wait and _BLOCKING.fullmatch(words[0]))
+            is_fixed = command[0] == "!" or (
+                may_wait and words[0].startswith((b"BL", b"BR", b"BZ"))
+            )
             if not (is_fixed or self._sharded) and random.random() < 0.12:
                 self._damage(words)
             step.append(words)
