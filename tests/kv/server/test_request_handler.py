@@ -59,7 +59,8 @@ class Replica:
 def _make_handler() -> tuple[Any, Replica]:
     handler: Any = KvRequestHandler(KvStateMachine(), lambda reason: None)
     handler.replica = replica = Replica()
-    handler.levels.due_at = NEVER
+    handler.levels.due_at = handler.deadlines.check_at = NEVER
+    handler.deadlines.caught_up_term = RaftStatus.term
     return handler, replica
 
 

@@ -58,6 +58,7 @@ class Leader:
         self.raft, self.environment = RaftStatus(), FakeEnvironment()
         self.handler: Any = KvRequestHandler(KvStateMachine(), lambda why: None)
         self.handler.replica, self.handler.levels.due_at = self, NEVER
+        self.handler.deadlines.check_at, self.handler.deadlines.caught_up_term = NEVER, 1
         self.sent = self.index = 0
         self.bodies: dict[int, bytes] = {}
 
