@@ -444,7 +444,8 @@ class Gateway:
 
     def _on_returned(self, pipeline: Pipeline) -> None:
         """Send the replies that are next in order, and go on with the connection."""
-        client, slots = pipeline.client, pipeline.slots
+        client: Client = pipeline.client
+        slots = pipeline.slots
         while slots and (reply := slots[0].reply) is not None:
             client.stream.reply(bytes(reply))  # it takes no subclass
             slots.popleft()

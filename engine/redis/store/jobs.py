@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import Any
 
 from engine.redis.executor.requests import Result, Task
 from engine.sansio import Nanos
-
-if TYPE_CHECKING:
-    from engine.redis.net.networking import Client
 
 JOBS_MAX = 1000
 BYTES_MAX = 1 << 20
@@ -56,7 +53,7 @@ class Pipeline:
         "unsent", "wait",
     )  # fmt: skip
 
-    def __init__(self, client: Client, now: Nanos) -> None:
+    def __init__(self, client: Any, now: Nanos) -> None:
         self.client, self.started_at, self.ticket = client, now, next(_tickets)
         self.slots: deque[Slot] = deque()
         self.unsent: list[Job] = []
