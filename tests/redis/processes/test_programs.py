@@ -1,4 +1,4 @@
-"""Programs that use Redis through released packages, on a cluster of three replicas."""
+"""Programs that use Redis through released packages, on three replicas and on a sharded store."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from redis_packages import PROGRAMS, interpreter
 from support import ci_or_full, eventually, import_or_skip, run, scaled_timeout
 
 from engine.kv.client.store import Store
+from engine.testing import TemporaryStore
 
 pytestmark = pytest.mark.processes
 
@@ -40,16 +41,53 @@ def gateways(group: Cluster) -> Addresses:
     return found
 
 
-def url_of(address: tuple[str, int]) -> str:
-    return f"redis://{address[0]}:{address[1]}/0"
+def url_of(address: tuple[str, int], database: int = 0) -> str:
+    return f"redis://{address[0]}:{address[1]}/{database}"
+
+
+def check_program(program: Path, *arguments: str) -> None:
+    command, environment = interpreter(program.suffix)
+    ran = run([*command, str(program), *arguments], 120, env=environment)
+    assert (ran.code, ran.out) == (0, "ok\n"), ran.err
 
 
 @pytest.mark.parametrize("program", sorted(PROGRAMS.glob("with_*")), ids=lambda path: path.stem)
 def test_program_works_at_a_follower(group: Cluster, gateways: Addresses, program: Path) -> None:
-    command, environment = interpreter(program.suffix)
     follower = min(gateways.keys() - {group.leader()})
-    ran = run([*command, str(program), url_of(gateways[follower])], 120, env=environment)
-    assert (ran.code, ran.out) == (0, "ok\n"), ran.err
+    check_program(program, url_of(gateways[follower]))
+
+
+@pytest.mark.parametrize("name", ["with_django_cache.py", "with_celery.py", "with_bullmq.js"])
+def test_program_in_database_1_leaves_database_0_alone(gateways: Addresses, name: str) -> None:
+    with RawRedisClient(gateways[1]) as client:
+        assert client.call("set", "other", "kept") == b"+OK\r\n"
+        check_program(PROGRAMS / name, url_of(gateways[2], database=1))
+        assert client.call("keys", "*") == b"*1\r\n$5\r\nother\r\n"
+
+
+# --- on a sharded store ---------------------------------------------------------------------------
+
+WITH_HASH_TAG = (
+    "bee_queue.js", "bull.js", "bullmq.js", "celery.py", "dramatiq.py", "python_redis_lock.py",
+    "rq.py",
+)  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def sharded_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    import_or_skip("lupa", "lua")
+    folder = tmp_path_factory.mktemp("s")
+    with TemporaryStore(1, groups=2, redis=True, proxy=False, dir=folder) as store:
+        yield store.redis_url
+
+
+@pytest.mark.parametrize("name", WITH_HASH_TAG)
+def test_program_works_on_a_sharded_store_with_a_hash_tag(sharded_url: str, name: str) -> None:
+    check_program(PROGRAMS / f"with_{name}", sharded_url, f"{{{name}}}")
+
+
+def test_huey_needs_no_hash_tag(sharded_url: str) -> None:
+    check_program(PROGRAMS / "with_huey.py", sharded_url)
 
 
 # --- while the leader is killed -------------------------------------------------------------------
