@@ -102,7 +102,7 @@ def test_mutant_is_found(mutant: str) -> None:
 
 
 def test_mutants_are_found_within_few_seeds(request: pytest.FixtureRequest) -> None:
-    assert len(SIMULATION.mutants) == 31
+    assert len(SIMULATION.mutants) == 36
     line = check_median_search(SEARCHES, MEDIAN_MAX)
     request.config.stash.setdefault(REPORT_LINES, []).append(f"store: {line}")
 

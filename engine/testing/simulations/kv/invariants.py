@@ -32,14 +32,22 @@ from engine.kv.commands import (
     unpack_entry,
 )
 from engine.kv.state.event_history import DELETE, matches
-from engine.kv.state.key_table import unpack_head, unpack_value
+from engine.kv.state.key_table import unpack_head, visible_fields
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Nanos
 from engine.testing.simulations.kv.model import KeyModel
+from engine.testing.simulations.redis.model import KEY_PREFIX
 from engine.testing.simulator.cluster import Cluster, Process
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
-from engine.verify.linearizable import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED, Limits, check
+from engine.verify.linearizable import (
+    LINEARIZABLE,
+    NOT_LINEARIZABLE,
+    UNDECIDED,
+    Limits,
+    Model,
+    check,
+)
 
 LEASED_PREFIX = b"lease/"
 """Prefix of keys that are only deleted when their lease ends."""
@@ -77,13 +85,17 @@ def token_of(value: bytes) -> bytes:
     return value[value.rfind(b"<") :]
 
 
-def check_linearizability(history: History, counters: Counter[str]) -> None:
-    """Check invariant 8."""
-    for result in check(history.operations(), KeyModel(), Limits(None, SEARCH_STEPS_MAX)):
+def check_linearizability(
+    history: History, counters: Counter[str], model: Model | None = None, invariant: str = "8"
+) -> None:
+    """Check invariant 8, or its like with another model."""
+    for result in check(history.operations(), model or KeyModel(), Limits(None, SEARCH_STEPS_MAX)):
         counters["linearizable"] += result.verdict == LINEARIZABLE
         counters["search limit reached"] += result.verdict == UNDECIDED
         if result.verdict == NOT_LINEARIZABLE:
-            raise InvariantViolation(f"8: the history of {result.key!r} is not linearizable")
+            raise InvariantViolation(
+                f"{invariant}: the history of {result.key!r} is not linearizable"
+            )
 
 
 class ExpectedLease:
@@ -201,10 +213,12 @@ class StoreInvariantChecker(WriteChecker):
                 records.append(None)
                 self.events.append(Event(revision, key, True, b"", 0, 0))
             else:
-                value, head = unpack_value(record), unpack_head(record)
-                records.append((value, *head[:4]))
+                fields, head = visible_fields(record), unpack_head(record)
+                value = fields[0]
+                records.append(fields)
                 self.events.append(Event(revision, key, False, value, head.create, head.version))
-                self._on_token_written(token_of(value), revision)
+                if not key.startswith(KEY_PREFIX):
+                    self._on_token_written(token_of(value), revision)
             revisions.append(revision)
         self.revision = state_machine.revision
         if new_events and new_events[0][0] != self.revision:

@@ -40,6 +40,7 @@ from engine.testing.simulations.kv.invariants import StoreInvariantChecker, Writ
 from engine.testing.simulations.raft.cluster import MemberList
 from engine.testing.simulations.raft.simulated_node import CHECK_INTERVAL, GROUP, SimulatedNode
 from engine.testing.simulations.raft.simulation import RaftCluster
+from engine.testing.simulations.redis.scripts import install_executor
 from engine.testing.simulator.cluster import PlannedCluster, Process
 from engine.testing.simulator.event_queue import EventQueue, SimulatedClock
 from engine.testing.simulator.network import PipeFaults
@@ -207,6 +208,7 @@ class KvNode(SimulatedNode):
 
     def make_server(self, raft: Raft, store: SnapshotStore, limits: ServerLimits) -> RaftServer:
         self.handler = self.handler_class(self)
+        install_executor(self.handler, self.cluster)
         server = SimulatedReplica(raft, self, self.log, store, self.handler, limits)
         server.node = self
         return server

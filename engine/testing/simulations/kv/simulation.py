@@ -3,7 +3,8 @@
 Replicas run the production node, server loop, request handler, state machine, log and snapshots;
 clients run the production client core and watches. The faults are those of
 `engine.testing.simulations.raft.simulation`; besides, clients are partitioned from some replicas,
-and the monotonic clocks of computers start at random values. `invariants` lists the checks.
+and the monotonic clocks of computers start at random values. `invariants` lists the checks. Some
+seeds also have the Redis clients of `engine.testing.simulations.redis`.
 
 After the fault period every pending request must get its response. Then one aimed fault cuts off
 the leader with a client. At the end leases expire, watchers receive all remaining events, and all
@@ -34,6 +35,8 @@ from engine.testing.simulations.kv.workload import (
     SimulatedWatcher,
 )
 from engine.testing.simulations.raft.simulation import FAULTS as RAFT_FAULTS
+from engine.testing.simulations.redis.mutants import MUTANTS as REDIS_MUTANTS
+from engine.testing.simulations.redis.workload import RedisTraffic, has_redis_traffic
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
 from engine.verify.history import History
@@ -104,6 +107,7 @@ class KvCluster(CheckedCluster, StoreNetwork):
     fault_probability = 0.25
     shape, faults, node_class = SHAPE, FAULTS, KvNode
     fault_period = 3 * SECOND // 2
+    redis: RedisTraffic | None = None
 
     def start_clients(self) -> None:
         rng, plan, queue = self.queue.rng, self.plan, self.queue
@@ -112,6 +116,8 @@ class KvCluster(CheckedCluster, StoreNetwork):
             self.clocks[name] = UptimeClock(queue, rng.randrange(100 * SECOND))
         self.clients = [SimulatedClient(self, number) for number in range(plan["clients"])]
         self.watchers = [SimulatedWatcher(self, number) for number in range(plan["watchers"])]
+        if has_redis_traffic(queue.seed):
+            self.redis = RedisTraffic([self], is_sharded=False)
         first = self.clients[0]
         request = operations.configure(self._make_limits())
         first.submit(first.lanes[0], PlannedRequest("configure", request))
@@ -142,6 +148,7 @@ class KvCluster(CheckedCluster, StoreNetwork):
         if self.faults_ended:
             return
         client_names = [c.name for c in self.clients] + [w.name for w in self.watchers]
+        client_names += [one.process.name for one in self.redis.gateways] if self.redis else []
         affected = rng.sample(client_names, rng.randint(1, len(client_names)))
         names = list(self.member_ids)
         unreachable = rng.sample(names, rng.randint(1, len(names)))
@@ -214,6 +221,8 @@ class KvCluster(CheckedCluster, StoreNetwork):
         for node in self.nodes():
             node.raft.check()
         check_linearizability(self.history, self.counters)
+        if self.redis is not None:
+            self.redis.check_history()
 
     def _check_liveness(self) -> None:
         """Check invariant 9, and invariant 1 at the end. It only applies if a quorum still has its
@@ -235,6 +244,9 @@ class KvCluster(CheckedCluster, StoreNetwork):
             first = self.clients[0]
             first.submit(first.lanes[0], PlannedRequest("get", operations.get(key), key.decode()))
             self._wait_until("the last gets have responses", self._all_idle)
+        if self.redis is not None:
+            self._settle_by = self.queue.now + LIVENESS_TIMEOUT
+            self.redis.check_liveness(self._wait_until)
         self._wait_until("leases have expired", lambda: not self.store_checker.leased_keys())
         self._wait_until(
             "watchers have received all events", lambda: not any(w.is_behind for w in self.watchers)
@@ -268,7 +280,7 @@ class KvCluster(CheckedCluster, StoreNetwork):
         return True
 
 
-SIMULATION = SimulationRunner("kv", KvCluster, MUTANTS, old_names=OLD_NAMES)
+SIMULATION = SimulationRunner("kv", KvCluster, MUTANTS | REDIS_MUTANTS, old_names=OLD_NAMES)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())

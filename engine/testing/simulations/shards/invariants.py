@@ -23,7 +23,7 @@ from typing import Any
 from engine.kv.client.watches.watch import Event
 from engine.kv.sharding import ShardConfiguration, shard_of
 from engine.kv.state.event_history import DELETE, HistoryEvent
-from engine.kv.state.key_table import unpack_head, unpack_value
+from engine.kv.state.key_table import unpack_head, visible_fields
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Nanos
 from engine.shards.group.group_state import GroupState
@@ -34,6 +34,7 @@ from engine.testing.simulations.kv.invariants import (
     WriteChecker,
     token_of,
 )
+from engine.testing.simulations.redis.model import KEY_PREFIX
 from engine.testing.simulator.cluster import Cluster
 from engine.testing.simulator.runner import InvariantViolation
 
@@ -139,12 +140,13 @@ class ShardInvariantChecker(WriteChecker):
             self._end_lease(self._leased_keys.pop(key, 0))
             record.events.append(Event(revision, key, True, b"", 0, 0))
             return
-        value, head = unpack_value(value_record), unpack_head(value_record)
+        value, head = visible_fields(value_record)[0], unpack_head(value_record)
         record.events.append(Event(revision, key, False, value, head.create, head.version))
         if key.startswith(LEASED_PREFIX):
             self._leased_keys[key] = head.lease
         token = token_of(value)
-        if self._write_revisions.get(token) != revision:  # a transaction may write it twice
+        is_repeated = self._write_revisions.get(token) == revision  # by the same transaction
+        if not is_repeated and not key.startswith(KEY_PREFIX):
             self._on_token_written(token, revision)
 
     # --- leases ----------------------------------------------------------------------------------

@@ -5,7 +5,8 @@ Each group consists of simulated replicas with the production node, request hand
 has its own faults, those of `engine.testing.simulations.raft.simulation`. Configurations change at
 random times: groups join and leave, single shards are moved, and moves are called off. In half of
 the seeds the store exists before it is sharded, and clients use it meanwhile. `misplaced_parts` has
-the faults of operators, and `invariants` lists the checks.
+the faults of operators, and `invariants` lists the checks. Some seeds also have the Redis clients
+of `engine.testing.simulations.redis`.
 
 After the fault period the groups must settle on the last configuration, and clients and watchers
 must receive everything that they wait for. Some seeds then move a shard to a group that is down.
@@ -23,6 +24,8 @@ from engine.shards.messages import RequestSharding
 from engine.testing.simulations.kv.invariants import check_linearizability
 from engine.testing.simulations.kv.simulation import FAULTS as KV_FAULTS
 from engine.testing.simulations.kv.simulation import SHAPE as KV_SHAPE
+from engine.testing.simulations.redis.mutants import MOVE_MUTANTS
+from engine.testing.simulations.redis.workload import RedisTraffic, has_redis_traffic
 from engine.testing.simulations.shards.invariants import ShardInvariantChecker
 from engine.testing.simulations.shards.misplaced_parts import OperatedStore
 from engine.testing.simulations.shards.mutants import MUTANTS
@@ -86,6 +89,8 @@ class ShardedCluster(OperatedStore):
             # Most bugs show when a response is lost and its request goes to another group.
             plan["loss"] = max(plan["loss"], LOSS)
             self.network.faults = pipe_faults(plan)
+        if has_redis_traffic(seed):  # a copy never ends if one of its chunks is above this limit
+            plan["uncommitted_max"] = SHAPE["uncommitted_max"][-1]
         self.faults_ended = False
         self.history = History()
         self.controller_log = log = ControllerLog(queue.rng.randbytes)
@@ -102,6 +107,9 @@ class ShardedCluster(OperatedStore):
         self.configurations = log.configurations
         self.clients: list[ShardClient] = []
         self.watchers: list[ShardWatcher] = []
+        self.redis: RedisTraffic | None = None
+        if has_redis_traffic(seed):
+            self.redis = RedisTraffic(list(self.groups.values()), is_sharded=True)
         if plan["grown"]:
             self._start_clients()
             queue.schedule_within(SECOND // 4, self._create_store)
@@ -217,6 +225,8 @@ class ShardedCluster(OperatedStore):
             for node in group.nodes():
                 node.raft.check()
         check_linearizability(self.history, self.counters)
+        if self.redis is not None:
+            self.redis.check_history()
 
     def _check_liveness(self) -> None:
         """Check invariant 10, and the final content of the store."""
@@ -228,6 +238,9 @@ class ShardedCluster(OperatedStore):
             self._wait_until("the last gets have responses", self._all_idle)
             first.submit(first.make_request("put", key))
             self._wait_until("the last puts have responses", self._all_idle)
+        if self.redis is not None:
+            self._deadline = self.queue.now + LIVENESS_TIMEOUT
+            self.redis.check_liveness(self._wait_until)
         if self.plan["target_down"]:
             self._check_move_to_stopped_group()
         self._wait_until("leases have expired", lambda: not self.invariants.leased_keys())
@@ -312,7 +325,7 @@ class ShardedCluster(OperatedStore):
         return bool(self.clients) and all(client.pending is None for client in self.clients)
 
 
-SIMULATION = SimulationRunner("shards", ShardedCluster, MUTANTS)
+SIMULATION = SimulationRunner("shards", ShardedCluster, MUTANTS | MOVE_MUTANTS)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())

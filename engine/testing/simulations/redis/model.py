@@ -1,0 +1,100 @@
+"""Sequential model of a few keys with Redis commands, for the linearizability search.
+
+The argument of an operation is its commands, which are atomic, and the result is their replies in
+RESP2. A key with an expiry may vanish before any operation. So the state is the set of all contents
+that are still possible, each a sorted tuple of (key, (value, whether it expires)). A value is a
+number, the elements of a list, or the sorted pairs of a hash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from itertools import product
+from typing import Any
+
+from engine.redis.replies import NULL_ARRAY, OK, CommandError, Reply, encode_reply
+from engine.verify.history import Operation
+
+KEY_PREFIX = b"{redis "
+"""Beginning of all keys of the workload."""
+NO_SUCH_KEY = CommandError("ERR no such key")
+
+Keys = dict[bytes, tuple[Any, bool]]
+
+
+class RedisModel:
+    """Model of the keys that share a hash tag, as described above."""
+
+    initial: Hashable = frozenset({()})
+
+    def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]:
+        possible = set()
+        for content in state:
+            choices = [(item, None) if item[1][1] else (item,) for item in content]
+            for items in product(*choices):
+                keys: Keys = dict(filter(None, items))
+                replies = [encode_reply(_run(keys, *words), False) for words in operation.argument]
+                if not operation.completed or b"".join(replies) == operation.result:
+                    possible.add(tuple(sorted(keys.items())))
+        return bool(possible), frozenset(possible)
+
+
+def _get(keys: Keys, key: bytes) -> Any:
+    return keys[key][0] if key in keys else ()
+
+
+def _set(keys: Keys, key: bytes, value: int | Sequence[object]) -> None:
+    """Change the value of a key, which keeps its expiry unless it becomes empty."""
+    _, expires = keys.pop(key, (None, False))
+    if value:
+        keys[key] = value, expires
+
+
+def _run(keys: Keys, name: bytes, key: bytes, *args: bytes) -> Reply:
+    """Run a command; a blocking one has either found something or timed out."""
+    value = _get(keys, key)
+    match name:
+        case b"GET":
+            return b"%d" % value if value else None
+        case b"SET":
+            keys[key] = int(args[0]), False
+            return OK
+        case b"INCR":
+            _set(keys, key, count := (value or 0) + 1)
+            return count
+        case b"RPUSH":
+            _set(keys, key, value + args)
+            return len(value + args)
+        case b"LPOP":
+            _set(keys, key, value[1:])
+            return value[0] if value else None
+        case b"BLPOP":
+            source = key if value else args[0]
+            return [source, _run(keys, b"LPOP", source)] if source in keys else NULL_ARRAY
+        case b"BLMOVE":
+            _set(keys, key, value[1:])
+            _run(keys, b"RPUSH", args[0], *value[:1])
+            return value[0] if value else NULL_ARRAY
+        case b"LRANGE":
+            return list(value)
+        case b"HSET":
+            fields = dict(value) | dict(zip(args[::2], args[1::2], strict=True))
+            _set(keys, key, tuple(sorted(fields.items())))
+            return len(fields) - len(value)
+        case b"HDEL":
+            _set(keys, key, tuple([pair for pair in value if pair[0] != args[0]]))
+            return len(value) - len(_get(keys, key))
+        case b"HGETALL":
+            return [word for pair in value for word in pair]
+        case b"DEL":
+            return int(keys.pop(key, None) is not None)
+        case b"RENAME" if value:
+            keys[args[0]] = keys.pop(key)
+            return OK
+        case b"RENAME":
+            return NO_SUCH_KEY
+        case b"PEXPIRE" | b"PEXPIREAT" if value:
+            keys[key] = value, True
+            return 1
+    assert name in (b"PEXPIRE", b"PEXPIREAT", b"PUBLISH"), name
+    return 0

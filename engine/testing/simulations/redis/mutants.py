@@ -1,0 +1,63 @@
+"""Mutants for the executor of Redis commands, each as a small patch. The simulation of the plain
+store has to find `MUTANTS`, and that of the sharded store `MOVE_MUTANTS`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from engine.kv.state.row_table import FIRST_CONTAINER
+from engine.kv.state.state_machine import KvStateMachine
+from engine.redis.executor.batch import Batch
+from engine.redis.executor.executor import Executor
+from engine.redis.executor.feeds import Feeds
+from engine.redis.executor.requests import Request
+from engine.redis.executor.shard_queue import ShardQueue
+from engine.shards.group.group_state import GroupState
+from engine.testing.simulator.mutation import MutantTable
+
+MUTANTS, MOVE_MUTANTS = MutantTable(), MutantTable()
+
+
+@MUTANTS.patch(Batch, "effects")
+def effects_without_guards(original: Any, self: Batch, **options: Any) -> Any:
+    """Apply effects although what their commands have read has changed."""
+    operation, _, *others = original(self, **options)
+    return operation, ((), ()), *others
+
+
+@MUTANTS.patch(Batch, "effects")
+def effects_without_sessions(original: Any, self: Batch, **options: Any) -> Any:
+    """Leave the replies out of the log, so that a repeated frame runs again."""
+    *before, _, messages, growth = original(self, **options)
+    return *before, (), messages, growth
+
+
+@MUTANTS.patch(Executor, "_propose")
+def pop_served_twice(original: Any, self: Executor, queue: ShardQueue, batch: Batch) -> Any:
+    """Hand out an element before its pop is committed: the next leader still has it."""
+    self._answer([one for one in batch.taken if "LPOP', b'{redis jobs}" in repr(one.tasks)])
+    return original(self, queue, batch)
+
+
+@MUTANTS.patch(ShardQueue, "holds_writes")
+def script_starved(*_: object) -> bool:
+    """Let other writes pass a slow script, however often they have made it start again."""
+    return False
+
+
+@MUTANTS.patch(Feeds, "add")
+def feed_skips_messages(original: Any, self: Feeds, request: Request, applied_index: int) -> Any:
+    """Continue a feed at the latest entry, instead of where the gateway has stopped."""
+    request.sequence = request.sequence and applied_index + 1
+    return original(self, request, applied_index)
+
+
+@MOVE_MUTANTS.patch(GroupState, "_serve")
+def rows_left_behind(
+    original: Any, self: GroupState, shard: int, machine: KvStateMachine, since: int
+) -> None:
+    """Take over the keys of a shard without the members of its containers."""
+    if shard in self.arriving:
+        for key in machine.row_table.keys_between(FIRST_CONTAINER, b"\xff" * 9):
+            machine.row_table.remove(key)
+    original(self, shard, machine, since)

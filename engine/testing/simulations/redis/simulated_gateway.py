@@ -1,0 +1,144 @@
+"""Simulated gateway: the production forwarder, task senders and message feeds, without sockets.
+
+A real gateway is part of a replica, and knows what that one knows. This one is a process of its
+own, so that all its frames cross the network, and it looks into a running replica of its group.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from types import SimpleNamespace
+from typing import Any, cast
+
+from engine.kv.messages import ClientRequest, ClientRequests, GetTime
+from engine.kv.server.request_handler import KvRequestHandler
+from engine.redis.lua.process import LuaProcess
+from engine.redis.replies import EncodedReply
+from engine.redis.store import group_connections
+from engine.redis.store.group_connections import GroupConnections, MemberConnections
+from engine.redis.store.jobs import Pipeline
+from engine.redis.store.store_access import StoreAccess
+from engine.sansio import NEVER, Event, LinkChanged, Nanos, Ready, Send, peer
+from engine.testing.simulations.kv.simulated_replica import KvNode, StoreGroup
+from engine.testing.simulator.mutation import Patch, apply_patches
+
+
+class _Dialer:
+    """Stand-in for a `ReconnectingDialer`. Whichever is polled first has the events of all."""
+
+    wake_at = None
+
+    def __init__(self, gateway: SimulatedGateway, server: str) -> None:
+        self._gateway, self._server = gateway, server
+        gateway.dialed.append(server)
+
+    def send(self, message: object) -> bool:
+        messages = [message]
+        if type(message) is ClientRequests and not self._gateway.store.is_sharded:
+            messages = [ClientRequest(message.mode, frame) for frame in message.frames]
+        self._gateway.sends += [Send(peer(self._server), one) for one in messages]
+        return self._server in self._gateway.connected
+
+    def poll(self) -> list[Event]:
+        events, self._gateway.events = self._gateway.events, []
+        return events
+
+    def close(self) -> None:
+        """Leave the connection open: a simulated process cannot close one."""
+
+
+class SimulatedGateway:
+    """Core of a gateway process, and the replica as its `store` sees it. `on_returned` gets the
+    pipelines whose jobs are no longer in flight."""
+
+    sockets = SimpleNamespace(watch=lambda dialer: None, unwatch=lambda dialer: None)
+
+    def __init__(
+        self, name: str, group: StoreGroup, home: KvNode, on_returned: Callable[[Pipeline], None]
+    ) -> None:
+        self.clients, self._group, self._home = name, group, home
+        self.environment = SimpleNamespace(now=lambda: group.queue.now)
+        self.events: list[Event] = []
+        self.sends: list[Send] = []
+        self.dialed: list[str] = []
+        self.connected: set[str] = set()
+        self._actions: list[Callable[[], None]] = []
+        self._patches = (
+            Patch(cast("type", os), "urandom", lambda _: group.queue.rng.randbytes),
+            Patch(cast("type", group_connections), "ReconnectingDialer", lambda _: self._dial),
+        )
+        replica: Any = self
+        if home.handler.is_sharded:
+            connections = GroupConnections(replica, None)
+        else:
+            connections = MemberConnections(replica, None, self._member_endpoints)
+        connections.close()  # only its ZeroMQ context
+        with apply_patches(self._patches):
+            self.store = StoreAccess(replica, connections, LuaProcess(), _on_batch, on_returned)
+            connections.on_client_connected(group.queue.now)
+        self.process = group.start(name, "client", self)
+
+    def call(self, action: Callable[[], None]) -> None:
+        """Run an action that uses `store` in the next loop iteration."""
+        self._actions.append(action)
+        self.process.wake()
+
+    # --- the replica ------------------------------------------------------------------------------
+
+    @property
+    def raft(self) -> SimpleNamespace:
+        return SimpleNamespace(node_id=-1, leader=self._home.raft.leader, term=self._home.raft.term)
+
+    @property
+    def request_handler(self) -> KvRequestHandler:
+        return self._home.handler
+
+    def post(self, event: object) -> None:
+        """Ignore a hint that the leader is silent."""
+
+    def _member_endpoints(self) -> dict[int, str]:
+        return {member: name for name, member in self._group.member_ids.items()}
+
+    def _dial(self, server: str, **_: object) -> _Dialer:
+        return _Dialer(self, server)
+
+    # --- the core ---------------------------------------------------------------------------------
+
+    def step(self, now: Nanos, events: Sequence[Event]) -> None:
+        if not (self._home.alive and self._home.raft.leader):
+            leader = cast("KvNode | None", self._group.leader())
+            if leader is not None and leader.handler.is_sharded == self.store.is_sharded:
+                self._home = leader
+        for event in events:
+            if isinstance(event, LinkChanged):
+                (self.connected.add if event.up else self.connected.discard)(event.link.principal)
+        self.events += events
+        with apply_patches(self._patches):
+            self.store.receive(now)
+            while self._actions:
+                self._actions.pop(0)()
+            self.store.send_due(now)
+        while self.dialed:
+            self.dialed.remove(server := min(self.dialed))
+            if server in self.connected:
+                self.process.deliver(LinkChanged(peer(server), True))
+            else:
+                self.sends.append(Send(peer(server), GetTime(0)))  # connects; the message is lost
+
+    def ready(self) -> Ready:
+        sends, self.sends = sorted(self.sends, key=lambda send: send.link.principal), []
+        wake_at = self.store.next_wakeup(self._group.queue.now)
+        return Ready(sends=tuple(sends), wake_at=None if wake_at == NEVER else wake_at)
+
+    def check(self) -> None:
+        """Check invariants, as every `Core` does: here there are none."""
+
+
+def _on_batch(owners: list[Any], calls: list[Any], truncated: list[Any], error: bytes) -> None:
+    """Deliver the responses to plain commands, none of which is long enough to be truncated."""
+    for receiver, response in calls:
+        if response is None:
+            receiver.on_error(EncodedReply(error))
+        else:
+            receiver.on_response(response)
