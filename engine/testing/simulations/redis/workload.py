@@ -3,8 +3,8 @@
 R1 the operations on the keys of each hash tag are linearizable (`engine.verify`) · R2 an element is
 popped at most once; one whose push was acknowledged is not lost, unless a pop has an unknown
 outcome · R3 between two reports of a gap, a subscriber receives each acknowledged message exactly
-once · R4 a command fails only for want of a leader or of a session · R5 once all faults
-have ended every command gets its reply, also a slow script whose key is in constant use.
+once · R4 a command fails only for want of a leader or of a session · R5 once all faults have ended
+every command gets its reply, also a slow script whose key is in constant use.
 """
 
 from __future__ import annotations
