@@ -40,10 +40,10 @@ pytestmark = pytest.mark.processes
 
 JOBS = 1000
 JOBS_BETWEEN_FAULTS = 120
-WORKERS = 3
 BACKLOG = 30
 """Jobs that the producer is ahead of the workers."""
-QUEUES = ("queue_celery.py", "queue_rq.py", "queue_bullmq.js")
+WORKERS = {"queue_celery.py": 3, "queue_rq.py": 12, "queue_bullmq.js": 3}
+"""A worker of RQ waits for about 18 replies for each job; many workers share log entries."""
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +85,7 @@ class Traffic:
         self._resources.callback(self._reader.join)
         self._resources.callback(os.close, self._output)
         self._producer = self._start("produce")
-        self._workers = [self._start("work") for _ in range(WORKERS)]
+        self._workers = [self._start("work") for _ in range(WORKERS[program])]
         self._request_jobs(BACKLOG)
 
     def _start(self, role: str) -> subprocess.Popen[bytes]:
@@ -135,7 +135,7 @@ class Traffic:
         eventually(check, 120, description)
 
     def wait_for_progress(self) -> None:
-        self.wait_until(lambda: self.connections >= WORKERS, "the workers")
+        self.wait_until(lambda: self.connections >= len(self._workers), "the workers")
         goal = len(self.done) + JOBS_BETWEEN_FAULTS
         self.wait_until(lambda: len(self.done) >= goal, f"{goal} jobs")
 
@@ -200,7 +200,7 @@ def finish(traffic: Traffic, program: str, *, was_disconnected: bool) -> None:
     def is_finished() -> bool:
         if needs_maintenance and traffic.missing():
             traffic.recover()
-        reconnections = traffic.connections - WORKERS
+        reconnections = traffic.connections - WORKERS[program]
         return len(traffic.missing()) <= (reconnections if "celery" in program else 0)
 
     traffic.wait_until(is_finished, "the acknowledged jobs")
@@ -214,7 +214,7 @@ def tag(store: TemporaryStore, request: pytest.FixtureRequest) -> str:
     return made
 
 
-@pytest.mark.parametrize("program", QUEUES)
+@pytest.mark.parametrize("program", WORKERS)
 def test_each_job_is_done_once_if_the_replica_of_the_clients_survives(
     store: TemporaryStore, program: str, tag: str, tmp_path: Path
 ) -> None:
@@ -223,11 +223,11 @@ def test_each_job_is_done_once_if_the_replica_of_the_clients_survives(
         inject_faults(store, shard_of(tag.encode(), SHARDS), traffic, spared=follower)
         finish(traffic, program, was_disconnected=False)
     if not traffic.has_timed_out():
-        assert (traffic.errors, traffic.connections) == ([], WORKERS)
+        assert (traffic.errors, traffic.connections) == ([], WORKERS[program])
         assert traffic.done == Counter(traffic.acknowledged)
 
 
-@pytest.mark.parametrize("program", QUEUES)
+@pytest.mark.parametrize("program", WORKERS)
 def test_acknowledged_jobs_are_done_if_the_replica_of_the_clients_is_killed(
     store: TemporaryStore, program: str, tag: str, tmp_path: Path
 ) -> None:

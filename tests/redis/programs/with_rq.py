@@ -9,7 +9,15 @@ url, *tag = sys.argv[1:]
 os.environ["RQ_KEY_PREFIX"] = tag[0] if tag else "rq"  # read when rq is imported
 
 import redis  # noqa: E402
-from rq import Queue, Retry, Worker, get_current_job  # noqa: E402
+import rq  # noqa: E402
+from rq import Queue, Retry, get_current_job  # noqa: E402
+
+
+class Worker(rq.Worker):
+    def unsubscribe(self):
+        # RQ stops its thread after UNSUBSCRIBE, and waits for a minute if the reply comes first.
+        self.pubsub_thread.stop(timeout=0)
+        super().unsubscribe()
 
 
 def succeed_at_last():
