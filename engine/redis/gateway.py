@@ -96,7 +96,7 @@ class Gateway:
         announce: tuple[str, int] | None = None,
     ) -> None:
         self._member_endpoints, self._token = member_endpoints, token
-        self.scripts = ScriptCommands(self)
+        self.scripts, self._is_attached = ScriptCommands(self), False
         self.listener = listener_factory(
             address,
             self._on_connect,
@@ -116,7 +116,7 @@ class Gateway:
 
     def attach(self, replica: ReplicaProcess) -> None:
         """Set the replica that this gateway serves for."""
-        self.replica = replica
+        self.replica, self._is_attached = replica, True
         self._executor = cast("Executor", self.request_handler.start_executor())
         self._use_store(MemberConnections(replica, self._token, self._member_endpoints))
 
@@ -134,7 +134,7 @@ class Gateway:
     # --- listener interface -----------------------------------------------------------------------
 
     def pollables(self) -> tuple[FrameSocket | int, ...]:
-        others = self.store.connections.pollables() if hasattr(self, "store") else ()
+        others = self.store.connections.pollables() if self._is_attached else ()
         return (self.listener.fileno(), *others)
 
     @property
@@ -205,7 +205,7 @@ class Gateway:
 
     def close(self, linger_ms: int = 0) -> None:
         self.listener.close()
-        if hasattr(self, "store"):
+        if self._is_attached:
             self.store.connections.close()
 
     def _on_batch_done(
@@ -388,7 +388,9 @@ class Gateway:
             job.timeout = timeout
         elif store.is_sharded and "wakes" in command.flags:
             self.await_other_shards(client, shard)
-        self.add_job(client, job).is_closed |= job.timeout is not None
+        pipeline = self.add_job(client, job)
+        if job.timeout is not None:
+            pipeline.is_closed = True
 
     def _divide(self, client: Client, command: Command, args: list[bytes]) -> bool:
         """Run a command in parts if it needs that, and return whether it does."""

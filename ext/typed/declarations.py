@@ -223,6 +223,8 @@ class Class:
         if self.base is None and self.name not in _usage()[0]:
             yield "@cython.final"
         yield f"cdef class {self.name}({self.base.name if self.base else OBJECT}):"
+        if not self.methods:
+            yield "    pass"
         inherited = self.base.attributes() if self.base else {}
         statements = [node for one in self.lineage for node in one.node.body]
         constants = {ast.unparse(name) for node in statements for name, _ in _assignments(node)}

@@ -381,7 +381,8 @@ class Keyspace:
             else:
                 self.written[name] = old
         while len(self._row_undo) > rows:
-            _set_row(self._table, *self._row_undo.pop())
+            key, value = self._row_undo.pop()
+            _set_row(self._table, key, value)
         del self.messages[messages:]
         self._shrunk.clear()
         self._touched = None

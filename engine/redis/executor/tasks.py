@@ -180,7 +180,8 @@ class TaskRunner:
             return OK
         if name == "keys":
             pattern = check_pattern(args[1])
-            return matching_keys(pattern, self.space.keys(*key_bounds(pattern)))
+            start, end = key_bounds(pattern)
+            return matching_keys(pattern, self.space.keys(start, end))
         if name == "time":
             return [b"%d" % part for part in divmod(time_ns() // 1000, 1_000_000)]
         if name in ("ping", "echo"):

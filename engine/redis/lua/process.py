@@ -168,7 +168,7 @@ class LuaProcess:
             while True:
                 kind, *fields = yield from self._receive(child)
                 if kind == CALL:
-                    child.send(serve(*fields))
+                    child.send(serve(fields[0], fields[1], fields[2]))
                 elif kind == DONE:
                     return EncodedReply(fields[0])
                 elif kind == ABORT:

@@ -29,6 +29,8 @@ LEVEL_GRACE: Nanos = 2 * SECOND
 """Time for which a job waits for the format level that it needs: a new store is about to get it."""
 LEVEL_PAUSE: Nanos = SECOND // 50
 
+TASKS_MAX = 1 << 14
+
 ShareCallback = Callable[[Share, Sequence[Result]], None]
 """Receives a result for each job of a share."""
 
@@ -40,6 +42,8 @@ class _Lane:
         self.kind, self.batching = kind, AdaptiveBatching()
         self.shares: list[Share] = []
         self.is_busy = False
+        self.tasks_max = TASKS_MAX
+        """Limit of a frame. Much more than a batch can run would only be sent in vain."""
 
     def due_at(self, now: Nanos) -> Nanos:
         if self.is_busy or not self.shares:
@@ -128,7 +132,8 @@ class TaskSender:
             elif lane.shares and not lane.is_busy:
                 shares = lane.take()
                 on_done = partial(self._on_lane_done, lane, shares)
-                Fallback(self._part, self._lua, *_contents(shares), on_done)
+                tasks, scripts = _contents(shares)
+                Fallback(self._part, self._lua, tasks, scripts, on_done)
 
     def _send(self, now: Nanos) -> None:
         forwarder, route = self._forwarder, self._part.route
@@ -137,7 +142,9 @@ class TaskSender:
                 shares = lane.take()
                 session = self._take_session(now) if lane.kind == WRITES else NO_SESSION
                 on_done = partial(self._on_frame_done, lane, shares)
-                frame = TaskFrame(forwarder, route, lane.kind, session, *_contents(shares), on_done)
+                tasks, scripts = _contents(shares)
+                del tasks[lane.tasks_max :]
+                frame = TaskFrame(forwarder, route, lane.kind, session, tasks, scripts, on_done)
                 forwarder.add(frame, now)
         blocking, self._blocking = self._blocking, []
         for share in blocking:
@@ -178,7 +185,11 @@ class TaskSender:
     def _on_frame_done(
         self, lane: _Lane, shares: list[Share], frame: TaskFrame, error: bytes, now: Nanos
     ) -> None:
-        self._on_lane_done(lane, shares, self._results_of(frame, error, now))
+        results = self._results_of(frame, error, now)
+        done = results.index(None) if results[-1] is None else lane.tasks_max
+        lane.tasks_max = min(done + done // 2 + 4, TASKS_MAX)
+        unsent = sum([len(share.jobs) for share in shares]) - len(results)
+        self._on_lane_done(lane, shares, [*results, *[None] * unsent])
 
     def _on_lane_done(self, lane: _Lane, shares: list[Share], results: Sequence[Result]) -> None:
         now, lane.is_busy = self._part.clock(), False
