@@ -31,6 +31,7 @@ nav:
   - Store:
       - store/using.md
       - store/redis.md
+      - store/queues.md
       - store/deploying.md
       - store/monitoring.md
       - store/maintenance.md
