@@ -194,3 +194,12 @@ def test_commands_of_a_stuck_shard_do_not_delay_others() -> None:
     assert send(store, f"get {KEY}").mode == READ  # it gets lost
     assert store.connect().run(f"get {KEYS[1]}", f"incr {KEYS[1]}") == b"$-1\r\n:1\r\n"
     assert store.client.take_replies() == b""
+
+
+@pytest.mark.parametrize("sharded", [False, True])
+def test_first_write_after_hours_without_any_succeeds(sharded):
+    store = SimulatedStore(sharded=sharded)
+    for command, reply in ("set k v", b"+OK\r\n"), ("set k w", b"+OK\r\n"), ("incr n", b":1\r\n"):
+        assert store.run(command) == reply
+        for _ in range(30):
+            store.serve(*store.step(300 * SECOND))

@@ -3,6 +3,9 @@
 Such a key has a lease that normally ends at that time. But the replicated time stands still without
 a leader, so the leader also revokes these leases by its own clock. A new leader answers no read
 before it has revoked those whose time has passed during the outage.
+
+The leader also keeps the replicated time of an idle store from falling far behind. Gateways begin
+their sessions at that time, and cannot repeat a plain command whose session is born expired.
 """
 
 from __future__ import annotations
@@ -22,6 +25,8 @@ from engine.sansio import NEVER, SECOND, Nanos
 CHECK_INTERVAL: Nanos = SECOND // 2
 PAUSE: Nanos = SECOND // 20
 """Shortest time between two checks, unless leases are overdue."""
+IDLE_INTERVAL: Nanos = 600 * SECOND
+"""Time between the entries of an idle store."""
 OVERDUE_MS = 100
 REVOCATIONS_MAX = 500
 """Number of leases that one entry revokes."""
@@ -52,6 +57,8 @@ class Deadlines:
         self.wake_at: Nanos = NEVER
         """Time of the next check that has something to do."""
         self.caught_up_term = 0
+        self._idle = (-1, 0)
+        """Last applied index that was seen, and since when."""
         self._proposed = (0, 0)
         """Term and index of the last entry with revocations."""
 
@@ -85,7 +92,9 @@ class Deadlines:
         left = (first[0][0] - self.wall_clock_ms()) * MILLISECOND if first else CHECK_INTERVAL
         self.check_at = now + (MILLISECOND if is_overdue else min(max(left, PAUSE), CHECK_INTERVAL))
         self.wake_at = self.check_at if left < CHECK_INTERVAL else NEVER
-        if left > 0 or replica.has_backlog:
+        if self._idle[0] != replica.applied_index:
+            self._idle = replica.applied_index, now
+        if (left > 0 and now < self._idle[1] + IDLE_INTERVAL) or replica.has_backlog:
             return []
         by_shard: dict[int, list[commands.Command]] = {}
         passed = self.wall_clock_ms()
