@@ -192,6 +192,14 @@ def test_keys_of_a_lease_that_ends_during_the_import_are_left_out(store: Store) 
 
 
 @both_kinds
+def test_import_does_not_take_a_shorter_lease_with_the_same_id(kv: Kv, store: Store) -> None:
+    write_records({"key": "k", "value": "v", "ttl": 500})
+    assert kv("import", "in").code == 0
+    write_records({"key": "k", "value": "v", "ttl": 1000, "lease": store.get("k").lease})
+    assert kv("import", "in").code == 0
+    assert [lease.ttl for lease in store.leases() if lease.keys] == [1000]
+
+
 def test_import_leaves_a_held_lock_with_its_holder(kv: Kv, store: Store) -> None:
     lock = FencedLock(store, "job", ttl=1000)
     with lock:

@@ -75,6 +75,23 @@ def test_refused_command_does_not_fail_others_in_its_batch(level: int, limits: A
     assert (first, refused[:1], last) == (b":1", b"-", b":2")
 
 
+def test_full_store_allows_what_needs_no_space() -> None:
+    store = SimulatedStore()
+    store.run("rpush old a b", "hset h f v")
+    store.set_limits(state_bytes=0)
+    replies = store.run(
+        "rename old new", "lpop new", "rpush new " + "c" * 99, "hset h f w", "hdel h f"
+    )
+    assert [line[:4] for line in replies.splitlines()] == [
+        b"+OK",
+        b"$1",
+        b"a",
+        b"-OOM",
+        b":0",
+        b":1",
+    ]
+
+
 @pytest.mark.parametrize("level", [FIRST_LEVEL, CURRENT_LEVEL])
 def test_oversized_reply_is_refused_and_nothing_is_written(level: int) -> None:
     store = SimulatedStore(level=level)

@@ -109,6 +109,7 @@ class KeyImport:
         A lease with the record's ttl is from an earlier import of the file, and is renewed: a new
         one for each attempt could exceed the store's limit of leases. A lease with the record's id
         is the exported one, whose holder may still renew it: with a new one, its lock would expire.
+        A shorter one than the record's remaining time has that id only by chance.
         """
         store = self._store
         stored = store.run_all([operations.get_or_kind(one.key) for one in first_records.values()])
@@ -124,7 +125,7 @@ class KeyImport:
             if number in active and active[number].ttl == lease.ttl:
                 renewal = operations.in_shard_of(lease.key, operations.lease_keep_alive(number))
                 renewals[lease, number] = or_none(renewal)
-            elif number in active and number == record.lease:
+            elif number in active and number == record.lease and active[number].ttl > lease.ttl:
                 lease.id = number
         for (lease, number), ttl in zip(renewals, store.run_all([*renewals.values()]), strict=True):
             lease.id = 0 if ttl is None else number

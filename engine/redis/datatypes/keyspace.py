@@ -409,7 +409,7 @@ class Keyspace:
             size = self._table.total_bytes - self._row_bytes
         for name, (kind, value, expiry) in self.written.items():
             if kind == _ABSENT:
-                size -= state.key_table.records.record_size(name) + 1
+                size -= self.guards[name] and len(name) + state.key_table.records.record_size(name)
             elif value is not None:
                 size += state.growth(name, len(value), expiry is not None)
             leases += expiry is not None and self._stored[name].expiry is None

@@ -55,9 +55,9 @@ class GroupConnections:
 
     @property
     def active_groups(self) -> Set[int]:
-        """Return the groups that belong to the store."""
+        """Return the groups that belong to the store, and this one even before it knows them."""
         state = self.state
-        return {NO_GROUP} if state is None else state.configuration.groups.keys()
+        return {NO_GROUP} if state is None else state.configuration.groups.keys() | {state.group}
 
     @property
     def all_groups(self) -> Set[int]:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 from kv.running_cluster import cluster
 from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
 from shards.running_store import move_shard, sharded_store
-from support import eventually
+from support import engine, eventually, scaled_timeout
 from test_shards import SHARDS, RedisStore
 
 from engine.kv.sharding import shard_of
@@ -153,6 +154,35 @@ def test_subscriber_with_resp3_may_send_other_commands(connect):
     message = encode_command("message", "both", "x")
     assert {new.reply(), new.reply()} == {b":1\r\n", b">" + message[1:]}
     assert old.reply() == message
+
+
+def test_subscriber_that_returns_as_the_store_is_sharded_gets_messages(tmp_path):
+    folder = str(tmp_path / "store")
+    up = engine(
+        "kv", "up", "--dir", folder, "--replicas", "1", "--redis", "0", "--detach", "--json"
+    )
+    (address,) = gateway_addresses(json.loads(up.out)).values()
+    received = []
+
+    def listen():
+        while not received or b"after" not in received[-1]:
+            with RawRedisClient(address) as subscriber, suppress(AssertionError):  # it is closed
+                subscriber.socket.settimeout(scaled_timeout(60))
+                received.append(subscriber.call("subscribe", "news"))
+                received.append(subscriber.reply())
+
+    thread = threading.Thread(target=listen, daemon=True)
+    thread.start()
+    try:
+        eventually(lambda: received)
+        flags = "--groups", "2", "--replicas", "1", "--detach", "--yes"
+        assert engine("shards", "up", "--dir", folder, *flags).code == 0
+        with RawRedisClient(address) as publisher:
+            eventually(
+                lambda: publisher.call("publish", "news", "after") and b"after" in received[-1]
+            )
+    finally:
+        engine("shards", "down", "--cluster", folder)
 
 
 def test_waiters_and_messages_follow_a_shard(sharded, connect):
