@@ -28,7 +28,7 @@ from engine.replicated.last_digest import LastDigest
 from engine.replicated.state_machine import HALT_ENTRY, ClassStateMachine
 from engine.replicated.trail import describe_difference, digest_at
 from engine.runtime.stderr_log import STDERR, ThrottledLog, log_error
-from engine.sansio import SECOND, Link, Nanos
+from engine.sansio import NEVER, SECOND, Link, Nanos
 from engine.storage.entries import Entry
 from engine.storage.files import write_atomically
 from engine.wire.codec import register_message
@@ -129,6 +129,7 @@ class ClassRequestHandler(KvRequestHandler):
     ) -> None:
         super().__init__(machine, quarantine)
         self._served, self._last = served, last
+        self.deadlines.idle_interval = NEVER  # no frames may precede the entry that names the class
         self._output = redirect_stdout(LogOutput())
         self._digest_at: Nanos = 0
         self._awaited: tuple[Link, StateDigest] | None = None

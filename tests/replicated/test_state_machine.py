@@ -1,6 +1,7 @@
 """The state machine of a class, without processes: sessions, checks, snapshots and bad frames."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,7 @@ from engine.replicated.calls import CALL, pack_arguments, result_of
 from engine.replicated.client import prepare_call
 from engine.replicated.definition import COMMAND, load_class
 from engine.replicated.fingerprint import ReachedCode
+from engine.replicated.request_handler import ServedClass
 from engine.replicated.state_machine import ClassStateMachine
 from engine.replicated.trail import describe_difference
 from engine.shards.group.group_snapshot import read_snapshot
@@ -216,3 +218,11 @@ def test_store_and_class_refuse_each_others_log_and_snapshot():
         replica.new_machine().apply(put)
     with pytest.raises(RefusedError, match="holds a key/value store"):
         replica.new_machine().restore(store.snapshot_chunks())
+
+
+def test_idle_group_gets_no_entry_that_would_precede_its_class(tmp_path):
+    served = ServedClass(load_class(f"{CLASSES}:Counter"), str(tmp_path))
+    handler = served.create_handler(1, lambda reason: None, False)
+    raft = SimpleNamespace(term=1, leader=0, node_id=1)
+    handler.replica = SimpleNamespace(raft=raft, applied_index=1, has_backlog=False, group=1)
+    assert handler.deadlines.step(0) == handler.deadlines.step(10**15) == []

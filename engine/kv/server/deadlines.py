@@ -56,7 +56,7 @@ class Deadlines:
         self.check_at: Nanos = 0
         self.wake_at: Nanos = NEVER
         """Time of the next check that has something to do."""
-        self.caught_up_term = 0
+        self.caught_up_term, self.idle_interval = 0, IDLE_INTERVAL
         self._idle = (-1, 0)
         """Last applied index that was seen, and since when."""
         self._proposed = (0, 0)
@@ -94,7 +94,7 @@ class Deadlines:
         self.wake_at = self.check_at if left < CHECK_INTERVAL else NEVER
         if self._idle[0] != replica.applied_index:
             self._idle = replica.applied_index, now
-        if (left > 0 and now < self._idle[1] + IDLE_INTERVAL) or replica.has_backlog:
+        if (left > 0 and now - self._idle[1] < self.idle_interval) or replica.has_backlog:
             return []
         by_shard: dict[int, list[commands.Command]] = {}
         passed = self.wall_clock_ms()

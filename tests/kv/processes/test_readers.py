@@ -15,9 +15,10 @@ from engine.errors import EngineError, RefusedError
 from engine.kv import commands
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.store import Store
-from engine.kv.messages import LOCAL, READ, WRITE, ClientRequests, ClientResponse
+from engine.kv.messages import EXECUTE, LOCAL, READ, WRITE, ClientRequests, ClientResponse
 from engine.kv.server.read_only import allowed_frame, refusal_frame
 from engine.kv.validation import WRITES
+from engine.redis.executor.requests import pack_request
 from engine.replica.client import AdminCall, AdminClient, CommandClient
 from engine.runtime.blocking_client import CallRunner
 from engine.sansio import SECOND, Link, Nanos
@@ -44,6 +45,7 @@ ALL_WRITES = [
     commands.configure([None]),
     commands.compact(1),
     commands.end_session(),
+    (commands.EFFECTS, ((), ()), (), (), (), (), 0),
 ]
 
 
@@ -120,6 +122,17 @@ def test_frames_for_several_shards_are_refused(server: Server) -> None:
     runner.close()
     assert type(response) is ClientResponse
     assert commands.unpack_answers(response.frames[0]) == (5, [(commands.REFUSED, READ_ONLY_KEY)])
+
+
+def test_frames_for_the_executor_are_refused(server: Server) -> None:
+    task = 0, False, -1, [(b"set", b"k", b"x")], None
+    request = ClientRequests(EXECUTE, (pack_request(5, 0, bytes(16), 1, [task], {}),))
+    runner = CallRunner(token=server.keys.path("reader"))
+    response = runner.run(FrameCall(server.clients, set(), request, int(PATIENT * SECOND)))
+    runner.close()
+    assert set(commands.unpack_answers(response.frames[0])[1]) == {
+        (commands.REFUSED, READ_ONLY_KEY)
+    }
 
 
 def test_commands_exit_with_6(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
