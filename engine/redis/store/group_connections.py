@@ -55,9 +55,9 @@ class GroupConnections:
 
     @property
     def active_groups(self) -> Set[int]:
-        """Return the groups that belong to the store, and this one even before it knows them."""
+        """Return the groups that belong to the store, or this one while it knows none."""
         state = self.state
-        return {NO_GROUP} if state is None else state.configuration.groups.keys() | {state.group}
+        return {NO_GROUP} if state is None else state.configuration.groups.keys() or {state.group}
 
     @property
     def all_groups(self) -> Set[int]:

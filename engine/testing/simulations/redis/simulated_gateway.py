@@ -6,7 +6,6 @@ own, so that all its frames cross the network, and it looks into a running repli
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any, cast
@@ -15,7 +14,7 @@ from engine.kv.messages import ClientRequest, ClientRequests, GetTime
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.redis.lua.process import LuaProcess
 from engine.redis.replies import EncodedReply
-from engine.redis.store import group_connections
+from engine.redis.store import group_connections, request_buffers, task_sender
 from engine.redis.store.group_connections import GroupConnections, MemberConnections
 from engine.redis.store.jobs import Pipeline
 from engine.redis.store.store_access import StoreAccess
@@ -64,8 +63,11 @@ class SimulatedGateway:
         self.dialed: list[str] = []
         self.connected: set[str] = set()
         self._actions: list[Callable[[], None]] = []
+        # Not `os` itself: finalizers call `urandom` too, whenever garbage is collected.
+        random_os = SimpleNamespace(urandom=group.queue.rng.randbytes)
         self._patches = (
-            Patch(cast("type", os), "urandom", lambda _: group.queue.rng.randbytes),
+            Patch(cast("type", request_buffers), "os", lambda _: random_os),
+            Patch(cast("type", task_sender), "os", lambda _: random_os),
             Patch(cast("type", group_connections), "ReconnectingDialer", lambda _: self._dial),
         )
         replica: Any = self
