@@ -235,7 +235,7 @@ class Keyspace:
         while True:
             container = self.next_id.to_bytes(ID_BYTES)
             self.next_id += 1
-            if table.bisect(container) == table.bisect(self.next_id.to_bytes(ID_BYTES)):
+            if not _has_rows(table, container):
                 break
         self._write(name, _Entry(kind, container, None))
         self._shrunk.add(name)
@@ -364,7 +364,7 @@ class Keyspace:
         while self._shrunk:
             name = self._shrunk.pop()
             kind, value, _ = self.written.get(name, _DELETED)
-            if kind > STRING and value and not Container(self, name, kind, value):
+            if kind > STRING and value and not _has_rows(self._table, value):
                 self._write(name, _DELETED)
 
     def savepoint(self) -> tuple[int, ...]:
@@ -463,6 +463,12 @@ class Keyspace:
                 changed = changes.get(value, ((), ())) if kind else ((), ())
                 writes.append((name, kind, value, ttl, at, *changed))
         return writes
+
+
+def _has_rows(table: OrderedHashTable, container: bytes) -> bool:
+    """Return whether a container has a row. Ranks would cost more in a large table."""
+    keys = table.scan(container, 1, 1)[0]
+    return bool(keys) and keys[0].startswith(container)
 
 
 def _set_row(table: OrderedHashTable, key: bytes, value: bytes | None) -> None:
