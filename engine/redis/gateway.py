@@ -430,8 +430,8 @@ class Gateway:
             raise _DeferredError
 
     def await_other_shards(self, client: Client, shard: int) -> None:
-        """Like `await_pipeline`, for earlier commands in other shards: whoever a command wakes
-        must find what was written before it."""
+        """Like `await_pipeline`, for earlier commands in other shards: a client that a command
+        wakes must find the earlier writes."""
         pipeline = client.pipeline if self.store.is_sharded else None
         if pipeline is not None and any(job.shard != shard for job in pipeline.unsent):
             raise _DeferredError
@@ -440,7 +440,7 @@ class Gateway:
         client.busy = True
         if not pipeline.in_flight and not client.output_full and not client.stream.closed:
             self.store.send_jobs(pipeline)
-        if pipeline.wait is not None and client.close_after_reply:  # nobody may get an element
+        if pipeline.wait is not None and client.close_after_reply:  # the client may be gone
             client.discard_input = True
             self.store.end_wait(pipeline)
 

@@ -28,7 +28,7 @@ class _Published(Record):
 
 
 class PublishedMessages:
-    """All messages of the entries after `complete_after`."""
+    """Buffer with the messages of all entries after `complete_after`."""
 
     def __init__(self) -> None:
         self.complete_after = self.last_index = 0

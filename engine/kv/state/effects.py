@@ -1,7 +1,7 @@
 """EFFECTS: the outcome of commands that the leader has run, applied completely or not at all.
 
 The log has no Redis commands, only what they did. So new commands and corrected replies never
-change its format. The effects are safe whoever proposes them, and however late: they apply only if
+change its format. Even the effects of a deposed leader are safe, because they apply only if
 all that the commands have read is unchanged, and if no session has seen their requests. Grammar::
 
     arguments = guards counts writes answers messages growth

@@ -72,7 +72,7 @@ class ShardQueue:
             if known.awaited is not None:
                 self.waiters.remove(known)
                 self.writes.append(known)
-        elif known.awaited is not None:  # other writes than those of the executor wake nobody
+        elif known.awaited is not None:  # native writes do not wake waiters, so check again
             self.waiters.wake(known.awaited[1])
         return known
 
@@ -92,7 +92,7 @@ class ShardQueue:
             self.writes.extendleft(reversed(earlier))
 
     def drop_abandoned(self, now: Nanos, link: Link | None = None) -> None:
-        """Forget the waiters of a gateway that is gone: nobody would get what they take."""
+        """Remove the waiters of a gateway that is gone, whose elements would be lost."""
         for request in list(self._known.values()):
             is_gone = request.link == link or now - request.renewed_at > ABANDONED_AFTER
             if is_gone and request.awaited is not None:

@@ -43,7 +43,7 @@ SHARED_TIME: Nanos = SECOND // 4
 """Time of conflicts after which the first task goes on alone."""
 _LEASE_RANGE = 1 << 24
 _LEASE_BASE = (1 + int.from_bytes(os.urandom(8)) % (ALL_SHARDS_LEASE // _LEASE_RANGE - 1)) << 24
-"""This process chooses the IDs of leases from here on, and so recognizes them."""
+"""First ID of this process's leases, by which it recognizes them."""
 
 _Call = tuple[int, Sequence[commands.Command]] | None
 """Requests to the store with their mode, or None to wait for the Lua process."""
@@ -198,7 +198,7 @@ class Fallback:
 
 
 def _is_blind(task: Task, is_long: bool) -> bool:
-    """Return whether a task may write whatever its keys hold by then. A long one has to, since it
+    """Return whether a task may write without guards on its keys. A long one has to, since it
     takes several transactions; so the count of a long DEL may be out of date."""
     if task[4] is not None:
         return False

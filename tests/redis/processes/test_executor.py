@@ -1,4 +1,4 @@
-"""What one executor at the leader gives: progress, few log entries, large transactions, absolute
+"""Executor on real replicas: progress of scripts, few log entries, large transactions, absolute
 expiry and databases."""
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
 
 REDIS_SEEDS = 4
-"""One of so many seeds has Redis traffic."""
+"""Distance between the seeds that have Redis traffic."""
 POLL_INTERVAL: Nanos = 20 * MILLISECOND
 GATEWAYS, CLIENTS = 2, 5
 
@@ -350,7 +350,7 @@ class Subscriber:
     def _on_subscribed(self, error: bytes) -> None:
         if error:
             self._gateway.call(self._subscribe)
-        elif 0 in self._feeds._sequences.values():  # nobody waits for a group that is leaving
+        elif 0 in self._feeds._sequences.values():  # a leaving group has not answered yet
             self._traffic.queue.schedule(POLL_INTERVAL, self._gateway.call, self._subscribe)
         else:
             self._since = self._traffic.queue.now
