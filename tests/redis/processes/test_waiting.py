@@ -139,7 +139,7 @@ def test_subscriber_that_does_not_read_is_disconnected(connect):
     sent = 0
     while publisher.call("publish", "flood", b"x" * 1_000_000) != b":0\r\n":
         sent += 1_000_000
-        assert sent < 3 * UNREAD_BYTES_MAX
+        assert sent < 2 * UNREAD_BYTES_MAX  # the limit of all connections
     assert sent > UNREAD_BYTES_MAX > len(slow.read_until_closed())
 
 
