@@ -221,7 +221,9 @@ def test_idle_watches_add_no_work_to_a_request(store: AsyncStore, prefix: str) -
         tasks = [asyncio.ensure_future(anext(watch)) for watch in watches]
         await store.put(f"{prefix}{count - 1}", "last")
         assert (await tasks.pop()).value == b"last"
-        assert await lines_of_a_get() < 1.5 * alone
+        # An answer that is not there at once costs some hundred lines of the event loop. Work for
+        # each watch would cost at least one line for each.
+        assert await lines_of_a_get() < alone + count / 2
         await store.put(f"{prefix}0", "first")
         assert (await tasks[0]).value == b"first"
         assert sum(task.done() for task in tasks) == 1
