@@ -57,7 +57,17 @@ class OrderedHashTable:
         """
 
     def bisect(self, key: bytes) -> int:
-        """Return the number of keys that are less than this one."""
+        """Return the number of keys that are less than this one. Positions take microseconds for
+        each million keys before them, which the next three methods avoid."""
+
+    def count(self, start: bytes, end: bytes) -> int:
+        """Return the number of keys from `start` to before `end`."""
+
+    def key_before(self, key: bytes) -> bytes | None:
+        """Return the greatest key that is less than this one, or None if there is none."""
+
+    def keys_from(self, start: bytes, skipped: int, keys_max: int) -> list[bytes]:
+        """Return keys from `start` on, without the first `skipped` ones."""
 
     def keys(self, first: int = 0, last: int = ..., reverse: bool = False) -> list[bytes]:
         """Return the keys at positions [first, last), in ascending or descending order."""

@@ -8,9 +8,10 @@ import os
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from key_table_api cimport (
-    TABLE_KEY_MAX, TABLE_RECORD_MAX, key_table, table_begin, table_end, table_entry, table_find,
-    table_get, table_hash, table_hashed, table_key, table_next, table_position, table_previous,
-    table_put, table_record, table_remove, table_seek, table_spot, table_spot_at
+    TABLE_KEY_MAX, TABLE_RECORD_MAX, key_table, table_begin, table_distance, table_end, table_entry,
+    table_find, table_get, table_hash, table_hashed, table_key, table_next, table_position,
+    table_previous, table_put, table_record, table_remove, table_seek, table_skip, table_spot,
+    table_spot_at
 )
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
@@ -35,6 +36,10 @@ cdef inline bytes _record(table_entry *entry):
 
 cdef table_entry *_find(OrderedHashTable table, bytes key) noexcept:
     return table_get(&table.impl, _at(key), PyBytes_GET_SIZE(key))
+
+
+cdef table_spot _seek(OrderedHashTable table, bytes key) noexcept:
+    return table_seek(&table.impl.order, _at(key), PyBytes_GET_SIZE(key))
 
 
 cdef int _put(OrderedHashTable table, bytes key, bytes record) except -1:
@@ -142,8 +147,27 @@ cdef class OrderedHashTable:
         return parts
 
     def bisect(self, bytes key not None):
-        cdef table_spot spot = table_seek(&self.impl.order, _at(key), PyBytes_GET_SIZE(key))
-        return table_position(&self.impl.order, spot)
+        return table_position(&self.impl.order, _seek(self, key))
+
+    def count(self, bytes start not None, bytes end not None):
+        return table_distance(&self.impl.order, _seek(self, start), _seek(self, end))
+
+    def key_before(self, bytes key not None):
+        cdef table_spot spot = _seek(self, key)
+        cdef table_entry *entry = table_previous(&self.impl.order, &spot)
+        return None if entry == NULL else _key(entry)
+
+    def keys_from(self, bytes start not None, size_t skipped, size_t keys_max):
+        cdef list found = []
+        cdef table_entry *entry
+        cdef table_spot spot = _seek(self, start)
+        spot = table_skip(&self.impl.order, spot, min(skipped, self.impl.count))
+        for _ in range(keys_max):
+            entry = table_next(&self.impl.order, &spot)
+            if entry == NULL:
+                break
+            found.append(_key(entry))
+        return found
 
     def keys(self, size_t first=0, size_t last=<size_t> -1, bint reverse=False):
         cdef list found = []
@@ -164,7 +188,7 @@ cdef class OrderedHashTable:
 
     def scan(self, bytes start not None, size_t keys_max, int64_t bytes_max):
         cdef list keys = [], records = []
-        cdef table_spot spot = table_seek(&self.impl.order, _at(start), PyBytes_GET_SIZE(start))
+        cdef table_spot spot = _seek(self, start)
         cdef table_entry *entry
         cdef int64_t size = 0
         for _ in range(keys_max):

@@ -32,6 +32,8 @@ cdef extern from "key_table.h":
     ) noexcept
     table_spot table_seek(const table_order *order, const uint8_t *key, size_t size) noexcept
     table_spot table_spot_at(const table_order *order, size_t position) noexcept
+    table_spot table_skip(const table_order *order, table_spot spot, size_t count) noexcept
+    size_t table_distance(const table_order *order, table_spot first, table_spot last) noexcept
     size_t table_position(const table_order *order, table_spot spot) noexcept
     table_entry *table_next(const table_order *order, table_spot *spot) noexcept
     table_entry *table_previous(const table_order *order, table_spot *spot) noexcept

@@ -71,17 +71,27 @@ static inline table_spot table_seek(const table_order *order, const uint8_t *key
     return spot;
 }
 
-static inline size_t table_position(const table_order *order, table_spot spot) {
-    size_t position = spot.at;
-    for (size_t n = 0; n < spot.leaf; n++) position += order->used[n];
-    return position;
+/* Return the number of entries from one spot to another, or 0 if that one comes first. */
+static inline size_t table_distance(const table_order *order, table_spot first, table_spot last) {
+    if (last.leaf < first.leaf) return 0;
+    size_t position = last.at;
+    for (size_t n = first.leaf; n < last.leaf; n++) position += order->used[n];
+    return position > first.at ? position - first.at : 0;
 }
 
-static inline table_spot table_spot_at(const table_order *order, size_t position) {
-    table_spot spot = {0, position};
+static inline size_t table_position(const table_order *order, table_spot spot) {
+    return table_distance(order, (table_spot){0, 0}, spot);
+}
+
+static inline table_spot table_skip(const table_order *order, table_spot spot, size_t count) {
+    spot.at += count;
     while (spot.leaf < order->count && spot.at >= order->used[spot.leaf])
         spot.at -= order->used[spot.leaf++];
     return spot;
+}
+
+static inline table_spot table_spot_at(const table_order *order, size_t position) {
+    return table_skip(order, (table_spot){0, 0}, position);
 }
 
 /* Return the entry at the spot and advance; NULL at the end. */

@@ -101,6 +101,10 @@ class RandomOperations:
         first, last = rng.randrange(len(keys) + 3), rng.randrange(len(keys) + 3)
         assert self.table.keys(first, last) == keys[first:last]
         assert self.table.keys(first, last, True) == keys[first:last][::-1]
+        at, end = bisect_left(keys, key), self.key()
+        assert self.table.count(key, end) == max(0, bisect_left(keys, end) - at)
+        assert self.table.key_before(key) == (keys[at - 1] if at else None)
+        assert self.table.keys_from(key, first // 2, last) == keys[at + first // 2 :][:last]
         limits = rng.choice((0, 1, 2, 50, 9999)), rng.choice((0, 1, 100, 9999))
         assert self.table.scan(key, *limits) == self.slow.part(key, *limits)
 
