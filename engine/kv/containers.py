@@ -6,6 +6,11 @@ that ID. So a change of one member takes the same time in a container of any siz
 deleting a container touches only its key. Every change of a row also rewrites the key, whose
 revision therefore covers all members.
 
+A row costs about 50 bytes beside its content. So a small container is *packed*: its key has the
+rows in place of an ID. One that has outgrown this keeps its ID until it is deleted::
+
+    packed = 0x00 msgpack {row: value, …}
+
 Grammar of rows after the ID, big-endian so that they sort as their numbers do::
 
     kind        row                          value
@@ -26,6 +31,9 @@ Worked example: member `a` with score 1 has the rows 6d 61 and 73 bf f0 00 00 00
 from __future__ import annotations
 
 import struct
+from collections.abc import Mapping
+
+import msgpack  # type: ignore[import-untyped]
 
 STRING, HASH, LIST, SET, SORTED_SET, STREAM = range(6)
 KIND_NAMES = ("string", "hash", "list", "set", "zset", "stream")
@@ -36,6 +44,9 @@ VERSION_MASK = (1 << KIND_SHIFT) - 1
 
 ID_BYTES = 8
 ID_MIN, ID_MAX = 1 << 63, (1 << 64) - 2
+PACKED = b"\0"
+PACKED_ROWS_MAX, PACKED_BYTES_MAX = 32, 512
+"""Limits up to which writers pack a container; every change of it writes all its rows."""
 
 FIRST_POSITION = 1 << 63
 POSITION_STEP = 1 << 16
@@ -45,10 +56,25 @@ STREAM_HEAD = struct.Struct(">16sQ16s")
 
 _DOUBLE, _BITS = struct.Struct(">d"), struct.Struct(">Q")
 _SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
+_pack = msgpack.Packer().pack
 
 
 def is_container_id(value: bytes) -> bool:
     return len(value) == ID_BYTES and ID_MIN <= int.from_bytes(value) <= ID_MAX
+
+
+def pack_rows(rows: Mapping[bytes, bytes]) -> bytes | None:
+    """Return the value of a packed container, or None if these rows are too much for one."""
+    if len(rows) > PACKED_ROWS_MAX or sum(map(len, rows.values())) > PACKED_BYTES_MAX:
+        return None
+    packed: bytes = PACKED + _pack(rows)
+    return packed if len(packed) <= PACKED_BYTES_MAX else None
+
+
+def unpack_rows(value: bytes) -> dict[bytes, bytes]:
+    """Return the rows of a packed container, in any order."""
+    rows: dict[bytes, bytes] = msgpack.unpackb(value[1:])
+    return rows
 
 
 def end_of_rows(container: bytes) -> bytes:

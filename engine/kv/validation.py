@@ -13,7 +13,7 @@ from typing import Any, TypeGuard
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
-from engine.kv.containers import KIND_NAMES, is_container_id
+from engine.kv.containers import KIND_NAMES, PACKED, is_container_id, unpack_rows
 
 Check = Callable[[object], bool]
 Operations = dict[int, tuple[Check, ...]]
@@ -91,9 +91,20 @@ def _write(write: object) -> bool:
         return False
     if kind <= 0:
         return kind >= commands.KEEP_VALUE and _bytes_or_nil(value) and rows == values == ()
-    is_container = kind < len(KIND_NAMES) and type(value) is bytes and is_container_id(value)
+    if kind >= len(KIND_NAMES) or type(value) is not bytes:
+        return False
+    if value.startswith(PACKED):
+        return rows == values == () and _has_packed_rows(value)
     has_rows = _has_only(rows, bytes) and _has_only(values, bytes, type(None))
-    return is_container and has_rows and len(rows) == len(values)
+    return is_container_id(value) and has_rows and len(rows) == len(values)
+
+
+def _has_packed_rows(value: bytes) -> bool:
+    try:
+        rows = unpack_rows(value)
+    except UNPACK_ERRORS:
+        return False
+    return type(rows) is dict and {*map(type, rows), *map(type, rows.values())} == {bytes}
 
 
 def _writes(value: object) -> bool:

@@ -47,12 +47,14 @@ _SCORES = [
     "-inf",
     "0x10",
 ]
-_MEMBERS = ["a", "b", "c", "d", "a\0", "ab", "", "7", "\xff"]
+_LONG = "long" * 150
+"""A container with this word is not packed."""
+_MEMBERS = ["a", "b", "c", "d", "a\0", "ab", "", "7", "\xff", _LONG]
 _IDS = [*"0123456789", "0-1", "1-1", "2-1", "3-5", "5-0", "07-01", f"12-{_ID_MAX}"]
 WORDS = {
-    "value": ["", "a", "text", "0", "5", "-3", "1.5", "007", "a\0\r\n\xff", _INT_MAX, "1e3"],
+    "value": ["", "a", "text", "0", "5", "-3", "1.5", "007", "a\0\r\n\xff", _INT_MAX, "1e3", _LONG],
     "member": _MEMBERS,
-    "element": ["a", "a", "b", "c", ""],
+    "element": ["a", "a", "b", "c", "", _LONG],
     "integer": ["0", "1", "-1", "7", "-12", _INT_MAX, f"-{_INT_MAX}"],
     "float": ["0", "1", "0.1", "-2.5", "1e3", "3.0e-5", "inf", "0x1p2"],
     "index": ["0", "0", "1", "2", "3", "-1", "-1", "-2", "-4", "100", "-100"],

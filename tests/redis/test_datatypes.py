@@ -115,7 +115,7 @@ def test_the_work_of_a_command_does_not_grow_with_its_container(store, rows_read
             done.append((line, sum(rows_read) <= 6, store.rows_changed()))
         return done
 
-    small = work(20)
+    small = work(2 * containers.PACKED_ROWS_MAX)
     assert work(3000) == small
     assert [line for line, is_cheap, changed in small if not is_cheap or changed > 2] == []
 
@@ -124,9 +124,43 @@ def test_a_list_is_trimmed_to_a_few_elements_without_touching_the_others(store):
     store("rpush l", *numbered(3000))
     store(f"pexpireat l {NOW + 5000}")
     store("ltrim l 10 12")
-    assert store.rows_changed() == 3
+    assert store.rows_changed() == 0  # the three are packed
     assert store("lrange l 0 -1") == numbered(13)[10:]
     assert store("pexpiretime l") == NOW + 5000
+
+
+@pytest.mark.parametrize(
+    "more", [numbered(2 * containers.PACKED_ROWS_MAX), [b"f", b"v" * containers.PACKED_BYTES_MAX]]
+)
+def test_a_small_container_has_no_rows_until_it_outgrows_its_key(store, more):
+    for line in ("hset h a 1 b 2", "hset h c 3", "hdel h a", "expire h 9", "rename h g"):
+        store(line)
+    rows = store.machine.row_table.records
+    assert rows.count(b"\x80", b"\xff") == 0
+    store("hset g", *more)
+    assert rows.count(b"\x80", b"\xff") == 2 + len(more) // 2
+    added = dict(zip(more[::2], more[1::2], strict=True))
+    assert (store("hgetall g"), store("ttl g")) == ({b"b": b"2", b"c": b"3"} | added, 9)
+
+
+@pytest.mark.parametrize("size", [1, 100])
+def test_growth_is_what_the_effects_add(store, size):
+    store("hset old a 1")
+    before, space = store.machine.size, Keyspace(store.machine, NOW, 0, store.next_id)
+    transaction = [[b"hset", key, *numbered(2 * size)] for key in (b"old", b"new")]
+    for args in transaction:
+        hashes.hset(space, args)
+    growth = space.growth()[0]
+    store.run(transaction)
+    assert growth == store.machine.size - before
+
+
+def test_unchanged_rows_of_packed_containers_count_as_written(store, monkeypatch):
+    names = numbered(20)
+    store.run([[b"hset", name, b"long", b"v" * 400] for name in names])
+    monkeypatch.setattr(keyspace, "BYTES_MAX", 20 * 400)
+    assert store.run([[b"hlen", name] for name in names]) == [1] * 20
+    assert "writes too much" in store.run([[b"hset", name, b"a", b"1"] for name in names])[0]
 
 
 @pytest.mark.parametrize("where", ["before right", "after left", "middle"])

@@ -23,7 +23,15 @@ from engine.kv.client.members import Rows
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.response_errors import CompareFailed, unwrap
 from engine.kv.client.store import Store
-from engine.kv.containers import BY_MEMBER, BY_SCORE, ID_BYTES, ID_MIN, KIND_NAMES, STRING
+from engine.kv.containers import (
+    BY_MEMBER,
+    BY_SCORE,
+    ID_BYTES,
+    ID_MIN,
+    KIND_NAMES,
+    STRING,
+    pack_rows,
+)
 from engine.kv.format_level import refusal
 from engine.kv.messages import WRITE
 from engine.kv.state.key_table import HEAD_BYTES_MAX
@@ -61,6 +69,8 @@ class ContainerImport:
             *parts, last = split_rows(_all_rows(record))
             if _ttl(record) < 0:
                 expired += 1
+            elif not parts and (packed := pack_rows(last)):
+                small.append(_effects({}, [_last_write(record, packed, {})]))
             elif parts:
                 self._write_in_parts(record, container, parts, last)
             else:
@@ -123,8 +133,8 @@ def _write(
 def _effects(guards: dict[bytes, int], writes: Sequence[tuple[Any, ...]]) -> PreparedRequest:
     """Return the request for these writes, of which only the first adds data. Its result is the
     revision."""
-    key, *_, rows, values = writes[0]
-    growth = len(key) + HEAD_BYTES_MAX + ID_BYTES * (1 + len(rows)) + sum(map(len, rows + values))
+    key, _, value, *_, rows, values = writes[0]
+    growth = HEAD_BYTES_MAX + ID_BYTES * len(rows) + sum(map(len, (key, value, *rows, *values)))
     guarded = tuple(guards), tuple(guards.values())
     command = commands.EFFECTS, guarded, (), tuple(writes), (), (), growth
     return PreparedRequest(WRITE, command, True, lambda *answer: unwrap(*answer)[0], key)

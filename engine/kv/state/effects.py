@@ -14,8 +14,8 @@ all that the commands have read is unchanged, and if no session has seen their r
 In a write, the value nil deletes the key, and the kind `KEEP_VALUE` changes only its expiry. `ttl`
 is 0 for no lease, -1 to keep the lease, or else the milliseconds of a new one that belongs to the
 key; with `at`, that one also ends at this Unix time. Rows are those of `engine.kv.containers`, and
-nil deletes one. All writes share one revision. `growth` is the number of bytes that they add, for
-the quota. Messages are published, and not stored.
+nil deletes one; a packed container has none here. All writes share one revision. `growth` is the
+number of bytes that they add, for the quota. Messages are published, and not stored.
 """
 
 from __future__ import annotations

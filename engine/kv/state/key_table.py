@@ -22,7 +22,7 @@ import struct
 from collections.abc import Iterator, Sequence
 
 from engine.kernels.key_table import OrderedHashTable
-from engine.kv.containers import KIND_SHIFT, STRING, VERSION_MASK
+from engine.kv.containers import ID_BYTES, KIND_SHIFT, PACKED, STRING, VERSION_MASK
 from engine.record import Record
 
 HEAD = struct.Struct("<QQQ")
@@ -119,6 +119,14 @@ class KeyTable:
         """Return the value of a key, or None if it does not exist."""
         record = self.records.get(key)
         return None if record is None else unpack_value(record)
+
+    def container_id(self, key: bytes) -> bytes | None:
+        """Return the ID of a key's container, or None for a packed one and for any other key."""
+        record = self.records.read_prefix(key, HEAD_BYTES_MAX + ID_BYTES)
+        if record is None or not unpack_head(record).kind:
+            return None
+        value = unpack_value(record)
+        return None if value.startswith(PACKED) else value
 
     def value_bytes(self, key: bytes) -> int:
         """Return the length of a key's value, or 0 if it does not exist."""

@@ -7,9 +7,18 @@ from collections.abc import Callable
 from heapq import merge, nsmallest
 from itertools import islice
 
+from engine.kernels.key_table import OrderedHashTable
 from engine.kv import commands
 from engine.kv.commands import Answer
-from engine.kv.containers import BY_SCORE, ID_BYTES, SORTED_SET, STRING, end_of_rows
+from engine.kv.containers import (
+    BY_SCORE,
+    ID_BYTES,
+    PACKED,
+    SORTED_SET,
+    STRING,
+    end_of_rows,
+    unpack_rows,
+)
 from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.state.event_history import Compacted
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value, visible_fields
@@ -119,13 +128,16 @@ def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> 
     head, table = unpack_head(record), state.row_table.records
     if head.kind == STRING:
         return commands.WRONG_KIND, state.revision, STRING
-    container = unpack_value(record)
-    end = container + BY_SCORE if head.kind == SORTED_SET else end_of_rows(container)
-    total = max(0, table.bisect(end) - table.bisect(container + row))
+    container = prefix = unpack_value(record)
+    if container.startswith(PACKED):
+        table, prefix, packed = OrderedHashTable(), bytes(ID_BYTES), unpack_rows(container)
+        table.extend([prefix + name for name in packed], list(packed.values()))
+    end = prefix + BY_SCORE if head.kind == SORTED_SET else end_of_rows(prefix)
+    total = table.count(prefix + row, end)
     rows: list[bytes] = []
     values: list[bytes] = []
     if count := min(limit or total, total, max(1, budget.rows_left)):
-        names, found, _ = table.scan(container + row, count, max(1, budget.bytes_left))
+        names, found, _ = table.scan(prefix + row, count, max(1, budget.bytes_left))
         for name, value in zip(names, found, strict=True):
             if not budget.reserve(len(name) + len(value)):
                 break

@@ -33,8 +33,7 @@ class RowTable(KeyTable):
 
     def keys_between(self, start: bytes, end: bytes, count_max: int = _ANY_SIZE) -> list[bytes]:
         """Return the first keys from `start` to before `end`."""
-        first = self.records.bisect(start)
-        return self.records.keys(first, min(self.records.bisect(end), first + count_max))
+        return self.records.keys_from(start, 0, min(self.records.count(start, end), count_max))
 
     def _keys_of(self, tag: bytes, count_max: int = _ANY_SIZE) -> list[bytes]:
         return self.keys_between(tag, bytes((tag[0] + 1,)), count_max)

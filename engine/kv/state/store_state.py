@@ -8,7 +8,7 @@ while a snapshot is partly loaded:
 
 * For each key, 0 < create <= mod <= revision, and it has at most one version for each revision.
 * A key is attached to the lease that its record names, and to no other.
-* Each container has rows, and all other rows are marked as garbage.
+* Each container with an ID has rows, and all other rows are marked as garbage.
 * The last event of a key in the history has its current record, and a key that was written after
   the compacted revision has an event.
 """
@@ -126,7 +126,7 @@ class StoreState:
 
     def _release(self, key: bytes, head: Head, new_lease: int, kept: Container[bytes]) -> None:
         """Give up the rows and the lease of a record that is about to be replaced."""
-        if head.kind and (container := self.key_table.value(key) or b"") not in kept:
+        if head.kind and (container := self.key_table.container_id(key)) and container not in kept:
             self.row_table.release(container)
         if head.lease not in (0, new_lease):
             self.leases.detach(head.lease, key)
@@ -204,6 +204,5 @@ class StoreState:
             if lease:
                 leased.setdefault(lease, []).append(key)
         self.leases.check(leased)
-        table = self.key_table
-        containers = [table.value(key) or b"" for key in records if table.head(key).kind]
+        containers = filter(None, map(self.key_table.container_id, records))
         self.row_table.check(containers, self.leases.rows)

@@ -3,6 +3,9 @@
 Changed keys are kept in a dictionary. Changed rows are written into the state's own table instead,
 which finds ranks and ranges in C, and are taken out again by `suspend`. The caller must do that
 before anything else uses the state.
+
+Containers that the batch creates or unpacks are *drafts*, whose rows are in a table of the
+keyspace. Those that are small in the end are packed.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from engine.kernels.key_table import OrderedHashTable
 from engine.kernels.request_frames import slot_of
 from engine.kv import commands
 from engine.kv.commands import KEEP_LEASE, KEEP_VALUE
-from engine.kv.containers import ID_BYTES, STRING, end_of_rows
+from engine.kv.containers import ID_BYTES, PACKED, STRING, end_of_rows, pack_rows, unpack_rows
 from engine.kv.state.effects import guards_hold
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value
 from engine.kv.state.leases import TTL_MS_MAX
@@ -23,6 +26,7 @@ from engine.kv.state.store_state import StoreState
 from engine.record import Record
 from engine.redis.databases import key_prefix, key_ranges
 from engine.redis.replies import CROSS_SLOT, WRONG_TYPE, CommandError, store_error
+from engine.sansio import Int64
 
 KEYS_MAX = 20_000
 CHANGES_MAX = 100_000
@@ -61,8 +65,8 @@ KEEP_EXPIRY = Expiry(-1, False)
 
 
 class _Entry(Record):
-    """State of a key. `value` is None for a string whose stored value is unchanged, and the ID for
-    a container. `expiry` is `KEEP_EXPIRY` while the key has its stored lease."""
+    """State of a key. `value` is None for a string whose stored value is unchanged; a container
+    has its ID or its packed rows. `expiry` is `KEEP_EXPIRY` while the key has its stored lease."""
 
     kind: int
     value: bytes | None
@@ -75,15 +79,14 @@ _DELETED = _Entry(_ABSENT, None, None)
 class Container:
     """Rows of one container, in order; see `engine.kv.containers`. `len` is their number."""
 
-    __slots__ = ("_end", "_id", "_name", "_space", "_table", "kind")
+    __slots__ = ("_id", "_name", "_space", "_table", "kind")
 
     def __init__(self, space: Keyspace, name: bytes, kind: int, container: bytes) -> None:
         self._space, self._name, self.kind, self._id = space, name, kind, container
-        self._end = end_of_rows(container)
-        self._table = space.state.row_table.records
+        self._table = space.table_of(container)
 
     def __len__(self) -> int:
-        return self._table.bisect(self._end) - self._table.bisect(self._id)
+        return self._table.count(self._id, end_of_rows(self._id))
 
     def get(self, row: bytes) -> bytes | None:
         """Return the value of a row, or None if it does not exist."""
@@ -94,25 +97,24 @@ class Container:
 
     def set(self, row: bytes, value: bytes) -> bool:
         """Write a row, and return whether it is new."""
-        return self._space.change_row(self._name, self._id + row, value) is None
+        return self._space.change_row(self._name, self._table, self._id + row, value) is None
 
     def remove(self, row: bytes) -> bytes | None:
         """Remove a row, and return its value, or None if it does not exist. The key is deleted
         with its last row, when the command ends."""
-        key = self._id + row
-        return self._space.change_row(self._name, key, None) if key in self._table else None
+        key, table = self._id + row, self._table
+        return self._space.change_row(self._name, table, key, None) if key in table else None
 
     def rank(self, row: bytes) -> int:
         """Return the number of rows that are less than this one."""
-        return self._table.bisect(self._id + row) - self._table.bisect(self._id)
+        return self._table.count(self._id, self._id + row)
 
     def rows(self, first: int, last: int) -> list[bytes]:
         """Return the rows with the ranks from `first` to before `last`, which must exist."""
         if last <= first:
             return []
         self._space.count_read(last - first, 0)
-        position = self._table.bisect(self._id)
-        keys = self._table.keys(position + first, position + last)
+        keys = self._table.keys_from(self._id, first, last - first)
         self._space.count_read(0, sum(map(len, keys)))
         return [key[ID_BYTES:] for key in keys]
 
@@ -121,19 +123,16 @@ class Container:
         if last <= first:
             return [], []
         self._space.count_read(last - first, 0)
-        position = self._table.bisect(self._id) + first
-        (start,) = self._table.keys(position, position + 1)
+        (start,) = self._table.keys_from(self._id, first, 1)
         keys, values, _ = self._table.scan(start, last - first, READ_BYTES_MAX + 1)
         self._space.count_read(0, sum(map(len, keys)) + sum(map(len, values)))
         return [key[ID_BYTES:] for key in keys], values
 
     def edge(self, *, last: bool) -> bytes | None:
         """Return the first or the last row, or None if there is none."""
-        position = self._table.bisect(self._end) - 1 if last else self._table.bisect(self._id)
-        for key in self._table.keys(position, position + 1) if position >= 0 else ():
-            if key.startswith(self._id):
-                return key[ID_BYTES:]
-        return None
+        table, container = self._table, self._id
+        key = table.key_before(end_of_rows(container)) if last else _first_key(table, container)
+        return key[ID_BYTES:] if key and key.startswith(container) else None
 
 
 class Keyspace:
@@ -151,18 +150,24 @@ class Keyspace:
         self.counts: list[tuple[bytes, bytes, int]] = []
         self.messages: list[tuple[bytes, bytes]] = []
         self.written: dict[bytes, _Entry] = {}
-        self.size = 0
+        self.size: Int64 = 0
         """Bytes of the effects; what was written twice counts twice."""
         self._table: OrderedHashTable = state.row_table.records
         self._stored: dict[bytes, _Entry] = {}
         self._key_undo: list[tuple[bytes, _Entry | None]] = []
-        self._row_undo: list[tuple[bytes, bytes | None]] = []
+        self._row_undo: list[tuple[OrderedHashTable, bytes, bytes | None]] = []
+        self._draft_table = OrderedHashTable()
+        self._drafts: dict[bytes, int] = {}
+        """Size that each draft had when it was unpacked, by its ID."""
         self._suspended: dict[bytes, bytes | None] | None = None
         self._shrunk: set[bytes] = set()
         self._row_bytes, self._checked_revision = self._table.total_bytes, state.revision
         self._touched: bytes | None = None
         """Container whose key the running command has rewritten last."""
-        self._guards_before = self._rows_before = self._size_before = self._row_growth = 0
+        self._size_before: Int64 = 0
+        self._rows_read: Int64 = 0
+        self._bytes_read: Int64 = 0
+        self._guards_before = self._rows_before = self._row_growth = 0
         self.begin(0, ANY_SLOT)
 
     # --- for commands -----------------------------------------------------------------------------
@@ -218,8 +223,12 @@ class Keyspace:
     def container(self, key: bytes, kind: int) -> Container | None:
         """Return the container of a key, or None if the key does not exist."""
         name = self.prefix + key
-        found, value, _ = self._entry(name)
+        found, value, expiry = self._entry(name)
         if found == kind and value is not None:
+            if value.startswith(PACKED):
+                value = self._unpack(value)
+                entries = self.written if name in self.written else self._stored
+                entries[name] = _Entry(kind, value, expiry)
             return Container(self, name, kind, value)
         if found != _ABSENT:
             raise WRONG_TYPE.with_traceback(None)
@@ -231,12 +240,7 @@ class Keyspace:
         found = self.container(key, kind)
         if found is not None:
             return found
-        name, table = self.prefix + key, self._table
-        while True:
-            container = self.next_id.to_bytes(ID_BYTES)
-            self.next_id += 1
-            if not _has_rows(table, container):
-                break
+        name, container = self.prefix + key, self._new_draft(0)
         self._write(name, _Entry(kind, container, None))
         self._shrunk.add(name)
         return Container(self, name, kind, container)
@@ -290,14 +294,14 @@ class Keyspace:
             return entry
         _check("use", len(self.guards) - self._guards_before + 1, KEYS_MAX, "keys")
         self._count_written(len(name) + ROW_OVERHEAD)
-        record = self.state.key_table.records.read_prefix(name, HEAD_BYTES_MAX + ID_BYTES)
+        records = self.state.key_table.records
+        record = records.read_prefix(name, HEAD_BYTES_MAX)
         if record is None:
             self.guards[name], entry = 0, _DELETED
         else:
             _, self.guards[name], _, lease, kind = unpack_head(record)
-            entry = _Entry(
-                kind, unpack_value(record) if kind else None, KEEP_EXPIRY if lease else None
-            )
+            value = unpack_value(records[name]) if kind else None
+            entry = _Entry(kind, value, KEEP_EXPIRY if lease else None)
         self._stored[name] = entry
         return entry
 
@@ -310,15 +314,46 @@ class Keyspace:
             and entry.expiry.at <= self.now
         ):
             entry = _DELETED
-        old = self.written.get(name)
+        old, value = self.written.get(name), entry.value or b""
         self._key_undo.append((name, old))
         self.written[name] = entry
         freed = -len(name) - WRITE_OVERHEAD if old is None else len(old.value or b"")
-        self._count_written(len(entry.value or b"") - freed)
+        if entry.kind > STRING and (old is None or old.value != value):
+            freed -= self._drafts.get(value, 0)  # its unchanged rows are written too
+        self._count_written(len(value) - freed)
 
-    def change_row(self, name: bytes, key: bytes, value: bytes | None) -> bytes | None:
+    def table_of(self, container: bytes) -> OrderedHashTable:
+        """Return the table that has the rows of a container."""
+        return self._draft_table if container in self._drafts else self._table
+
+    def _new_draft(self, size: int) -> bytes:
+        """Return the ID of a new draft, which no stored container has."""
+        while True:
+            container = self.next_id.to_bytes(ID_BYTES)
+            self.next_id += 1
+            if not _has_rows(self._table, container):
+                self._drafts[container] = size
+                return container
+
+    def _unpack(self, packed: bytes) -> bytes:
+        """Return the ID of a new draft with these rows."""
+        container, table = self._new_draft(len(packed)), self._draft_table
+        for row, value in unpack_rows(packed).items():
+            table[container + row] = value
+        return container
+
+    def _stored_form(self, draft: bytes) -> tuple[bytes, Sequence[bytes], Sequence[bytes]]:
+        """Return the value of a draft's key, and the rows that are not in it with their values."""
+        table = self._draft_table
+        keys, values, _ = table.scan(draft, table.count(draft, end_of_rows(draft)), 1 << 62)
+        rows = [key[ID_BYTES:] for key in keys]
+        packed = pack_rows(dict(zip(rows, values, strict=True)))
+        return (draft, rows, values) if packed is None else (packed, (), ())
+
+    def change_row(
+        self, name: bytes, table: OrderedHashTable, key: bytes, value: bytes | None
+    ) -> bytes | None:
         """Write or remove a row of the container at `name`, and return its old value."""
-        table = self._table
         if value is None:
             self._shrunk.add(name)
         else:
@@ -329,11 +364,11 @@ class Keyspace:
             self._touched = name
             self._write(name, self._entry(name))
         old = table.get(key)
-        self._row_undo.append((key, old))
+        self._row_undo.append((table, key, old))
         _set_row(table, key, value)
         return old
 
-    def count_read(self, rows: int, size: int) -> None:
+    def count_read(self, rows: Int64, size: Int64) -> None:
         """Count rows and bytes that the transaction reads."""
         self._rows_read += rows
         self._bytes_read += size
@@ -341,7 +376,7 @@ class Keyspace:
             _check("read", self._rows_read, ROWS_READ_MAX, "members")
             _check("read", self._bytes_read, READ_BYTES_MAX, "bytes")
 
-    def _count_written(self, size: int) -> None:
+    def _count_written(self, size: Int64) -> None:
         self.size += size
         if (size := self.size - self._size_before) > BYTES_MAX:
             figures = over_limit("it", size, BYTES_MAX)
@@ -364,7 +399,7 @@ class Keyspace:
         while self._shrunk:
             name = self._shrunk.pop()
             kind, value, _ = self.written.get(name, _DELETED)
-            if kind > STRING and value and not _has_rows(self._table, value):
+            if kind > STRING and value and not _has_rows(self.table_of(value), value):
                 self._write(name, _DELETED)
 
     def savepoint(self) -> tuple[int, ...]:
@@ -381,8 +416,8 @@ class Keyspace:
             else:
                 self.written[name] = old
         while len(self._row_undo) > rows:
-            key, value = self._row_undo.pop()
-            _set_row(self._table, key, value)
+            table, key, value = self._row_undo.pop()
+            _set_row(table, key, value)
         del self.messages[messages:]
         self._shrunk.clear()
         self._touched = None
@@ -411,6 +446,9 @@ class Keyspace:
             if kind == _ABSENT:
                 size -= self.guards[name] and len(name) + state.key_table.records.record_size(name)
             elif value is not None:
+                if kind and value in self._drafts:
+                    value, rows, values = self._stored_form(value)
+                    size += ID_BYTES * len(rows) + sum(map(len, rows)) + sum(map(len, values))
                 size += state.growth(name, len(value), expiry is not None)
             leases += expiry is not None and self._stored[name].expiry is None
         return size, leases
@@ -420,7 +458,8 @@ class Keyspace:
         if self._suspended is None:
             table, self._suspended = self._table, {}
             self._row_growth = table.total_bytes - self._row_bytes
-            for key, stored in dict(reversed(self._row_undo)).items():
+            first = {key: old for one, key, old in reversed(self._row_undo) if one is table}
+            for key, stored in first.items():
                 if (value := table.get(key)) != stored:
                     self._suspended[key] = value
                     _set_row(table, key, stored)
@@ -459,16 +498,22 @@ class Keyspace:
                 writes.append((name, STRING, None, 0, 0, (), ()))
             elif value is None:
                 writes.append((name, KEEP_VALUE, b"", ttl, at, (), ()))
+            elif kind and value in self._drafts:
+                stored, new_rows, new_values = self._stored_form(value)
+                writes.append((name, kind, stored, ttl, at, new_rows, new_values))
             else:
                 changed = changes.get(value, ((), ())) if kind else ((), ())
                 writes.append((name, kind, value, ttl, at, *changed))
         return writes
 
 
+def _first_key(table: OrderedHashTable, start: bytes) -> bytes:
+    keys = table.keys_from(start, 0, 1)
+    return keys[0] if keys else b""
+
+
 def _has_rows(table: OrderedHashTable, container: bytes) -> bool:
-    """Return whether a container has a row. Ranks would cost more in a large table."""
-    keys = table.scan(container, 1, 1)[0]
-    return bool(keys) and keys[0].startswith(container)
+    return _first_key(table, container).startswith(container)
 
 
 def _set_row(table: OrderedHashTable, key: bytes, value: bytes | None) -> None:
@@ -478,7 +523,7 @@ def _set_row(table: OrderedHashTable, key: bytes, value: bytes | None) -> None:
         table[key] = value
 
 
-def _check(verb: str, count: int, limit: int, unit: str) -> None:
+def _check(verb: str, count: Int64, limit: Int64, unit: str) -> None:
     if count > limit:
         raise AbortError(
             f"ERR a command, transaction or script may {verb} at most {limit:,} {unit}: work in "

@@ -468,8 +468,8 @@ def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
         if not rows.records:
             continue
         for key in table.records:
-            if table.head(key).kind:
-                machine.row_table.copy_rows(rows, table.value(key) or b"")
+            if container := table.container_id(key):
+                machine.row_table.copy_rows(rows, container)
         for lease in machine.leases.rows:
             if (at := rows.own_lease(lease)) is not None:
                 machine.row_table.add_own_lease(lease, at)

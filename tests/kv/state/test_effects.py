@@ -13,7 +13,7 @@ from engine.errors import DamagedData
 from engine.kv import commands as c
 from engine.kv.admin.force_new_cluster import rebuild_store
 from engine.kv.class_data import BINDING_CHUNK, OBJECT_CHUNK
-from engine.kv.containers import HASH, KIND_SHIFT, LIST, SET, SORTED_SET, STRING
+from engine.kv.containers import HASH, KIND_SHIFT, LIST, SET, SORTED_SET, STRING, pack_rows
 from engine.kv.format_level import EFFECTS_LEVEL, encode_level
 from engine.kv.state import key_table, snapshot_codec
 from engine.kv.state.leases import MILLISECOND
@@ -143,6 +143,9 @@ def test_quota_counts_rows_and_lets_them_be_deleted(machine: KvStateMachine) -> 
         effects((b"s", HASH, b"G" * 8, 0, 0, (b"f",), (b"v",))),
         effects((b"s", HASH, b"\xff" * 8, 0, 0, (b"f",), (b"v",))),
         effects((b"s", HASH, None, 0, 0, (), ())),
+        effects((b"s", HASH, pack_rows(ROWS), 0, 0, (b"f",), (b"v",))),
+        effects((b"s", HASH, pack_rows(ROWS)[:-1], 0, 0, (), ())),
+        *[effects((b"s", HASH, pack_rows(rows), 0, 0, (), ())) for rows in ({}, {b"f": "text"})],
         effects((b"s", 6, container_id(2), 0, 0, (b"f",), (b"v",))),
         effects((b"s", HASH, container_id(2), 0, 0, (b"f",), ())),
         effects((b"s", HASH, container_id(2), 0, 0, ("text",), (b"v",))),
@@ -288,6 +291,18 @@ def test_pages_of_members_share_the_limits_of_a_frame(machine: KvStateMachine) -
 
 
 # --- snapshots ------------------------------------------------------------------------------------
+
+
+def test_packed_container_is_read_in_pages_and_in_order(machine: KvStateMachine) -> None:
+    packed = pack_rows({b"mb": b"2", b"s1": b"", b"ma": b"1", b"mc": b"3"})
+    assert apply(machine, effects((b"h", SORTED_SET, packed, 0, 0, (), ())))[0] == c.OK
+    assert not machine.row_table.records
+    pages = [(c.MEMBERS, b"h", b"", 2), (c.MEMBERS, b"h", b"mb\0", 2)]
+    assert [page[-3:] for page in read(restored(machine.snapshot_chunks()), *pages)] == [
+        (True, (b"ma", b"mb"), (b"1", b"2")),
+        (False, (b"mc",), (b"3",)),
+    ]
+    assert read(machine, c.get(b"h"))[0][0] == c.WRONG_KIND
 
 
 def test_hash_and_digest_cover_rows(machine: KvStateMachine) -> None:

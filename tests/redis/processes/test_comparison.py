@@ -30,6 +30,7 @@ def redis(tmp_path_factory):
     with redis_server(tmp_path_factory.mktemp("s")) as path:
         with RawRedisClient(path) as client:
             client.call("CONFIG", "SET", "hz", "500")  # so that short timeouts end in time
+            client.call("CONFIG", "SET", "zset-max-listpack-value", "4096")  # the other keeps -0
         yield path
 
 

@@ -10,6 +10,7 @@ from shards.memory_groups import RAFT_GROUP, MemoryNetwork, keys_of, run_reads, 
 
 from engine.errors import DamagedData
 from engine.kv import commands as c
+from engine.kv.containers import SET, pack_rows
 from engine.kv.format_level import EFFECTS_LEVEL, encode_level
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND
@@ -35,7 +36,7 @@ def test_split_gives_rows_and_leases_to_the_shard_of_their_key() -> None:
     store.apply(encode_level(EFFECTS_LEVEL))
     writes = [
         write_rows(KEYS[0][0], 3, {b"a": b"1"}, ttl=HOUR_MS, at=77),
-        write_rows(KEYS[0][1], 1, {b"b": b""}),
+        (KEYS[0][1], SET, pack_rows({b"b": b""}), 0, 0, (), ()),
         write_rows(KEYS[1][0], 2, ROWS),
         write_rows(KEYS[1][1], 4, ROWS),
     ]

@@ -62,7 +62,7 @@ OPERATIONS = {
         *("HGETALL a; HGETALL b", "HSET a f token", "HSET a g token; HDEL b f", "HSET a many"),
         *("script HSET a f token; HGETALL a", *_KEYS),
     ),
-    "lists": ("LRANGE a 0 -1; LRANGE b 0 -1", *_QUEUE, *_KEYS),
+    "lists": ("LRANGE a 0 -1; LRANGE b 0 -1", "RPUSH b many", *_QUEUE, *_KEYS),
     "jobs": ("LRANGE a 0 -1; LRANGE b 0 -1", *_QUEUE),
 }
 """Operations on the keys `a` and `b` of each hash tag; the first one reads both. Several commands
@@ -71,7 +71,7 @@ only by a pop."""
 READS = (b"GET", b"HGETALL", b"LRANGE")
 POPS = (b"LPOP", b"BLPOP")
 _MANY_FIELDS = [b"%d" % (number // 2) for number in range(80)]
-"""More fields than are removed together with their key, with their values."""
+"""More fields than are packed, or removed together with their key; with their values."""
 _TOKEN = re.compile(rb"<\d+>")
 _NOTHING = encode_reply(NULL_ARRAY, False)
 _SESSION_EXPIRED = encode_error(store_error((SESSION_EXPIRED,)))
