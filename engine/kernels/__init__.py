@@ -15,7 +15,8 @@ all kernels import.
 * store: `key_table` indexes keys and records, `request_frames`, `kv_get` and `kv_put` execute
   batches of requests, `resp` parses the Redis protocol
 * sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `plain_messages` encodes and
-  decodes them, `accept` limits connections, `process` sets titles and the parent-death signal
+  decodes them, `accept` limits connections, `process` sets titles and the parent-death signal,
+  `message_pipe` exchanges messages with a child
 * everywhere: `records` creates the tuples of `engine.record`
 * benchmarks: `load` runs the clients of the load generator, and encodes their requests
 * checkers: `linearizability` searches for a legal order of a history, `history_parser` parses

@@ -11,7 +11,8 @@ from engine.bounded_input import over_limit
 from engine.kv import commands
 from engine.kv.client.response_errors import describe_figures
 
-QUEUED = b"+QUEUED\r\n"
+ENCODED_OK, QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
+NULLS = b"*-1\r\n", b"$-1\r\n", b"_\r\n"
 UNKNOWN_OUTCOME = (
     b"-UNKNOWN no response in time: the command may have been executed, or may still be; a retry "
     b"may execute it twice\r\n"
@@ -97,6 +98,10 @@ def check_limit(what: str, size: int, limit: int, unit: str) -> None:
 
 def encode_reply(value: Reply, resp3: bool) -> bytes:
     """Encode None, int, float, bytes, str, list, tuple, dict, or one of the classes above."""
+    if type(value) is int:
+        return b":%d\r\n" % value
+    if value is OK:
+        return ENCODED_OK
     out: list[bytes] = []
     _append_reply(out, value, resp3)
     return b"".join(out)
@@ -113,6 +118,13 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append(b"$%d\r\n%b\r\n" % (len(value), value))
     elif value is None:
         out.append(b"_\r\n" if resp3 else b"$-1\r\n")
+    elif kind in _MARKERS:
+        out.append(b"%b%d\r\n" % (_MARKERS[kind] if resp3 else b"*", len(value)))
+        for item in value:
+            if type(item) is bytes:
+                out.append(b"$%d\r\n%b\r\n" % (len(item), item))
+            else:
+                _append_reply(out, item, resp3)
     elif kind is SimpleString:
         out.append(b"+%b\r\n" % value.encode())
     elif kind is str:
@@ -130,13 +142,6 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append((b"%%%d\r\n" if resp3 else b"*%d\r\n") % (len(value) * (1 if resp3 else 2)))
         for pair in value.items():
             for item in pair:
-                _append_reply(out, item, resp3)
-    elif kind in _MARKERS:
-        out.append(b"%b%d\r\n" % (_MARKERS[kind] if resp3 else b"*", len(value)))
-        for item in value:
-            if type(item) is bytes:
-                out.append(b"$%d\r\n%b\r\n" % (len(item), item))
-            else:
                 _append_reply(out, item, resp3)
     elif kind is float and resp3:
         out.append(b",%.17g\r\n" % value)

@@ -9,7 +9,9 @@ import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
+import msgpack
 import psutil
 import pytest
 from in_process_gateway import InProcessGateway, UserFile
@@ -29,7 +31,7 @@ WRITE = "redis.call('set', KEYS[1], 'written') "
 COUNT = "return redis.call('incr', KEYS[1])"
 FILL_WITH_REPLIES = """
     local kept, text = {}, ('x'):rep(2^19)
-    for n = 1, 100 do kept[-n] = text .. n end
+    for n = 1, %d do kept[-n] = text .. n end
     redis.call('set', KEYS[1], text)
     for n = 1, 50 do kept[n] = redis.call('get', KEYS[1]) redis.call('append', KEYS[1], n) end"""
 SLOW_FIND = "string.find(string.rep('a', 5000), '.-.-.-.-b')"
@@ -97,7 +99,28 @@ def test_process_has_limits_and_none_of_the_gateways_files(client: RawRedisClien
     assert child.rlimit(resource.RLIMIT_NOFILE) == (0, 0)
     assert "PATH" not in child.environ()
     others = [fd for fd in Path(f"/proc/{child.pid}/fd").iterdir() if int(fd.name) > 2]
-    assert all("lua-progress" in os.readlink(fd) for fd in others)
+    assert [os.readlink(fd)[:5] for fd in others] == ["pipe:"]  # for its messages
+
+
+def test_commands_that_reply_ok_take_no_round_trip(
+    client: RawRedisClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    messages, unpack = [], msgpack.unpackb
+    recorder = SimpleNamespace(unpackb=lambda data: messages.append(data) or unpack(data))
+    monkeypatch.setattr(lua_process, "msgpack", recorder)
+    script = "for n = 1, 5 do redis.call('hmset', 'h', n, n) end return redis.call('hlen', 'h')"
+    assert client.call("eval", script, "0") == b":5\r\n"
+    assert len(messages) == 2
+
+
+@pytest.mark.parametrize("ending", ["return 1", "redis.call('incr', 'n')", "error('later')"])
+def test_script_learns_that_such_a_command_has_failed(client: RawRedisClient, ending: str) -> None:
+    start = "redis.call('incr', 'n') redis.call('set', 'k', 'v') "
+    failed = client.call("eval", f"{start} redis.call('hmset', 'k', 1, 1) {ending}", "0")
+    assert failed.startswith(b"-WRONGTYPE")
+    caught = f"{start} if redis.pcall('hmset', 'k', 1, 1).err then return 'failed' end {ending}"
+    assert client.call("eval", caught, "0") == b"$6\r\nfailed\r\n"
+    assert client.call("mget", "n", "k") == encode_command("2", "v")
 
 
 # --- limits --------------------------------------------------------------------------------------
@@ -108,7 +131,7 @@ def test_process_has_limits_and_none_of_the_gateways_files(client: RawRedisClien
     [
         ("local s = 'x' for n = 1, 27 do s = s .. s end", "64 MiB of memory"),
         ("local s, t = ('x'):rep(2^20), {} for n = 1, 99 do t[n] = s .. n end", "64 MiB of memory"),
-        (FILL_WITH_REPLIES, "64 MiB of memory"),
+        *[(FILL_WITH_REPLIES % count, "64 MiB of memory") for count in range(100, 104)],
         ("local t = {} t[1] = t return t", "100 levels"),
         ("local s = ('x'):rep(2^20) return {s, s, s, s, s, s, s, s, s}", "longer than 8 MiB"),
         ("redis.call('set', 'b', ('x'):rep(2^20 + 1))", "longer than the store allows"),

@@ -49,7 +49,7 @@ def msetnx(space: Keyspace, args: Args) -> Reply:
 
 
 def set_(space: Keyspace, args: Args) -> Reply:
-    options, time = _parse_options(args[3:], _SET_OPTIONS)
+    options, time = _parse_options(args[3:], _SET_OPTIONS) if len(args) > 3 else ({}, b"")
     expiry = None
     if unit := options.get("expiry"):
         expiry = KEEP_EXPIRY if unit == "KEEPTTL" else _parse_expiry(time, unit, space.now, "set")

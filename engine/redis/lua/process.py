@@ -1,27 +1,27 @@
 """The replica's side of the child process that runs Lua scripts (`worker`).
 
-The process starts with the first script and runs one at a time. Each `redis.call` is a round trip,
-which takes less time than an iteration of the replica's loop. So the loop waits for the process,
-but only briefly: a script that takes longer goes on in later iterations.
+The process starts with the first script and runs one at a time. Most of its commands are a round
+trip, which takes less time than an iteration of the replica's loop. So the loop waits for the
+process, but only briefly: a script that takes longer goes on in later iterations.
 """
 
 from __future__ import annotations
 
 import os
-import select
 import signal
-import socket
 import sys
 from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.extras import install_advice
+from engine.kernels.message_pipe import MessagePipe
 from engine.redis.datatypes.keyspace import AbortError
-from engine.redis.lua.protocol import ABORT, CALL, CPU_SECONDS_MAX, DONE, LENGTH, START, LuaCall
-from engine.redis.replies import CommandError, EncodedReply
+from engine.redis.lua.protocol import ABORT, CALL, CPU_SECONDS_MAX, DONE, START, LuaCall
+from engine.redis.replies import ENCODED_OK, CommandError, EncodedReply
 from engine.runtime.stderr_log import log_warning
 from engine.sansio import SECOND, Nanos
 
@@ -37,7 +37,7 @@ PATIENCE_MS = 5
 POLL_INTERVAL: Nanos = SECOND // 1000
 """Time after which a caller should look again whether its script `can_continue`."""
 TEXT_BYTES_MAX = 16 << 20
-RECEIVE_BYTES = 1 << 16
+WORKER = "engine.redis.lua.worker"
 INHERITED_VARIABLES = ("PYTHON", "HOME", "LD_LIBRARY_PATH")
 """Prefixes of the environment variables that Python needs; others may hold secrets."""
 
@@ -47,75 +47,59 @@ TIMED_OUT = f"ERR the script did not end within {TIMEOUT // SECOND} s; nothing w
 KILLED = "ERR Script killed by user with SCRIPT KILL; nothing was executed"
 CRASHED = "ERR the Lua process has failed (see the replica's log); nothing was executed"
 
+_pack = msgpack.Packer().pack
+
 Serve = Callable[[Sequence[bytes], bool, bool], bytes]
 """Returns the encoded reply to a command of a script. Arguments: its words, whether the script has
 chosen RESP3, and whether it may only read."""
 
 
+def _serve_assumed(serve: Serve, commands: list[Sequence[bytes]]) -> bool:
+    """Run commands as long as they reply OK, and return whether all have."""
+    while commands and serve(commands[0], False, False) == ENCODED_OK:
+        del commands[0]
+    return not commands
+
+
 class _Child:
-    """A started process and its socket. Raises OSError."""
+    """A started process and its pipes, which cost less than a socket. Raises OSError."""
 
     def __init__(self) -> None:
         import subprocess
 
         inherited = [name for name in os.environ if name.startswith(INHERITED_VARIABLES)]
-        self.socket, theirs = socket.socketpair()
-        try:
-            with theirs:
-                self.process: subprocess.Popen[bytes] = subprocess.Popen(
-                    [sys.executable, "-P", "-m", "engine.redis.lua.worker", str(os.getpid())],
-                    stdin=theirs.fileno(),
-                    stdout=subprocess.DEVNULL,
-                    env={name: os.environ[name] for name in inherited},
-                )
-        except OSError:
-            self.socket.close()
-            raise
-        self.socket.setblocking(False)
-        self.poller = select.poll()
-        self.poller.register(self.socket, select.POLLIN)
-        self.unsent, self.received = memoryview(b""), bytearray()
+        with ExitStack() as ours, ExitStack() as theirs:
+            # Their end of this pipe stays open here, so that writing never raises SIGPIPE.
+            their_input, output = os.pipe()
+            ours.callback(os.close, their_input)
+            ours.callback(os.close, output)
+            own_input, their_output = os.pipe()
+            ours.callback(os.close, own_input)
+            theirs.callback(os.close, their_output)
+            os.set_blocking(output, False)
+            self.process: subprocess.Popen[bytes] = subprocess.Popen(
+                [sys.executable, "-P", "-m", WORKER, str(os.getpid()), str(their_output)],
+                stdin=their_input,
+                stdout=subprocess.DEVNULL,
+                pass_fds=[their_output],
+                env={name: os.environ[name] for name in inherited},
+            )
+            self._descriptors = ours.pop_all()
+        self.pipe = MessagePipe(own_input, output)
         self.has_turn = False
         """Set from a message to the process until its next one has arrived."""
         self.digests: set[bytes] = set()
         self.text_bytes = 0
         """Size of the scripts that the process has."""
 
-    def send(self, message: bytes | None = None) -> None:
-        """Send as much as possible of a message, or of the rest of the last one. Raises OSError."""
-        if message is not None:
-            self.unsent, self.has_turn = memoryview(LENGTH.pack(len(message)) + message), True
-        was_full = message is None
-        try:
-            self.unsent = self.unsent[self.socket.send(self.unsent, socket.MSG_NOSIGNAL) :]
-        except BlockingIOError:
-            pass
-        if was_full != bool(self.unsent):
-            self.poller.modify(self.socket, select.POLLOUT if self.unsent else select.POLLIN)
-
-    def transfer(self) -> Any:
-        """Use a socket that is ready, and return the next message if it is complete. Raises
-        OSError."""
-        if self.unsent:
-            self.send()
-            return None
-        data = self.socket.recv(RECEIVE_BYTES)
-        if not data:
-            raise ConnectionResetError
-        received = self.received
-        received += data
-        if (
-            len(received) < LENGTH.size
-            or len(received) - LENGTH.size < LENGTH.unpack_from(received)[0]
-        ):
-            return None
-        self.received, self.has_turn = bytearray(), False
-        return msgpack.unpackb(memoryview(received)[LENGTH.size :])
+    def send(self, message: bytes) -> None:
+        self.has_turn = True
+        self.pipe.send(message)
 
     def close(self) -> None:
         self.process.kill()
         self.process.wait()
-        self.socket.close()
+        self._descriptors.close()
 
 
 class LuaProcess:
@@ -151,7 +135,7 @@ class LuaProcess:
         """Return whether another step of `run` would make progress."""
         if not self.is_busy or self._child is None or not self._child.has_turn:
             return True
-        return bool(self._child.poller.poll(0)) or monotonic_ns() >= self._started_at + TIMEOUT
+        return self._child.pipe.is_ready() or monotonic_ns() >= self._started_at + TIMEOUT
 
     def run(
         self, call: LuaCall, serve: Serve, undo: Callable[[], None]
@@ -164,15 +148,19 @@ class LuaProcess:
         self.is_busy, self._started_at = True, monotonic_ns()
         try:
             child = yield from self._idle_child()
-            child.send(self._start_message(child, call))
+            child.send(self._start_message(child, call, True))
             while True:
-                kind, *fields = yield from self._receive(child)
-                if kind == CALL:
-                    child.send(serve(fields[0], fields[1], fields[2]))
-                elif kind == DONE:
-                    return EncodedReply(fields[0])
-                elif kind == ABORT:
-                    raise AbortError(fields[0])
+                received = self._receive(child, PATIENCE_MS) or (yield from self._await(child))
+                assumed, message = received
+                if assumed and not _serve_assumed(serve, assumed):
+                    undo()
+                    child.send(self._start_message(child, call, False))
+                elif message[0] == CALL:
+                    child.send(serve(message[1], message[2], message[3]))
+                elif message[0] == DONE:
+                    return EncodedReply(message[1])
+                elif message[0] == ABORT:
+                    raise AbortError(message[1])
                 else:
                     undo()
                     child.send(b"+")
@@ -201,8 +189,8 @@ class LuaProcess:
         child = self._child
         try:
             if child is not None and child.has_turn:
-                yield from self._receive(child)
-            elif child is not None and child.poller.poll(0):
+                yield from self._await(child)
+            elif child is not None and child.pipe.is_ready():
                 raise ConnectionResetError
         except OSError:
             self.close()
@@ -212,7 +200,7 @@ class LuaProcess:
         self._started_at = monotonic_ns()
         return self._child
 
-    def _start_message(self, child: _Child, call: LuaCall) -> bytes:
+    def _start_message(self, child: _Child, call: LuaCall, may_assume: bool) -> bytes:
         text, forgets = None, False
         if call.digest not in child.digests:
             if forgets := child.text_bytes > TEXT_BYTES_MAX:
@@ -220,22 +208,27 @@ class LuaProcess:
             text = call.text
             child.digests.add(call.digest)
             child.text_bytes += len(text) + 1000
-        packed: bytes = msgpack.packb(
-            (call.name, call.digest, text, call.resp3, call.words, forgets)
-        )
+        fields = call.name, call.digest, text, call.resp3, call.words, forgets, may_assume
+        packed: bytes = _pack(fields)
         return START + packed
 
-    def _receive(self, child: _Child) -> Generator[None, None, Any]:
-        """Return the next message of the process. Raises OSError."""
-        patience = PATIENCE_MS
+    def _receive(self, child: _Child, patience_ms: int) -> Any:
+        """Return the next message of the process, or None if the loop has to go on first. Raises
+        OSError."""
+        now: Nanos = monotonic_ns()
+        if now >= self._started_at + TIMEOUT:
+            self._error = TIMED_OUT
+            raise TimeoutError
+        if now >= self.wait_until or (packed := child.pipe.receive(patience_ms)) is None:
+            return None
+        child.has_turn = False
+        return msgpack.unpackb(packed)
+
+    def _await(self, child: _Child) -> Generator[None, None, Any]:
+        """Yield until the next message has arrived, and return it. Raises OSError."""
         while True:
-            if (now := monotonic_ns()) >= self._started_at + TIMEOUT:
-                self._error = TIMED_OUT
-                raise TimeoutError
-            if now >= self.wait_until or not child.poller.poll(patience):
-                patience = 0
-                yield
-            elif (message := child.transfer()) is not None:
+            yield
+            if message := self._receive(child, 0):
                 return message
 
     def _reap(self, problem: OSError) -> Generator[None, None, str]:

@@ -1,10 +1,14 @@
-"""Messages between a replica and its Lua process. Each has its length in front, and the two sides
-take turns::
+"""Messages between a replica and its Lua process. They travel in a `MessagePipe`, and the two
+sides take turns::
 
-    to the process    0 msgpack [name, digest, text|nil, resp3, words, forget]    run a script
+    to the process    0 msgpack [name, digest, text|nil, resp3, words, forget, assume]
                       a reply in RESP                        to CALL, or any other bytes to UNDO
-    from the process  msgpack [CALL, words, resp3, read only] | [UNDO] | [DONE, reply]
-                      | [ABORT, error]
+    from the process  msgpack [[words, …], message]
+    message           [CALL, words, resp3, read only] | [UNDO] | [DONE, reply] | [ABORT, error]
+
+With `assume`, a script does not wait for commands that reply OK unless they fail, such as SET. They
+come before its next message. If one has another reply, the replica undoes the script and starts it
+again without `assume`.
 
 A script that arrives instead of a reply ends the one that is running. The text is sent only once,
 until `forget` has the process drop all texts.
@@ -12,14 +16,12 @@ until `forget` has the process drop all texts.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 
 from engine.record import Record
 
 CPU_SECONDS_MAX = 1.0
 """CPU time of one script after which the Lua process is killed."""
-LENGTH = struct.Struct("<I")
 START = b"\0"
 CALL, UNDO, DONE, ABORT = range(4)
 

@@ -18,8 +18,8 @@ local function abort(reason)
 end
 
 local function send_request(...)
-  local ok, response = pcall(request, ...)
-  if not pcall(limit_memory) then abort("memory") end
+  local ok, response, is_unlimited = pcall(request, ...)
+  if (is_unlimited or not ok) and not pcall(limit_memory) then abort("memory") end
   if not ok then abort("memory") end
   if not response then abort("interrupted") end
   return response

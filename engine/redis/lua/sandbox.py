@@ -14,7 +14,7 @@ from typing import Any
 from lupa import lua51
 
 from engine.redis.lua.protocol import CALL, UNDO, LuaCall
-from engine.redis.replies import CommandError, encode_reply
+from engine.redis.replies import ENCODED_OK, CommandError, encode_reply
 from engine.runtime.stderr_log import log_info
 
 MEMORY_MAX = 64 << 20
@@ -25,6 +25,9 @@ REPLY_BYTES_MAX = 8 << 20
 REPLY_DEPTH_MAX = 100
 LOG_LINES_MAX, LOG_LINE_BYTES_MAX = 10, 1000
 """Limits of `redis.log` in one run of a script."""
+ASSUMED_MAX, ASSUMED_BYTES_MAX = 16, 4096
+"""Number of commands whose replies are assumed before the next round trip, and the size of each."""
+ALWAYS_OK = {b"hmset", b"ltrim", b"mset", b"psetex", b"setex"}
 SHEBANG_FLAGS = {
     b"no-writes",
     b"allow-oom",
@@ -52,7 +55,9 @@ class Sandbox:
     def __init__(self, ask: Callable[[tuple[object, ...]], bytes]) -> None:
         self._ask = ask
         self._sources = [_read_source(name) for name in ("sandbox", "cjson", "bit", "cmsgpack")]
-        self._read_only = False
+        self.assumed: list[tuple[bytes, ...]] = []
+        """Commands that have to be sent with the next message."""
+        self._read_only = self._may_assume = False
         self._log_lines_left = 0
         self._interruption: Exception | None = None
         self._start_interpreter()
@@ -75,9 +80,9 @@ class Sandbox:
             REPLY_DEPTH_MAX,
             *libraries,
         )
-        self._compiled: dict[bytes, tuple[Any, set[bytes] | None]] = {}
+        self._compiled: dict[bytes, tuple[Any, set[bytes] | None, bool]] = {}
 
-    def run(self, call: LuaCall) -> bytes:
+    def run(self, call: LuaCall, may_assume: bool) -> bytes:
         """Return the encoded reply to EVAL, one of its variants, or SCRIPT LOAD.
 
         Raises CommandError if the script is invalid, ScriptAbortedError, and what `ask` raises.
@@ -85,10 +90,11 @@ class Sandbox:
         if self._runtime.get_memory_used() > GARBAGE_MAX:
             self._start_interpreter()
         try:
-            function, flags = self._compiled.get(call.digest) or self._compile_script(call)
+            function, flags, logs = self._compiled.get(call.digest) or self._compile_script(call)
             if call.name == "script":
                 return encode_reply(call.digest, call.resp3)
             self._read_only, self._log_lines_left = _is_read_only(call.name, flags), LOG_LINES_MAX
+            self._may_assume = may_assume and not self._read_only and not logs  # no log is undone
             seed = random.getrandbits(31)
             reply = self._call(function, call, seed, trace=False)
             if reply is None:
@@ -99,13 +105,13 @@ class Sandbox:
         except lua51.LuaMemoryError:
             raise ScriptAbortedError(OUT_OF_MEMORY) from None
 
-    def _compile_script(self, call: LuaCall) -> tuple[Any, set[bytes] | None]:
+    def _compile_script(self, call: LuaCall) -> tuple[Any, set[bytes] | None, bool]:
         flags, text = _split_shebang(call.text)
         function, error = self._compile(text)
         if function is None:
             raise CommandError(f"ERR Error compiling script (new function): {_decode(error)}")
-        self._compiled[call.digest] = function, flags
-        return function, flags
+        compiled = self._compiled[call.digest] = function, flags, b"redis.log" in text
+        return compiled
 
     def _call(self, function: Any, call: LuaCall, seed: int, *, trace: bool) -> bytes | None:
         """Run a script once. Returns None if it has failed in a tail call, whose line is known
@@ -123,30 +129,49 @@ class Sandbox:
 
     # --- requests of the running script -----------------------------------------------------------
 
-    def _on_request(self, kind: bytes, first: Any, *words: Any) -> bytes | None:
+    def _on_request(
+        self, kind: bytes, first: Any, *words: Any
+    ) -> bytes | tuple[bytes, bool] | None:
         """Return the response to a request; None ends the script.
 
-        lupa hangs if Lua's memory runs out while it converts the response. So there is no limit
-        until Lua calls `_limit_memory`.
+        lupa hangs if Lua's memory runs out while it converts the response. Where that may happen,
+        there is no limit until Lua calls `_limit_memory`, which a second result tells it to.
         """
-        self._runtime.set_max_memory(0)
         try:
-            if kind == b"call":
-                return self._ask((CALL, words, first == 3, self._read_only))
-            if kind == b"long call":
-                return self._ask((CALL, list(words[0].values()), first == 3, self._read_only))
-            if kind == b"sha1hex":
-                return hashlib.sha1(first, usedforsecurity=False).hexdigest().encode()
-            if self._log_lines_left:
-                self._log_lines_left -= 1
-                log_info(f"script log: {_decode(first[:LOG_LINE_BYTES_MAX])!r}")
-            return b""
+            if kind != b"call":
+                response = self._respond(kind, first, words)
+            elif self._may_assume and len(self.assumed) < ASSUMED_MAX and _replies_ok(words):
+                self.assumed.append(words)
+                response = ENCODED_OK
+            else:
+                response = self._ask((CALL, words, first == 3, self._read_only))
         except Exception as error:  # raised by `_call`, so that no Python object reaches Lua
             self._interruption = error
             return None
+        if self._runtime.get_memory_used() + len(response) < MEMORY_MAX // 2:
+            return response
+        self._runtime.set_max_memory(0)
+        return response, True
+
+    def _respond(self, kind: bytes, first: Any, words: tuple[Any, ...]) -> bytes:
+        if kind == b"long call":
+            return self._ask((CALL, list(words[0].values()), first == 3, self._read_only))
+        if kind == b"sha1hex":
+            return hashlib.sha1(first, usedforsecurity=False).hexdigest().encode()
+        if self._log_lines_left:
+            self._log_lines_left -= 1
+            log_info(f"script log: {_decode(first[:LOG_LINE_BYTES_MAX])!r}")
+        return b""
 
     def _limit_memory(self) -> None:
         self._runtime.set_max_memory(MEMORY_MAX)
+
+
+def _replies_ok(words: tuple[bytes, ...]) -> bool:
+    """Return whether a command is short, and very likely to reply OK."""
+    name = words[0].lower()
+    is_plain_set = name == b"set" and len(words) in (3, 5)  # with an expiry, but without NX
+    return (is_plain_set or name in ALWAYS_OK) and sum(map(len, words)) <= ASSUMED_BYTES_MAX
 
 
 def _split_shebang(text: bytes) -> tuple[set[bytes] | None, bytes]:

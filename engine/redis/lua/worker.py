@@ -1,6 +1,6 @@
-"""The child process that runs Lua scripts: `python -m engine.redis.lua.worker PARENT`.
+"""The child process that runs Lua scripts: `python -m engine.redis.lua.worker PARENT OUTPUT`.
 
-It receives scripts on the socket that is its stdin, and sends their commands back (`protocol`). It
+It receives scripts on its stdin, and sends their commands to the descriptor OUTPUT (`protocol`). It
 has no access to the store, so it can be killed at any moment without an effect. The kernel does so
 when a script exceeds its CPU time: some functions of Lua's library, such as `string.find`, cannot
 be interrupted otherwise.
@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import resource
 import signal
-import socket
 import sys
+from contextlib import suppress
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.redis.lua.protocol import ABORT, CPU_SECONDS_MAX, DONE, LENGTH, START, LuaCall
+from engine.kernels.message_pipe import MessagePipe
+from engine.redis.lua.protocol import ABORT, CPU_SECONDS_MAX, DONE, START, LuaCall
 from engine.redis.lua.sandbox import OUT_OF_MEMORY, Sandbox, ScriptAbortedError
 from engine.redis.replies import CommandError, encode_error
 from engine.runtime.child_setup import become_child
@@ -25,56 +26,27 @@ ADDRESS_SPACE_MAX = 1 << 30
 
 
 class _ReplacedError(Exception):
-    """The replica has given up the running script. `message` starts the next one, or is b"" if the
-    socket was closed."""
+    """The replica has given up the running script. `message` starts the next one."""
 
     def __init__(self, message: bytes) -> None:
         self.message = message
 
 
-class _Replica:
-    """Connection to the replica."""
-
-    def __init__(self) -> None:
-        self._socket = socket.socket(fileno=0)
-        self._read, self._pack = self._socket.makefile("rb").read, msgpack.Packer().pack
-
-    def receive(self) -> bytes:
-        """Return the next message, or b"" at the end."""
-        head = self._read(LENGTH.size)
-        return self._read(*LENGTH.unpack(head)) if head else b""
-
-    def send(self, message: tuple[object, ...]) -> None:
-        packed = self._pack(message)
-        self._socket.sendall(LENGTH.pack(len(packed)) + packed)
-
-    def ask(self, message: tuple[object, ...]) -> bytes:
-        """Send a message of the running script, and return the response."""
-        self.send(message)
-        response = self.receive()
-        if response[:1] in (START, b""):
-            raise _ReplacedError(response)
-        return response
-
-
 def _run_script(sandbox: Sandbox, texts: dict[bytes, bytes], message: bytes) -> tuple[object, ...]:
     """Run a script, and return its last message."""
-    name, digest, text, resp3, words, forgets = msgpack.unpackb(memoryview(message)[1:])
+    name, digest, text, resp3, words, forgets, may_assume = msgpack.unpackb(message[1:])
     if forgets:
         texts.clear()
     if text is not None:
         texts[digest] = text
-    signal.setitimer(signal.ITIMER_PROF, CPU_SECONDS_MAX)
     try:
-        return DONE, sandbox.run(LuaCall(name, digest, texts[digest], resp3, words))
+        return DONE, sandbox.run(LuaCall(name, digest, texts[digest], resp3, words), may_assume)
     except CommandError as error:
         return DONE, encode_error(str(error))
     except ScriptAbortedError as error:
         return ABORT, str(error)
     except MemoryError:
         return ABORT, OUT_OF_MEMORY
-    finally:
-        signal.setitimer(signal.ITIMER_PROF, 0)
 
 
 def _restrict_process() -> None:
@@ -90,22 +62,35 @@ def _restrict_process() -> None:
         resource.setrlimit(limit, (lowest, lowest))
 
 
-def main(parent: int) -> None:
-    """Run scripts until the replica closes the socket."""
+def main(parent: int, output: int) -> None:
+    """Run scripts until the replica closes the pipe."""
     become_child("engine lua", parent, None)
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
-    replica = _Replica()
-    sandbox = Sandbox(replica.ask)
+    pipe, pack = MessagePipe(0, output), msgpack.Packer().pack
+
+    def send(message: tuple[object, ...]) -> None:
+        pipe.send(pack((sandbox.assumed, message)))
+        sandbox.assumed = []
+
+    def ask(message: tuple[object, ...]) -> bytes:
+        send(message)
+        if (response := pipe.wait()).startswith(START):
+            raise _ReplacedError(response)
+        return response
+
+    sandbox = Sandbox(ask)
     texts: dict[bytes, bytes] = {}
     _restrict_process()
-    message = replica.receive()
-    while message:
-        try:
-            replica.send(_run_script(sandbox, texts, message))
-            message = replica.receive()
-        except _ReplacedError as replaced:
-            message = replaced.message
+    message = b""
+    with suppress(ConnectionError):
+        while True:
+            signal.setitimer(signal.ITIMER_PROF, CPU_SECONDS_MAX)  # waiting takes none of it
+            try:
+                send(_run_script(sandbox, texts, message or pipe.wait()))
+                message = b""
+            except _ReplacedError as replaced:
+                message = replaced.message
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]))
+    main(int(sys.argv[1]), int(sys.argv[2]))
