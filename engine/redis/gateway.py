@@ -43,7 +43,7 @@ from engine.redis.store.jobs import Job, Pipeline, words_size
 from engine.redis.store.store_access import StoreAccess
 from engine.redis.users import UserList
 from engine.runtime.tcp_ports import format_address
-from engine.sansio import NEVER, SECOND, Event, Link, Nanos, RequestBatch
+from engine.sansio import NEVER, SECOND, Event, Int64, Link, Nanos, RequestBatch
 
 if TYPE_CHECKING:
     from engine.kv.server.request_handler import KvRequestHandler
@@ -97,7 +97,7 @@ class Gateway:
     ) -> None:
         self._member_endpoints, self._token = member_endpoints, token
         self.scripts, self._is_attached = ScriptCommands(self), False
-        self.listener = listener_factory(
+        self.listener: RespListener = listener_factory(
             address,
             self._on_connect,
             self.process_input,
@@ -111,7 +111,7 @@ class Gateway:
         has_checks = users is not None or listener_factory is not RespListener
         self._timer_at: Nanos | None = 0 if has_checks else None
         self._redirects, self._awaits_shards = redirects, awaits_shards
-        self.commands = 0
+        self.commands: Int64 = 0
         """Number of commands that were not on the fast path."""
 
     def attach(self, replica: ReplicaProcess) -> None:
@@ -385,7 +385,7 @@ class Gateway:
         job = Job(task, shard, words_size(args), is_write)
         if command.find_timeout is not None and (timeout := command.find_timeout(args)) is not None:
             self.await_pipeline(client)
-            job.timeout = timeout
+            job.timeout, job.is_hopeful = timeout, is_write and client.was_served
         elif store.is_sharded and "wakes" in command.flags:
             self.await_other_shards(client, shard)
         pipeline = self.add_job(client, job)

@@ -75,6 +75,8 @@ class Client:
         """Commands for the executor that are being collected or executed."""
         self.deferred: list[bytes] | None = None
         """Next command, which has to wait for the pipeline."""
+        self.was_served = False
+        """The last blocking command has got something, so the next one may not have to wait."""
         self.database = 0
         self.subscriptions: tuple[dict[bytes, None], dict[bytes, None]] = {}, {}
         """Channels and patterns."""
@@ -167,7 +169,7 @@ class RespListener:
         """Accept new connections and read what has arrived."""
         budget = READ_BYTES_PER_LOOP
         for fd, mask in self._epoll.poll(0, 1024):
-            client = self.clients.get(fd)
+            client: Client | None = self.clients.get(fd)
             if client is None:
                 self._on_other_event(fd, now)
                 continue
@@ -268,6 +270,7 @@ class RespListener:
 
     def flush(self) -> None:
         """Send all pending replies, with one call for each connection where possible."""
+        client: Client
         while self._pending_writes:
             clients, self._pending_writes = self._pending_writes, {}
             for client in clients:

@@ -8,7 +8,7 @@ from itertools import count
 from typing import Any
 
 from engine.redis.executor.requests import Result, Task
-from engine.sansio import Nanos
+from engine.sansio import Int64, Nanos
 
 JOBS_MAX = 1000
 BYTES_MAX = 1 << 20
@@ -17,9 +17,12 @@ BYTES_MAX = 1 << 20
 _tickets = count()
 
 
-def words_size(words: Sequence[bytes]) -> int:
+def words_size(words: Sequence[bytes]) -> Int64:
     """Return the bytes that words need in a frame, at most."""
-    return sum(map(len, words)) + 5 * len(words) + 16
+    size: Int64 = 16
+    for word in words:
+        size += len(word) + 5
+    return size
 
 
 class Slot:
@@ -33,13 +36,14 @@ class Slot:
 
 class Job(Slot):
     """A task for the executor of `shard`, of about `size` bytes. Its result is its reply, unless
-    `on_result` takes it. `timeout` is that of a blocking command in milliseconds, or 0."""
+    `on_result` takes it. `timeout` is that of a blocking command in milliseconds, or 0. While
+    that one `is_hopeful`, it travels like any other write, and waits only if it finds nothing."""
 
-    __slots__ = ("is_write", "on_result", "shard", "size", "task", "timeout")
+    __slots__ = ("is_hopeful", "is_write", "on_result", "shard", "size", "task", "timeout")
 
-    def __init__(self, task: Task, shard: int, size: int, is_write: bool) -> None:
+    def __init__(self, task: Task, shard: int, size: Int64, is_write: bool) -> None:
         self.reply, self.task, self.shard, self.size = None, task, shard, size
-        self.is_write = is_write
+        self.is_write, self.is_hopeful = is_write, False
         self.on_result: Callable[[Result], None] | None = None
         self.timeout: int | None = None
 
@@ -58,7 +62,8 @@ class Pipeline:
         self.slots: deque[Slot] = deque()
         self.unsent: list[Job] = []
         self.scripts: dict[bytes, bytes] = {}
-        self.size = self.in_flight = 0
+        self.size: Int64 = 0
+        self.in_flight: Int64 = 0
         self.is_closed = False
         """Set if it takes no further command."""
         self.wait: Share | None = None
@@ -84,5 +89,6 @@ class Share:
     __slots__ = ("is_write", "jobs", "pipeline", "size")
 
     def __init__(self, pipeline: Pipeline) -> None:
-        self.pipeline, self.size, self.is_write = pipeline, 0, False
+        self.pipeline, self.is_write = pipeline, False
+        self.size: Int64 = 0
         self.jobs: list[Job] = []

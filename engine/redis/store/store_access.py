@@ -18,7 +18,7 @@ from engine.redis.databases import key_prefix
 from engine.redis.datatypes.keyspace import ANY_SLOT, NO_SLOT
 from engine.redis.executor.requests import Result
 from engine.redis.lua.process import LuaProcess
-from engine.redis.replies import CROSS_SLOT, CommandError, encode_error
+from engine.redis.replies import CROSS_SLOT, NULLS, CommandError, encode_error
 from engine.redis.store.divided_batch import DividedBatches
 from engine.redis.store.forwarder import Forwarder
 from engine.redis.store.group_connections import GroupConnections
@@ -191,14 +191,15 @@ class StoreAccess:
     def send_jobs(self, pipeline: Pipeline) -> None:
         """Send the unsent jobs of a pipeline."""
         shares: dict[int, Share] = {}
+        job: Job
         for job in pipeline.unsent:
-            share = shares.get(job.shard)
+            share: Share | None = shares.get(job.shard)
             if share is None:
                 share = shares[job.shard] = Share(pipeline)
             share.jobs.append(job)
             share.size += job.size
             share.is_write |= job.is_write
-            if job.timeout is not None:
+            if job.timeout is not None and not job.is_hopeful:
                 pipeline.wait, self.blocked_count = share, self.blocked_count + 1
         pipeline.unsent, pipeline.in_flight = [], len(shares)
         for shard, share in shares.items():
@@ -210,6 +211,7 @@ class StoreAccess:
             self._sender(share.jobs[0].shard).cancel(share)
 
     def _on_results(self, share: Share, results: Sequence[Result]) -> None:
+        job: Job
         pipeline = share.pipeline
         if pipeline.wait is not None:
             pipeline.wait, self.blocked_count = None, self.blocked_count - 1
@@ -217,6 +219,10 @@ class StoreAccess:
             outcome = (
                 result if type(result) is bytes else self._unless_repeated(pipeline, job, result)
             )
+            if job.timeout is not None and outcome is not None:
+                pipeline.client.was_served = outcome not in NULLS
+                if job.is_hopeful and outcome in NULLS:
+                    job.is_hopeful, outcome = False, None
             if outcome is None:
                 pipeline.unsent.append(job)
             elif job.on_result is not None:

@@ -1,8 +1,8 @@
 """Sends jobs to the executor of one shard.
 
 One frame of writes and one of reads is in flight, with the jobs of all clients, while the next ones
-collect. So a frame needs one session, however many commands it has. A blocking command has a frame
-and a session of its own.
+collect. So a frame needs one session, however many commands it has. A command that waits has a
+frame and a session of its own.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class TaskSender:
 
     def add(self, share: Share) -> None:
         """Send jobs with the next frame."""
-        if share.jobs[0].timeout is not None:
+        if share is share.pipeline.wait:
             self._blocking.append(share)
         else:
             (self._writes if share.is_write else self._reads).shares.append(share)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import threading
 import time
+from contextlib import ExitStack
 
 import pytest
 from kv.running_cluster import cluster
@@ -91,6 +92,21 @@ def test_pipeline_takes_one_or_two_entries(group, client):
         assert count_entries(group, lambda commands=commands: pipeline(client, commands)) == entries
     replies = pipeline(client, mixed * 2)
     assert replies[5:] == [b"+OK\r\n", b":62\r\n", b"$2\r\n62\r\n", b":62\r\n", b"+PONG\r\n"]
+
+
+def test_pops_of_a_busy_worker_share_the_session_of_its_gateway(group, client):
+    def sessions():
+        return dict(group.statuses()[group.leader()].figures)["sessions"]
+
+    with ExitStack() as stack:
+        workers = [stack.enter_context(connect(group)) for _ in range(20)]
+        client.call("rpush", "jobs", *["job"] * 40)
+        assert all(worker.call("blpop", "jobs", "0").startswith(b"*2") for worker in workers)
+        before = sessions()
+        for worker in workers:
+            worker.send(encode_command("blpop", "jobs", "0"))
+        assert all(worker.reply().startswith(b"*2") for worker in workers)
+        assert sessions() <= before
 
 
 def test_reads_write_nothing(group, client):

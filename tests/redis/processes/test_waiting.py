@@ -84,6 +84,23 @@ def test_waiter_sees_only_the_end_of_a_transaction(connect):
     assert waiter.reply() == encode_command("scores", "b", "2")
 
 
+@pytest.mark.parametrize("protocol", ["2", "3"])
+def test_client_that_was_served_waits_again_once_there_is_nothing(connect, protocol):
+    other, worker = connect(2), connect(2)
+    worker.call("hello", protocol)
+    other.call("rpush", "work", "0", "1", "2")
+    for element in "01":
+        assert worker.call("blpop", "work", "0") == pair("work", element)
+    assert worker.call("blmove", "work", "done", "left", "left", "0") == b"$1\r\n2\r\n"
+    block(worker, other, "blmove", "work", "done", "left", "left", "0")
+    other.call("rpush", "work", "3")
+    assert worker.reply() == b"$1\r\n3\r\n"
+    block(worker, connect(2), "blpop", "work", "0")
+    other.call("rpush", "work", "4")
+    assert worker.reply() == pair("work", "4")
+    assert worker.call("blpop", "work", "0.01") in (b"*-1\r\n", b"_\r\n")
+
+
 def test_wait_that_has_ended_takes_nothing(connect):
     other, late, gone = connect(3), connect(3), connect(3)
     assert late.call("brpoplpush", "ended", "taken", "0.01") == b"*-1\r\n"
