@@ -41,6 +41,10 @@ def test_fresh_seed_violates_no_invariant(simulation):
     assert check_seeds(simulation, seeds)
 
 
+def test_key_that_expires_as_its_shard_is_frozen_is_recorded():
+    assert check_seeds(SHARDS, [700602])
+
+
 def test_waiting_does_not_spin():
     check_no_spinning(KV, ci_or_full(ci=(6,), full=range(2, 100, REDIS_SEEDS)), 40)
 

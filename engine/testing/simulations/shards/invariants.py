@@ -114,6 +114,8 @@ class ShardInvariantChecker(WriteChecker):
             served = state.serving.get(shard)
             if served is None:
                 if record.group == group:
+                    if shard in state.frozen:  # a lease may have ended in the same entry
+                        self._record_changes(shard, state.frozen[shard].machine)
                     record.group = 0
                     self.cluster.counters["shards frozen"] += 1
                 continue
@@ -129,9 +131,12 @@ class ShardInvariantChecker(WriteChecker):
                     f"3: shard {shard} has revision {served.machine.revision} in group {group}, "
                     f"and had {record.revision}"
                 )
-            for event in _events_after(served.machine, record.revision):
-                self._on_event(shard, event)
-            record.revision = served.machine.revision
+            self._record_changes(shard, served.machine)
+
+    def _record_changes(self, shard: int, machine: KvStateMachine) -> None:
+        for event in _events_after(machine, self.shards[shard].revision):
+            self._on_event(shard, event)
+        self.shards[shard].revision = machine.revision
 
     def _on_event(self, shard: int, event: HistoryEvent) -> None:
         revision, kind, key, value_record = event
