@@ -150,6 +150,8 @@ class Keyspace:
         self.counts: list[tuple[bytes, bytes, int]] = []
         self.messages: list[tuple[bytes, bytes]] = []
         self.written: dict[bytes, _Entry] = {}
+        self.awaited: Sequence[bytes] = ()
+        """Names that the running command has waited for; those of other kinds count as missing."""
         self.size: Int64 = 0
         """Bytes of the effects; what was written twice counts twice."""
         self._table: OrderedHashTable = state.row_table.records
@@ -230,7 +232,7 @@ class Keyspace:
                 entries = self.written if name in self.written else self._stored
                 entries[name] = _Entry(kind, value, expiry)
             return Container(self, name, kind, value)
-        if found != _ABSENT:
+        if found != _ABSENT and name not in self.awaited:
             raise WRONG_TYPE.with_traceback(None)
         return None
 

@@ -114,7 +114,8 @@ class Batch:
             if results and self._is_full:
                 break
             mark = self.space.savepoint() if waiters else ()
-            results.append((yield from self._runner.run(task, request.scripts, request.kind)))
+            steps = self._runner.run(task, request.scripts, request.kind, request.names)
+            results.append((yield from steps))
             self._has_run = True
             if waiters:
                 waiters.wake(self.space.written_since(mark))
@@ -128,7 +129,8 @@ class Batch:
             request.tasks = [(database, resp3, slot, [blocked.words], watched)]
             request.words = blocked.words
             self.rewritten.append(request)
-        waiters.add(request, blocked.kind, [self.space.prefix + key for key in blocked.keys])
+        request.names = [self.space.prefix + key for key in blocked.keys]
+        waiters.add(request, blocked.kind)
 
     def _serve_waiters(self, waiters: Waiters) -> Generator[None, None, None]:
         """Run the commands that wait for the ready keys. No other task runs before they have."""
@@ -139,15 +141,15 @@ class Batch:
             for request in waiters.of(name):
                 if (kind := space.kind_of_name(name)) is None:
                     break
-                if request.awaited is None or request.awaited[0] != kind:
+                if request.awaited != kind:
                     continue
                 if self._is_full:
                     waiters.ready = {name: None} | waiters.ready
                     return
                 if not self._is_settled(request):
-                    mark = space.savepoint()
+                    mark, task = space.savepoint(), request.tasks[0]
                     try:
-                        result = yield from self._runner.run(request.tasks[0], {}, request.kind)
+                        result = yield from self._runner.run(task, {}, request.kind, request.names)
                     except WouldBlockError:
                         continue
                     request.answer, self._has_run = _pack((OK, (result,))), True

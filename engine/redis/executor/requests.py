@@ -63,8 +63,8 @@ class Request:
     """A frame at the executor. Requests are run in the order of their `ticket`."""
 
     __slots__ = (
-        "answer", "awaited", "kind", "link", "number", "renewed_at", "scripts", "sequence",
-        "session", "tasks", "ticket", "words",
+        "answer", "awaited", "kind", "link", "names", "number", "renewed_at", "scripts",
+        "sequence", "session", "tasks", "ticket", "words",
     )  # fmt: skip
 
     def __init__(self, link: Link, fields: tuple[Any, ...], now: Nanos) -> None:
@@ -77,8 +77,10 @@ class Request:
         self.number, self.kind, self.session, self.sequence, self.tasks, self.scripts = fields
         self.link, self.renewed_at, self.ticket = link, now, 0
         self.answer = b""
-        self.awaited: tuple[int, Words] | None = None
-        """Kind and names of the keys for which it waits now."""
+        self.awaited: int | None = None
+        """Kind of container for which it waits now."""
+        self.names: Words = ()
+        """Names of the keys for which it waits or has waited."""
         self.words: Words | None = None
         """Words of a waiting command that the gateway has to use from now on."""
 

@@ -73,7 +73,7 @@ class ShardQueue:
                 self.waiters.remove(known)
                 self.writes.append(known)
         elif known.awaited is not None:  # native writes do not wake waiters, so check again
-            self.waiters.wake(known.awaited[1])
+            self.waiters.wake(known.names)
         return known
 
     def forget(self, requests: Iterable[Request]) -> None:

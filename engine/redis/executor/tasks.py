@@ -60,9 +60,12 @@ class TaskRunner:
         self.size = 0
         """Bytes of the replies and of what failed tasks have left among the guards."""
 
-    def run(self, task: Task, scripts: Scripts, kind: int) -> Generator[None, None, Result]:
-        """Run a task of a frame of this kind. Raises WouldBlockError if that kind may wait."""
-        space = self.space
+    def run(
+        self, task: Task, scripts: Scripts, kind: int, awaited: Args = ()
+    ) -> Generator[None, None, Result]:
+        """Run a task of a frame of this kind, which has waited for the names `awaited`. Raises
+        WouldBlockError if that kind may wait."""
+        space, self.space.awaited = self.space, awaited
         savepoint, size = space.savepoint(), space.size
         before = space.growth() if self._shortages else (0, 0)
         try:

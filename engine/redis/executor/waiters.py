@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from operator import attrgetter
 
-from engine.redis.executor.requests import Request, Words
+from engine.redis.executor.requests import Request
 
 
 class Waiters:
@@ -18,15 +18,15 @@ class Waiters:
     def __bool__(self) -> bool:
         return bool(self._by_name)
 
-    def add(self, request: Request, kind: int, names: Words) -> None:
-        """Let a request wait until one of these keys holds a container of a kind."""
-        request.awaited = kind, names
-        for name in names:
+    def add(self, request: Request, kind: int) -> None:
+        """Let a request wait until one of its `names` holds a container of a kind."""
+        request.awaited = kind
+        for name in request.names:
             self._by_name.setdefault(name, {})[request] = None
 
     def remove(self, request: Request) -> None:
         """End the wait of a request, if it waits."""
-        for name in set(request.awaited[1]) if request.awaited else ():
+        for name in set(request.names) if request.awaited else ():
             waiting = self._by_name[name]
             del waiting[request]
             if not waiting:

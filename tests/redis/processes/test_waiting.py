@@ -101,6 +101,15 @@ def test_client_that_was_served_waits_again_once_there_is_nothing(connect, proto
     assert worker.call("blpop", "work", "0.01") in (b"*-1\r\n", b"_\r\n")
 
 
+def test_waiter_ignores_a_key_that_has_got_another_type(connect):
+    other, waiter = connect(1), connect(1)
+    block(waiter, other, "blpop", "changed", "queue", "0")
+    other.call("sadd", "changed", "x")
+    other.call("rpush", "queue", "job")
+    assert waiter.reply() == pair("queue", "job")
+    assert waiter.call("blpop", "changed", "queue", "0").startswith(b"-WRONGTYPE")
+
+
 def test_wait_that_has_ended_takes_nothing(connect):
     other, late, gone = connect(3), connect(3), connect(3)
     assert late.call("brpoplpush", "ended", "taken", "0.01") == b"*-1\r\n"
