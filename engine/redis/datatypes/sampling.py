@@ -31,7 +31,7 @@ def sample_rows(
     if count >= length:
         return container.items(first, last)
     if -count > length:
-        space.count_read(-count - length, 0)
+        space.count_read(min(-count - length, ROWS_READ_MAX + 1), 0)  # it counts in 64 bits
         rows, values = container.items(first, last)
         chosen = _random.choices(range(length), k=-count)
         rows, values = [rows[index] for index in chosen], [values[index] for index in chosen]

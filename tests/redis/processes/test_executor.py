@@ -141,6 +141,12 @@ def test_transaction_over_a_limit_has_no_effect(client):
     assert client.call("llen", "list") == b":1\r\n"
 
 
+def test_largest_count_gets_the_error_of_the_limit(client):
+    client.call("sadd", "s", "a")
+    reads = [*[("smembers", "s")] * 3, ("srandmember", "s", str(1 - (1 << 63)))]
+    assert b"may read at most" in pipeline(client, [("multi",), *reads, ("exec",)])[-1]
+
+
 def test_databases_have_their_own_keys(client):
     for database in "012":
         pipeline(client, [("select", database), ("set", "k", database), ("sadd", database, "x")])
