@@ -35,7 +35,9 @@ class FakeReplica:
             node_id=NODE_ID, leader=NODE_ID, term=1, commit_index=0, synced_index=0, role=None,
             disk_full=False, rng=random.Random(clients),
             log=SimpleNamespace(term=lambda index: self.raft.term),
-            membership=SimpleNamespace(current=SimpleNamespace(members=()), peers=(), links={}),
+            membership=SimpleNamespace(
+                current=SimpleNamespace(members=()), voters={NODE_ID}, peers=(), links={}
+            ),
         )  # fmt: skip
         self.environment, self.clients = SimpleNamespace(now=clock), clients
         self.request_handler, self.applied_index = handler, 0

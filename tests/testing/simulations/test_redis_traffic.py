@@ -13,6 +13,7 @@ from testing.simulations.seed_checks import (
 )
 
 from engine.testing.simulations.kv.simulation import SIMULATION as KV
+from engine.testing.simulations.raft.simulated_node import SimulatedNode
 from engine.testing.simulations.redis.model import RedisModel
 from engine.testing.simulations.redis.workload import REDIS_SEEDS, has_redis_traffic
 from engine.testing.simulations.shards.simulation import SIMULATION as SHARDS
@@ -46,7 +47,12 @@ def test_key_that_expires_as_its_shard_is_frozen_is_recorded():
 
 
 def test_waiting_does_not_spin():
-    check_no_spinning(KV, ci_or_full(ci=(6,), full=range(2, 100, REDIS_SEEDS)), 40)
+    check_no_spinning(
+        KV,
+        ci_or_full(ci=(6,), full=range(2, 100, REDIS_SEEDS)),
+        40,
+        lambda process: isinstance(process, SimulatedNode) and process.server.has_backlog,
+    )
 
 
 def test_equal_seeds_give_equal_traces():
