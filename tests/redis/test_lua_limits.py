@@ -113,6 +113,14 @@ def test_commands_that_reply_ok_take_no_round_trip(
     assert len(messages) == 2
 
 
+@pytest.mark.parametrize(("name", "head"), [("eval_ro", ""), ("eval", "#!lua flags=no-writes\n")])
+def test_read_only_script_may_not_run_such_a_command(
+    client: RawRedisClient, name: str, head: str
+) -> None:
+    assert b"not allowed from read-only" in client.call(name, head + WRITE, "1", "k")
+    assert client.call("exists", "k") == b":0\r\n"
+
+
 @pytest.mark.parametrize("ending", ["return 1", "redis.call('incr', 'n')", "error('later')"])
 def test_script_learns_that_such_a_command_has_failed(client: RawRedisClient, ending: str) -> None:
     start = "redis.call('incr', 'n') redis.call('set', 'k', 'v') "
