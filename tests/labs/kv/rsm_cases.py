@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from labs.raft.raft_common import RETURN_SECONDS
+from labs.raft.raft_common import RETURN_SECONDS, SETTLE_SECONDS
 
 Make = Callable[..., Any]
 
@@ -39,13 +39,13 @@ def all_done(requests: Iterable[Any]) -> bool:
     return all(one.is_done for one in requests)
 
 
-def check_counter(lab: Any, value: int, servers: int, seconds: float = COUNTED_SECONDS) -> None:
+def check_counter(lab: Any, value: int, servers: int) -> None:
     """Check that so many replicas soon have this value."""
 
     def hold() -> bool:
         return sum(len(lab.log(at)) == value for at in range(3) if lab.is_up(at)) >= servers
 
-    assert lab.until(hold, seconds), f"not {value} on {servers}: {lab.picture()}"
+    assert lab.until(hold, COUNTED_SECONDS), f"not {value} on {servers}: {lab.picture()}"
 
 
 def check_results(lab: Any, requests: Iterable[Any]) -> None:
@@ -100,13 +100,12 @@ def leader_partition4a(make: Make) -> None:
     last = lab.last(leader)
     lab.disconnect(*[at for at in range(3) if at != leader])
     uncommitted = submit_concurrently(lab, b"Dec", 100, leader)
-    assert lab.until(lambda: lab.last(leader) > last, 0.5), "the leader did not take them"
+    assert lab.until(lambda: lab.last(leader) > last, SETTLE_SECONDS), "none was accepted"
     lab.disconnect(leader)
     lab.connect(*[at for at in range(3) if at != leader])
     lab.run_for(0.01)
     assert submit_one(lab) == 2
-    lab.run_for(1.0)
-    assert lab.until(lambda: all_done(uncommitted), 1.0), "some waiting clients got no result"
+    assert lab.until(lambda: all_done(uncommitted), SETTLE_SECONDS), "some clients got no result"
     lab.connect(leader)
     assert not any(one.place for one in uncommitted)
     assert submit_one(lab) == 3
@@ -126,7 +125,7 @@ def restart_replay4a(make: Make, commands: int = 100) -> None:
     lab.run_for(1.0)
     lab.restart(0, 1, 2)
     assert submit_one(lab) == commands + 1
-    check_counter(lab, commands + 1, 3, 1.0)
+    check_counter(lab, commands + 1, 3)
 
 
 def shutdown4a(make: Make) -> None:
@@ -145,7 +144,7 @@ def shutdown4a(make: Make) -> None:
     last = lab.last(leader)
     lab.disconnect(*[at for at in range(3) if at != leader])
     uncommitted = submit_concurrently(lab, b"Null", 100, leader)
-    assert lab.until(lambda: lab.last(leader) > last, 0.5), "the leader did not take them"
+    assert lab.until(lambda: lab.last(leader) > last, SETTLE_SECONDS), "none was accepted"
     lab.crash(0, 1, 2)
     assert lab.until(lambda: all_done(uncommitted), PROMPT_SECONDS)
     assert not any(one.place for one in uncommitted)

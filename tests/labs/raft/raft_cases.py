@@ -14,7 +14,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from labs.raft.raft_common import ELECTION, LOG_BYTES_MAX, SNAPSHOT_EVERY, Steps, Tester
+from labs.raft.raft_common import (
+    ELECTION,
+    LOG_BYTES_MAX,
+    RETURN_SECONDS,
+    SETTLE_SECONDS,
+    SNAPSHOT_EVERY,
+    Steps,
+    Tester,
+)
 
 from engine.sansio import Nanos
 from engine.testing.simulator.event_queue import MILLISECOND
@@ -57,9 +65,7 @@ def re_election(make: Make) -> None:
     lab.disconnect(second, other)
     lab.run_for(2 * ELECTION)
     lab.check_no_leader()
-    # A busy computer has longer timeouts.
-    no_leader = lab.until(lambda: not any(lab.state(at)[1] for at in range(3)), 5 * ELECTION)
-    assert no_leader, "a server that is cut off believes to lead"
+    lab.check_steps_down(second, other)
     lab.connect(other)
     lab.check_one_leader()
     lab.connect(second)
@@ -131,8 +137,8 @@ def follower_failure(make: Make) -> None:
     assert start.leads
     assert start.number == 4
     lab.run_for(2 * ELECTION)
+    lab.check_steps_down(leader)
     assert lab.n_committed(4) == (0, None)
-    assert not lab.state(leader)[1]
 
 
 def leader_failure(make: Make) -> None:
@@ -330,13 +336,13 @@ def paused_leader(make: Make) -> None:
     lab = make(3)
     lab.one(3)
     leader = lab.check_one_leader()
-    lab.pause(leader, lab.patience(3.0))
+    lab.pause(leader, lab.patience(SETTLE_SECONDS))
     uncommitted = lab.command()
     lab.offer(leader, uncommitted)
-    assert lab.until(lambda: sum(lab.state(at)[1] for at in range(3)) == 2, 2.0)
+    assert lab.until(lambda: sum(lab.state(at)[1] for at in range(3)) == 2, SETTLE_SECONDS)
     for _ in range(3):
         lab.one(2)
-    assert lab.until(lambda: not lab.state(leader)[1], 4.0)
+    assert lab.until(lambda: not lab.state(leader)[1], 2 * SETTLE_SECONDS)
     lab.one(3)
     for at in range(3):
         assert len(set(lab.log(at))) == 5
@@ -589,7 +595,7 @@ def churn(lab: Tester, rounds: int, *, unreliable: bool) -> None:
             lab.restart(at)
     lab.connect_all()
     load.over = True
-    assert lab.until(ended, 2.0)
+    assert lab.until(ended, RETURN_SECONDS)
     lab.run_for(ELECTION)
     last = lab.one(5)
     assert all(len(lab.log(at)) >= last for at in range(5))

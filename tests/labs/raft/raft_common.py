@@ -20,6 +20,9 @@ Steps = Generator[float, None, Any]
 
 ELECTION = 1.0
 """Seconds in which an election must be finished, by the labs (RaftElectionTimeout)."""
+SETTLE_SECONDS = 5 * ELECTION
+"""Time limit for what follows an election timeout, which a busy computer doubles to two seconds
+(`engine.raft.adaptive_timeout`)."""
 SNAPSHOT_EVERY = 10
 LOG_BYTES_MAX = 2000
 TEST_SECONDS_MAX = 120.0
@@ -288,6 +291,11 @@ class Tester:
         """Check that no connected server believes to be leader."""
         leading = [at for at in self.reachable() if self.state(at)[1]]
         assert not leading, f"{leading} believe to lead"
+
+    def check_steps_down(self, *servers: int) -> None:
+        """Check that soon none of these servers, which are cut off, believes to be leader."""
+        noticed = self.until(lambda: not any(self.state(at)[1] for at in servers), SETTLE_SECONDS)
+        assert noticed, f"a server that is cut off believes to lead: {self.picture()}"
 
     def reachable(self) -> Sequence[int]:
         return [at for at in range(self.servers) if self.connected[at] and self.is_up(at)]

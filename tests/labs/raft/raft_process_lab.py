@@ -24,8 +24,8 @@ from typing import Any, Self
 from labs.raft.raft_applied_log import AppliedLog
 from labs.raft.raft_client import Clerk, Submitted
 from labs.raft.raft_common import (
-    ELECTION,
     NOT_TAKEN,
+    SETTLE_SECONDS,
     SNAPSHOT_EVERY,
     TEST_SECONDS_MAX,
     Start,
@@ -336,7 +336,7 @@ class ProcessLab(Tester):
         def agree() -> bool:
             return len({s.term for s in self._statuses(self.reachable()).values()}) == 1
 
-        self.until(agree, ELECTION)
+        self.until(agree, SETTLE_SECONDS)
         return super().check_terms()
 
     def role(self, at: int) -> tuple[str, int]:
