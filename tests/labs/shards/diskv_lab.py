@@ -155,8 +155,9 @@ class DiskLab(ShardLab):
         self.restart(leader)
 
     def wait_until_recovered(self, group: int = 1) -> None:
-        """Wait until all running replicas of a group vote and have the entries that their leader
-        has now. One that has lost its disk must not be the member that it was."""
+        """Wait until all running replicas of a group vote and have the entry that says so: until
+        then the group needs its leader. One that has lost its disk must not be the member that it
+        was."""
         needed = 0
 
         def recovered() -> bool:
@@ -167,10 +168,12 @@ class DiskLab(ShardLab):
             assert not old, f"(replica, member) {old} are back, and do not know how they voted"
             if leader is None:
                 return False
+            running = {member for _, member in members}
+            matches = {seat.id: seat.match for seat in leader.seats if seat.role == VOTER}
+            if len(leader.seats) != len(self.members[group]) or not running <= matches.keys():
+                return False
             needed = needed or leader.last
-            complete = {s.id for s in leader.seats if s.role == VOTER and s.match >= needed}
-            replaced = len(leader.seats) == len(self.members[group])
-            return replaced and complete >= {member for _, member in members}
+            return all(matches[member] >= needed for member in running)
 
         eventually(recovered, SECONDS, "all replicas vote and have all entries")
 
