@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import select
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from time import monotonic
@@ -163,7 +164,8 @@ def _unsettled(overview: Overview, targets: Mapping[int, int] | None) -> list[Sh
     """Return the shards that are not at their targets, or of which another group has a copy. Raises
     RefusedError if one has another owner by now."""
     answers = filter(None, overview.groups.values())
-    copied = {one.shard for answer in answers for one in answer.shards if one.state != SERVING}
+    # Groups answer at different moments, so two may report that they serve a shard.
+    copies = Counter([one.shard for answer in answers for one in answer.shards])
     pending = []
     for place in overview.places:
         target = place.owner if targets is None else targets.get(place.shard)
@@ -175,7 +177,7 @@ def _unsettled(overview: Overview, targets: Mapping[int, int] | None) -> list[Sh
                 f"Shard {place.shard} no longer moves to group {target}: another command has "
                 f"assigned it to group {place.owner}."
             )
-        if place.state != SERVING or place.owner != target or place.shard in copied:
+        if place.state != SERVING or place.owner != target or copies[place.shard] > 1:
             pending.append(place._replace(owner=target))
     return pending
 

@@ -6,6 +6,8 @@ import pytest
 from shards.memory_groups import endpoints
 
 from engine.kv.sharding import ShardConfiguration
+from engine.shards.admin import operations
+from engine.shards.admin.overview import Overview
 from engine.shards.admin.shard_map import locate_shards
 from engine.shards.messages import GroupShards, ShardFigures
 
@@ -47,3 +49,17 @@ def test_place_of_a_shard(
     assert (place.shard, place.slots, place.owner) == (0, (0, 8191), owner)
     assert (place.holder, place.state, place.bytes, place.copied) == (holder, state, size, copied)
     assert (other.shard, other.slots, other.owner) == (1, (8192, 16383), 1)
+
+
+def test_wait_goes_on_if_the_old_group_answered_before_a_move_and_the_new_one_after_it(monkeypatch):
+    configuration = ShardConfiguration(5, (2,), (5,), {1: endpoints(1), 2: endpoints(2)}, ())
+    stages = ["serving", "frozen", ""]
+
+    def survey(store):
+        groups = {1: answer(1, stages.pop(0)), 2: answer(2, "serving")}
+        places = locate_shards(configuration, groups)
+        return Overview(configuration, "", groups, {}, places, {}, set())
+
+    monkeypatch.setattr(operations, "survey", survey)
+    operations.follow_moves(None, {0: 2}, None, print)
+    assert not stages
