@@ -391,9 +391,12 @@ class ClientCore:
             self._send_frames(server, requests)
 
     def _request_time(self, server: str) -> None:
-        if self._time_requested_at is None or self.now >= self._time_requested_at + RETRY_AFTER:
+        """Ask a server for the replicated time, and all of them if that brings no response."""
+        asked_at = self._time_requested_at
+        if asked_at is None or self.now >= asked_at + RETRY_AFTER:
             self._time_requested_at = self.now
-            self._send(server, self._time_request)
+            for address in (server,) if asked_at is None else self.leader_cache.servers:
+                self._send(address, self._time_request)
 
     def _hold_back_writes(self, requests: list[PendingRequest]) -> list[PendingRequest]:
         """Return the requests to send, and keep the writes that wait for `_info_reads`."""

@@ -234,10 +234,20 @@ def test_a_session_begins_with_replicated_time() -> None:
     client.submit(put())
     assert client.step() == [(SERVERS[0], GetTime(0))]
     assert client.step(later=MS) == []
-    assert client.step(later=RETRY_AFTER) == [(SERVERS[0], GetTime(0))]
     client.receive(SERVERS[0], Time(11, 0, TIME))
     session = client.frame()[2][1][0]
     assert (session[:8], len(session)) == (TIME.to_bytes(8, "big"), 16)
+
+
+def test_first_write_does_not_wait_for_a_silent_server() -> None:
+    client = ClientHarness(time=False)
+    (request,) = client.submit(put())
+    client.step()
+    assert client.step(later=RETRY_AFTER) == [(address, GetTime(0)) for address in SERVERS]
+    client.receive(SERVERS[1], Time(12, 0, TIME))
+    client.step(later=RETRY_AFTER)
+    client.answer(SERVERS[1], client.frame()[2][0], OK)
+    assert request.answer == OK
 
 
 def test_reads_need_no_session() -> None:
