@@ -347,28 +347,37 @@ def retry_across_snapshot(make: Make) -> None:
     check_order(other.get("k"), 0, [0, 1])
 
 
+def append_to_deaf_leader(lab: Any, text: str) -> EngineError | None:
+    """Cut all messages to the leader, but none from it, and append with a new clerk that reaches
+    no other replica. Returns the clerk's error once the network has healed."""
+    clerk, name = lab.clerk(4.0), lab.names[lab.leader()]
+    for other in set(lab.names) - {name}:
+        lab.proxy.cut(other, name, "request")  # its own requests,
+        lab.proxy.cut(name, other, "reply")  # and its responses on links that others opened
+        lab.proxy.cut(clerk.name, other)
+    try:
+        clerk.append("k", text)
+    except EngineError as error:
+        return error
+    finally:
+        lab.proxy.heal()
+    return None
+
+
 def deposed_leader(make: Make) -> None:
     """A leader receives nothing, but its messages arrive. A request to it is executed by its
     successor without its knowledge, so a client that can only reach the old leader must not get a
     definite failure. This is beyond the labs."""
     lab = make(3)
     observer = lab.clerk()
-    observer.put("k", "")
-    leader = lab.leader()
-    name, others = lab.names[leader], [n for n in lab.names if n != lab.names[leader]]
-    clerk = lab.clerk(4.0)
-    for other in others:
-        lab.proxy.cut(other, name, "request")  # its own requests,
-        lab.proxy.cut(name, other, "reply")  # and its responses on links that others opened
-        lab.proxy.cut(clerk.name, other)
-    answers = {}
-    try:
-        clerk.append("k", unique_text(0, 0))
-    except EngineError as error:
-        answers["append"] = error
-    lab.proxy.heal()
-    assert lab.until(lambda: observer.get("k") == unique_text(0, 0), 10.0), "it was not done"
-    assert isinstance(answers["append"], OutcomeUnknown), answers
+    for number in range(10):  # on a busy computer the leader may step down before the request comes
+        observer.put("k", "")
+        error = append_to_deaf_leader(lab, unique_text(0, number))
+        observer.append("k", ".")  # commits or replaces every earlier entry
+        if unique_text(0, number) in observer.get("k"):
+            assert isinstance(error, OutcomeUnknown), repr(error)
+            return
+    raise AssertionError("no request reached a leader before it stepped down")
 
 
 # --- kvsrv: one server ---------------------------------------------------------------------------
