@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from labs.raft.raft_common import RETURN_SECONDS, SETTLE_SECONDS
+from labs.raft.raft_common import RETURN_SECONDS, SETTLE_SECONDS, require_same_leader
 
 Make = Callable[..., Any]
 
@@ -33,6 +33,18 @@ def submit_one(lab: Any) -> int:
 def submit_concurrently(lab: Any, kind: bytes, count: int, *among: int) -> list[Any]:
     """Submit commands of many clients concurrently."""
     return [lab.submit(kind + lab.command(), *among) for _ in range(count)]
+
+
+def submit_to_isolated_leader(lab: Any, kind: bytes) -> tuple[int, list[Any]]:
+    """Cut the followers off, and submit a hundred commands, of which the leader accepts some.
+    Returns the leader and the requests."""
+    leader = lab.check_one_leader()
+    last = lab.last(leader)
+    lab.disconnect(*[at for at in range(3) if at != leader])
+    requests = submit_concurrently(lab, kind, 100, leader)
+    accepted = lab.until(lambda: lab.last(leader) > last, SETTLE_SECONDS)
+    require_same_leader(accepted, "no command was accepted")
+    return leader, requests
 
 
 def all_done(requests: Iterable[Any]) -> bool:
@@ -96,11 +108,7 @@ def leader_partition4a(make: Make) -> None:
     contain them."""
     lab = make(3)
     assert submit_one(lab) == 1
-    leader = lab.check_one_leader()
-    last = lab.last(leader)
-    lab.disconnect(*[at for at in range(3) if at != leader])
-    uncommitted = submit_concurrently(lab, b"Dec", 100, leader)
-    assert lab.until(lambda: lab.last(leader) > last, SETTLE_SECONDS), "none was accepted"
+    leader, uncommitted = submit_to_isolated_leader(lab, b"Dec")
     lab.disconnect(leader)
     lab.connect(*[at for at in range(3) if at != leader])
     lab.run_for(0.01)
@@ -140,11 +148,7 @@ def shutdown4a(make: Make) -> None:
     assert lab.until(lambda: all_done(requests), RETURN_SECONDS)
     lab.restart(0, 1, 2)
     submit_one(lab)
-    leader = lab.check_one_leader()
-    last = lab.last(leader)
-    lab.disconnect(*[at for at in range(3) if at != leader])
-    uncommitted = submit_concurrently(lab, b"Null", 100, leader)
-    assert lab.until(lambda: lab.last(leader) > last, SETTLE_SECONDS), "none was accepted"
+    _, uncommitted = submit_to_isolated_leader(lab, b"Null")
     lab.crash(0, 1, 2)
     assert lab.until(lambda: all_done(uncommitted), PROMPT_SECONDS)
     assert not any(one.place for one in uncommitted)

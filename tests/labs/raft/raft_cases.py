@@ -22,6 +22,7 @@ from labs.raft.raft_common import (
     SNAPSHOT_EVERY,
     Steps,
     Tester,
+    require_same_leader,
 )
 
 from engine.sansio import Nanos
@@ -37,6 +38,11 @@ HEARTBEATS = 10
 # --- 2A: elections -------------------------------------------------------------------------------
 
 
+def check_only_leader(lab: Tester, leader: int) -> None:
+    leading = [at for at in range(lab.servers) if lab.state(at)[1]]
+    require_same_leader(leading == [leader], f"{leading} believe to lead, not just {leader}")
+
+
 def initial_election(make: Make) -> None:
     """A leader is elected, and remains for two seconds without any faults. The lab only warns if
     the term changes; here leader and term must stay."""
@@ -46,8 +52,8 @@ def initial_election(make: Make) -> None:
     term = lab.check_terms()
     assert term >= 1
     lab.run_for(2 * ELECTION)
-    assert lab.check_terms() == term
-    assert lab.check_one_leader() == leader
+    now = lab.check_one_leader(), lab.check_terms()
+    require_same_leader(now == (leader, term), f"leader and term {now}, not {leader, term}")
 
 
 def re_election(make: Make) -> None:
@@ -63,6 +69,7 @@ def re_election(make: Make) -> None:
     term = lab.check_terms()
     other = (second + 1) % 3
     lab.disconnect(second, other)
+    require_same_leader(not lab.state((second + 2) % 3)[1], "the server that remains leads")
     lab.run_for(2 * ELECTION)
     lab.check_no_leader()
     lab.check_steps_down(second, other)
@@ -71,8 +78,7 @@ def re_election(make: Make) -> None:
     lab.connect(second)
     last = lab.check_one_leader()
     assert lab.check_terms() > term
-    assert not lab.state((last + 1) % 3)[1]
-    assert not lab.state((last + 2) % 3)[1]
+    check_only_leader(lab, last)
 
 
 def many_elections(make: Make, rounds: int = 9) -> None:
@@ -87,8 +93,7 @@ def many_elections(make: Make, rounds: int = 9) -> None:
         lab.connect(*off)
         lab.run_for(ELECTION)
         lab.check_terms()
-    leader = lab.check_one_leader()
-    assert [at for at in range(7) if lab.state(at)[1]] == [leader]
+    check_only_leader(lab, lab.check_one_leader())
 
 
 # --- 2B: agreement -------------------------------------------------------------------------------
@@ -130,15 +135,14 @@ def follower_failure(make: Make) -> None:
     lab.disconnect((first + 1) % 3)
     lab.one(2)
     lab.run_for(ELECTION)
-    lab.one(2)
+    last = lab.one(2)
     leader = lab.check_one_leader()
     lab.disconnect((leader + 1) % 3, (leader + 2) % 3)
-    start = lab.start_command(leader, lab.command())
-    assert start.leads
-    assert start.number == 4
+    (start,) = lab.start_at_leader(leader, [lab.command()])
+    assert start.number == last + 1
     lab.run_for(2 * ELECTION)
     lab.check_steps_down(leader)
-    assert lab.n_committed(4) == (0, None)
+    assert lab.n_committed(last + 1) == (0, None)
 
 
 def leader_failure(make: Make) -> None:
@@ -149,13 +153,13 @@ def leader_failure(make: Make) -> None:
     lab.disconnect(first)
     lab.one(2)
     lab.run_for(ELECTION)
-    lab.one(2)
+    last = lab.one(2)
     second = lab.check_one_leader()
     lab.disconnect(second)
     for at in range(3):
         lab.start_command(at, lab.command())
     lab.run_for(2 * ELECTION)
-    assert lab.n_committed(4) == (0, None)
+    assert lab.n_committed(last + 1) == (0, None)
 
 
 def fail_agree(make: Make) -> None:
@@ -176,28 +180,25 @@ def fail_agree(make: Make) -> None:
     lab.one(3)
     lab.run_for(ELECTION)
     lab.one(3)
-    assert lab.check_terms() == term
     assert len(set(lab.log(away))) == 7
+    require_same_leader(lab.check_terms() == term, f"term {term} has ended")
 
 
 def fail_no_agree(make: Make) -> None:
     """Three followers of five are missing: nothing is committed, and later either that command or
     another one has its number."""
     lab = make(5)
-    lab.one(5)
+    last = lab.one(5)
     leader = lab.check_one_leader()
     away = [(leader + ahead) % 5 for ahead in (1, 2, 3)]
     lab.disconnect(*away)
-    start = lab.start_command(leader, lab.command())
-    assert start.leads
-    assert start.number == 2
+    (start,) = lab.start_at_leader(leader, [lab.command()])
+    assert start.number == last + 1
     lab.run_for(2 * ELECTION)
-    assert lab.n_committed(2)[0] == 0
+    assert lab.n_committed(last + 1)[0] == 0
     lab.connect(*away)
-    second = lab.check_one_leader()
-    again = lab.start_command(second, lab.command())
-    assert again.leads
-    assert again.number in (2, 3)
+    (again,) = lab.start_at_leader(lab.check_one_leader(), [lab.command()])
+    assert again.number in (last + 1, last + 2)
     lab.one(5)
 
 
@@ -229,7 +230,7 @@ def rejoin(make: Make) -> None:
     first = lab.check_one_leader()
     lab.disconnect(first)
     uncommitted = [lab.command() for _ in range(3)]
-    assert all(start.leads for start in lab.start_commands(first, uncommitted))
+    lab.start_at_leader(first, uncommitted)
     lab.one(2)
     second = lab.check_one_leader()
     lab.disconnect(second)
@@ -252,7 +253,7 @@ def backup(make: Make) -> None:
     first = lab.check_one_leader()
     pair, others = [first, (first + 1) % 5], [(first + ahead) % 5 for ahead in (2, 3, 4)]
     lab.disconnect(*others)
-    assert all(s.leads for s in lab.start_commands(first, [lab.command() for _ in range(50)]))
+    lab.start_at_leader(first, [lab.command() for _ in range(50)])
     lab.run_for(ELECTION / 2)
     lab.disconnect(*pair)
     lab.connect(*others)
@@ -261,7 +262,7 @@ def backup(make: Make) -> None:
     second = lab.check_one_leader()
     away = others[1] if second == others[0] else others[0]
     lab.disconnect(away)
-    assert all(s.leads for s in lab.start_commands(second, [lab.command() for _ in range(50)]))
+    lab.start_at_leader(second, [lab.command() for _ in range(50)])
     lab.run_for(ELECTION / 2)
     lab.disconnect(*range(5))
     lab.connect(*pair, away)

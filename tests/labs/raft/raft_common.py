@@ -44,6 +44,16 @@ class Start(Record):
 NOT_TAKEN = Start(-1, -1, False)
 
 
+class UnplannedElection(AssertionError):
+    """A leader lost its office earlier than a case planned. In the simulator this is a failure. On
+    real processes, a computer that stalls for an election timeout causes it too."""
+
+
+def require_same_leader(same: bool, otherwise: str) -> None:
+    if not same:
+        raise UnplannedElection(otherwise)
+
+
 class Tester:
     """Common part of all Raft labs. Subclasses implement the methods that raise NotImplementedError
     here. AssertionError for every violation."""
@@ -209,6 +219,12 @@ class Tester:
         self.carry_out(self.settled(contexts))
         return [self.placed(context) for context in contexts]
 
+    def start_at_leader(self, leader: int, bodies: Iterable[bytes]) -> list[Start]:
+        """Submit commands concurrently to a server that has just been seen to lead."""
+        starts = self.start_commands(leader, bodies)
+        require_same_leader(all(one.leads for one in starts), f"{leader} no longer leads")
+        return starts
+
     def n_committed(self, number: int) -> tuple[int, bytes | None]:
         """Return (number of live servers that applied a command with this number, the command)."""
         raise NotImplementedError
@@ -241,7 +257,7 @@ class Tester:
                 if count >= servers and found == body:
                     return start.number
                 yield self.poll
-            assert retry, f"no agreement on {body!r} in {OFFER_SECONDS} s"
+            require_same_leader(retry, f"no agreement on {body!r} in {OFFER_SECONDS} s")
         raise AssertionError(f"no agreement on {body!r} in {AGREE_SECONDS} s: {self.picture()}")
 
     def one(self, servers: int, *, retry: bool = True, body: bytes = b"") -> int:

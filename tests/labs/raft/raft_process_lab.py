@@ -332,12 +332,15 @@ class ProcessLab(Tester):
     def check_terms(self) -> int:
         """Return the term, on which all connected servers must soon agree: on a busy computer,
         restarted or reconnected servers are late."""
+        terms: set[int] = set()
 
         def agree() -> bool:
-            return len({s.term for s in self._statuses(self.reachable()).values()}) == 1
+            nonlocal terms
+            terms = {status.term for status in self._statuses(self.reachable()).values()}
+            return len(terms) == 1
 
-        self.until(agree, SETTLE_SECONDS)
-        return super().check_terms()
+        assert self.until(agree, SETTLE_SECONDS), f"terms {terms}: {self.picture()}"
+        return terms.pop()
 
     def role(self, at: int) -> tuple[str, int]:
         """Return (`follower`, `candidate` or `leader`, term)."""
