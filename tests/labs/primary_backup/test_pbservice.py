@@ -182,6 +182,15 @@ def three_servers(lab: Servers) -> None:
     pings(lab, "s3", 1)
 
 
+def kill_primary(lab: Servers) -> str:
+    """Kill the primary of two servers, wait until the other one has taken over, and return the dead
+    one. On a busy computer a late ping may have swapped their roles."""
+    primary, backup = settled(lab)
+    lab.kill(primary)
+    view_is(lab, backup, "")
+    return primary
+
+
 def cut_both(lab: Servers, one: str, other: str) -> None:
     lab.cut(one, other)
     lab.cut(other, one)
@@ -290,14 +299,13 @@ def concurrent_puts(lab: Servers, count: int) -> None:
                 values.add(value)
                 clerk.put(str(rng.randrange(2)), value)
 
-    settled(lab, "s1", "s2")
+    settled(lab)
     with running(*(lambda stop, number=number: client(number) for number in range(3))):
         pass
     with lab.clerk("reader") as clerk:
         before = [clerk.get(key) for key in "01"]
         assert set(before) <= values - {""}
-        lab.kill("s1")
-        view_is(lab, "s2", "")
+        kill_primary(lab)
         assert [clerk.get(key) for key in "01"] == before
 
 
@@ -329,8 +337,7 @@ def test_concurrent_same_append(lab: Servers) -> None:
     with lab.clerk("reader") as clerk:
         before = clerk.get("k")
         check_appends(before, [50] * 3)
-        lab.kill("s1")
-        view_is(lab, "s2", "")
+        kill_primary(lab)
         assert clerk.get("k") == before
 
 
@@ -500,9 +507,7 @@ def test_at_most_once_while_primaries_die(lab: Servers) -> None:
 
     with running(lambda stop: client(0, stop), lambda stop: client(1, stop)):
         for _ in range(ci_or_full(2, 20)):
-            primary, backup = settled(lab)
-            lab.kill(primary)
-            view_is(lab, backup, "")
+            primary = kill_primary(lab)
             before = min(done)
             eventually(
                 lambda before=before: min(done) > before, description="progress of both clients"
@@ -653,8 +658,11 @@ def test_mute_server(lab: Servers, member: str) -> None:
     watch = Watch(lab)
     with watch():
         watch.goes_on()
-        lab.cut("s1" if member == "primary" else "s2", "*")
-        settled(lab, "s2" if member == "primary" else "s1", "s3")
+        primary, backup = settled(lab)
+        mute = primary if member == "primary" else backup
+        lab.cut(mute, "*")
+        eventually(lambda: mute not in lab.view(), description=f"a view without {mute}")
+        settled(lab)
         watch.goes_on()
         lab.heal()
         settled(lab)
