@@ -164,7 +164,7 @@ def _read_public_key(public: str) -> tuple[str, str]:
     """Return (name, key) from a public key file, or from the hex digits themselves."""
     from engine.wire import keyring
 
-    if len(public) == 2 * keyring.KEY_BYTES and not os.path.lexists(public):
+    if len(public) == 2 * keyring.KEY_BYTES and public.isalnum() and not os.path.lexists(public):
         try:
             return keyring.parse_key(f"engine-public 1 x {public.lower()}", "public")
         except keyring.KeyFileError:

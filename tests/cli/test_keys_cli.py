@@ -87,6 +87,7 @@ def test_key_can_be_given_as_hex_digits(home: Path, capsys: pytest.CaptureFixtur
         (("new", "../x", "--dir", "{home}"), 2, "not a valid name"),
         (("new", "x", "--dir", "{home}/n1.public"), 6, "cannot be created"),
         (("allow", "{home}", "{home}/none", "--role", "client"), 3, "There is no"),
+        (("allow", "{home}", "as long as a key/".ljust(64, "x"), "--role", "client"), 3, "There"),
         (("allow", "{home}", "{home}/n1.secret", "--role", "client"), 2, "is not a public key"),
         (("allow", "{home}", "{home}/n1.public", "--role", "king"), 2, "no role 'king'"),
         (("allow", "{home}", "{home}/n1.public", "--role", "client", "--member", "3"), 2, "Only"),
