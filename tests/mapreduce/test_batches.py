@@ -48,7 +48,7 @@ def rows(name, data, columns=(), job=Rows, **arguments):
         b"# a comment\nzip,n,,\n007,1,,\nNA,,,",
         b"zip, n\n007, 1\nNA, ",
         "zip\tn\n007\t1\nNA\t\n".encode("utf-16"),
-        gzip.compress(b"zip,n\n007,1\nNA,\n"),
+        gzip.compress(b"zip,n\n007,1\nNA,\n", mtime=0),  # or workers collect different test IDs
     ],
 )
 def test_csv_as_people_save_it_has_the_rows_of_map(data):

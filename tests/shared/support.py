@@ -84,7 +84,9 @@ def import_or_skip(module: str, extra: str) -> Any:
         if imported.__file__:  # not a folder of that name, such as tests/redis
             return imported
     advice = f"{module} is missing: pip install -e '.[{extra}]'"
-    return (pytest.fail if IN_CI else pytest.skip)(advice)
+    if IN_CI:
+        pytest.fail(advice)
+    pytest.skip(advice, allow_module_level=True)
 
 
 @contextlib.contextmanager
