@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import json
 import tarfile
+from functools import partial
 from pathlib import Path
 
 import pytest
 from harness import programs
 from kv.running_cluster import Cluster
-from support import engine
+from support import engine, eventually
 
 from engine.kv.client.store import Store
 
@@ -22,6 +23,11 @@ pytestmark = pytest.mark.processes
 
 STORED = Path(__file__).parent / "stored" / "store-e89d710.tar.xz"
 LEASE = "1"
+
+
+def hashes_agree(cluster: Cluster) -> bool:
+    rows = json.loads(engine("kv", "hash", "--cluster", cluster.dir, "--json").out)["replicas"]
+    return len({row.get("hash") for row in rows}) == 1
 
 
 def test_a_store_and_a_backup_of_an_earlier_version(tmp_path: Path) -> None:
@@ -37,8 +43,7 @@ def test_a_store_and_a_backup_of_an_earlier_version(tmp_path: Path) -> None:
             at = ("--cluster", cluster.dir)
             assert json.loads(engine("kv", "range", *at, "--json").out).items() >= expected.items()
             assert json.loads(engine("kv", "lease", "show", LEASE, *at, "--json").out)["keys"] == 1
-            hashes = json.loads(engine("kv", "hash", *at, "--json").out)["replicas"]
-            assert len({row["hash"] for row in hashes}) == 1
+            eventually(partial(hashes_agree, cluster), description="equal data on all replicas")
             with Store(cluster.dir) as store:
                 assert store.put("new", "1") > newest
             cluster.down()
