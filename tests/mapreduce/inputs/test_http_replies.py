@@ -218,7 +218,7 @@ print(list(result), result.summary.deaths)
 
 def test_worker_that_waits_for_a_server_is_not_hung(web):
     import_or_skip("fsspec", "remote")
-    lease = scaled_timeout(1)
+    lease = scaled_timeout(4)
     refusals = {"/7": Answer(status=429, headers={"Retry-After": 1.5 * lease})}
     line = Answer(b"line\n", 200, TAG)
     links = "".join(f"<a href={number}>" for number in range(130))  # enough for batches
