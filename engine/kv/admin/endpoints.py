@@ -114,8 +114,8 @@ class ClusterEndpoints(Record):
         return error
 
     def wait_for_leader(self, seconds: float = ELECTION_SECONDS) -> tuple[AnyReplica, Status]:
-        """Return the leader and its status, and wait for an election while a majority answers.
-        Raises ConnectionFailed."""
+        """Return the leader and its status, and wait for it while a majority answers, or runs on
+        this machine and is only slow. Raises ConnectionFailed."""
         began = monotonic()
         while True:
             statuses = self.statuses()
@@ -123,13 +123,18 @@ class ClusterEndpoints(Record):
             if number:
                 leader = next(replica for replica in self.replicas if replica.id == number)
                 return leader, statuses[number]
-            election_seconds = seconds if 2 * len(statuses) > len(self.replicas) else 0.0
+            running = [one for one in self.replicas if one.id in statuses or _listens_here(one)]
+            election_seconds = seconds if 2 * len(running) > len(self.replicas) else 0.0
             if monotonic() >= began + (self.leader_timeout or election_seconds):
                 raise ConnectionFailed(
                     f"No leader, so nothing was changed: {len(statuses)} of "
                     f"{len(self.replicas)} replicas reachable."
                 )
             select.poll().poll(POLL_MS)
+
+
+def _listens_here(replica: AnyReplica) -> bool:
+    return replica.admin.startswith("ipc:///") and has_listener(replica.admin)
 
 
 def file_endpoints(

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import socket
+from pathlib import Path
+
 import pytest
 
 from engine.errors import ConnectionFailed
@@ -58,6 +61,16 @@ def test_leader_lookup_fails_without_majority(few: str) -> None:
     else:
         with pytest.raises(ConnectionFailed, match=f": {few.count('f')} of {len(few)} replicas"):
             looks.wait_for_leader(60)
+
+
+def test_leader_lookup_waits_for_a_slow_replica_of_this_machine(tmp_path: Path) -> None:
+    replicas = (AdminEndpoint(1, f"ipc://{tmp_path}/a"),)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"{tmp_path}/a")
+        listener.listen()
+        assert scripted("-", "l")._replace(replicas=replicas).wait_for_leader(60)[0].id == 1
+    with pytest.raises(ConnectionFailed, match="0 of 1 replicas"):
+        scripted("-", "l")._replace(replicas=replicas).wait_for_leader(60)
 
 
 def test_leader_lookup_times_out() -> None:
