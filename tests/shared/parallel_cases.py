@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from unplanned_elections import play_undisturbed
 
 THREADS = 5
 Case = Callable[[Path], None]
@@ -51,7 +52,7 @@ def running_cases(request: pytest.FixtureRequest) -> Iterator[RunningCases]:
             if case is not None:
                 folder = base / str(number)
                 folder.mkdir()
-                started[case] = pool.submit(case, folder)
+                started[case] = pool.submit(play_undisturbed, case, folder)
         yield started
         for future in started.values():
             future.cancel()

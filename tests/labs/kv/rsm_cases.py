@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from labs.raft.raft_common import RETURN_SECONDS, SETTLE_SECONDS, require_same_leader
+from labs.raft.raft_common import RETURN_SECONDS, SETTLE_SECONDS
+from unplanned_elections import require_same_leader
 
 Make = Callable[..., Any]
 

@@ -22,8 +22,8 @@ from labs.raft.raft_common import (
     SNAPSHOT_EVERY,
     Steps,
     Tester,
-    require_same_leader,
 )
+from unplanned_elections import require_same_leader
 
 from engine.sansio import Nanos
 from engine.testing.simulator.event_queue import MILLISECOND

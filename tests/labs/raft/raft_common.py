@@ -13,6 +13,8 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from random import Random
 from typing import Any
 
+from unplanned_elections import require_same_leader
+
 from engine.record import Record
 
 Steps = Generator[float, None, Any]
@@ -42,16 +44,6 @@ class Start(Record):
 
 
 NOT_TAKEN = Start(-1, -1, False)
-
-
-class UnplannedElection(AssertionError):
-    """A leader lost its office earlier than a case planned. In the simulator this is a failure. On
-    real processes, a computer that stalls for an election timeout causes it too."""
-
-
-def require_same_leader(same: bool, otherwise: str) -> None:
-    if not same:
-        raise UnplannedElection(otherwise)
 
 
 class Tester:

@@ -19,7 +19,7 @@ import threading
 import zlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from time import monotonic
@@ -29,9 +29,9 @@ import pytest
 from lab_runner import SEEDS_MAX, Mutant, find_error, load_factory, marked, run_selected
 from labs.kv import rsm_cases
 from labs.raft import raft_cases
-from labs.raft.raft_common import UnplannedElection
 from labs.raft.raft_process_lab import ProcessLab
 from support import REPORT_LINES, ci_or_full
+from unplanned_elections import play_undisturbed
 
 from engine.record import Record
 from engine.testing.simulator.event_queue import MILLISECOND
@@ -176,16 +176,11 @@ CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, None)]
 def run_case(
     case: LabCase, seed: int, factory: Callable[..., Any], folder: Path, **more: Any
 ) -> float:
-    """Run a case and return its duration. Raises its first error. A case that an unplanned election
-    kept from its scenario starts anew, like those of the labs; the third one is a failure."""
-    for attempt in range(2):
-        with suppress(UnplannedElection):
-            return play(case, seed, factory, folder / str(attempt), **more)
-    return play(case, seed, factory, folder / "2", **more)
+    """Run a case and return its duration. Raises its first error."""
+    return play_undisturbed(partial(play, case, seed, factory, **more), folder)
 
 
 def play(case: LabCase, seed: int, factory: Callable[..., Any], folder: Path, **more: Any) -> float:
-    folder.mkdir()
     began = monotonic()
     labs: list[Any] = []
     with ExitStack() as stack:

@@ -14,6 +14,7 @@ from parallel_cases import parallel_case, running_cases
 from raft_group import RaftGroup
 from raft_partitions import LABS_TIMING, SNAPSHOTS, isolate, term, under_load, under_observed_load
 from support import eventually, scaled_timeout
+from unplanned_elections import require_same_leader
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.replica.client import CommandClient
@@ -134,7 +135,7 @@ def test_slow_syncs(folder: Path) -> None:
         for power in group.powers.values():
             eventually(lambda power=power: power.injected.slow_syncs >= 2, description="slow syncs")
             power.heal()
-        assert (group.await_leader(), term(group)) == (leader, before)
+        require_same_leader((group.await_leader(), term(group)) == (leader, before))
 
 
 # --- corruption ----------------------------------------------------------------------------------

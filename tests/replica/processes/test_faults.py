@@ -26,6 +26,7 @@ from raft_partitions import (
     under_load,
 )
 from support import engine, eventually, scaled_timeout
+from unplanned_elections import require_same_leader
 
 from engine.errors import ConnectionFailed, EngineError
 from engine.raft.config import LAB_TIMEOUTS
@@ -72,8 +73,8 @@ def stop_leader(group: RaftGroup, load: Load, cut: bool) -> None:
         status = eventually(
             lambda: await_applied(group, old, now), description="the old one to follow"
         )
-    assert status == now
-    assert group.await_leader() == new
+    require_same_leader(status == now)
+    require_same_leader(group.await_leader() == new)
 
 
 def count_commands(group: CommandClient) -> int:
@@ -100,7 +101,7 @@ def test_stopped_follower(folder: Path) -> None:
         with group.cluster.paused(sleeper):
             load.await_more(200)
         eventually(lambda: caught_up(group, sleeper, leader), description="it to catch up")
-        assert (group.await_leader(), term(group)) == (leader, before)
+        require_same_leader((group.await_leader(), term(group)) == (leader, before))
 
 
 # --- partitions ----------------------------------------------------------------------------------
@@ -118,7 +119,7 @@ def test_leader_with_cut_outgoing_links(folder: Path) -> None:
             lambda: await_applied(group, old, term(group)), description="the old one to follow"
         )
         load.await_more(50)
-        assert group.await_leader() == new
+        require_same_leader(group.await_leader() == new)
         group.proxy.heal()
         load.await_more(20)
 
@@ -147,12 +148,14 @@ def one_way_follower(folder: Path, how: str) -> None:
         until = time.monotonic() + 3 * LAB_TIMEOUTS.election_max / 1e9
         while time.monotonic() < until:
             load.await_more(20)
-        assert group.await_leader() == leader
-        assert term(group) == before, "a follower that is half cut off has raised the term"
+        require_same_leader(group.await_leader() == leader)
+        require_same_leader(
+            term(group) == before, "a follower that is half cut off has raised the term"
+        )
         group.proxy.heal()
         eventually(lambda: caught_up(group, name, leader), description="it to catch up")
         load.await_more(20)
-        assert term(group) == before
+        require_same_leader(term(group) == before)
 
 
 @parallel_case
@@ -184,12 +187,12 @@ def test_partial_partition(folder: Path) -> None:
         eventually(
             lambda: group.proxy.total(far, near).requests >= reads + 20, description="impatience"
         )
-        assert (group.await_leader([leader, near]), term(group)) == (leader, before)
+        require_same_leader((group.await_leader([leader, near]), term(group)) == (leader, before))
         with under_load(group) as load:
             until = time.monotonic() + 2 * LAB_TIMEOUTS.election_max / 1e9
             while time.monotonic() < until:
                 load.await_more(20)
-            assert term(group) == before, "terms grow"
+            require_same_leader(term(group) == before, "terms grow")
             group.proxy.heal()
             load.await_more(20)
 
@@ -208,7 +211,7 @@ def test_isolated_member_returns(folder: Path) -> None:
         load.await_more(100)
         group.proxy.heal()
         eventually(lambda: caught_up(group, name, leader), description="it to catch up")
-        assert (group.await_leader(), term(group)) == (leader, before)
+        require_same_leader((group.await_leader(), term(group)) == (leader, before))
 
 
 @parallel_case

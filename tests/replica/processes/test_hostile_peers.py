@@ -21,6 +21,7 @@ from parallel_cases import parallel_case, running_cases
 from raft_group import RaftGroup
 from raft_partitions import LABS_TIMING, term, under_load
 from support import ci_or_full, engine, eventually, scaled_timeout
+from unplanned_elections import require_same_leader
 
 from engine.errors import EngineError, RefusedError
 from engine.kernels.checksum import crc32c
@@ -46,7 +47,6 @@ pytestmark = pytest.mark.processes
 
 HOSTILE_MESSAGES = ci_or_full(5_000, 200_000)
 """Number of messages with hostile values."""
-ATTEMPTS = 4
 
 
 # --- exclusive use of folders and sockets --------------------------------------------------------
@@ -129,21 +129,13 @@ def greet(address: str, role: str, **who: Any) -> None:
 
 
 def check_undisturbed(group: RaftGroup, strangers: Callable[[], None]) -> None:
-    """Check that the group keeps its processes, leader and term.
-
-    A busy machine can cause an election by itself, so the test fails only if every attempt does.
-    """
+    """Check that the group keeps its processes, leader and term."""
     pids = {name: status.pid for name, status in group.statuses().items()}
-    changes = []
-    for _ in range(ATTEMPTS):
-        before = (group.await_leader(), term(group))
-        strangers()
-        after = (group.await_leader(), term(group))
-        assert {name: status.pid for name, status in group.statuses().items()} == pids
-        if after == before:
-            return
-        changes.append((before, after))
-    raise AssertionError(f"strangers depose leaders: {changes}")
+    before = (group.await_leader(), term(group))
+    strangers()
+    after = (group.await_leader(), term(group))
+    assert {name: status.pid for name, status in group.statuses().items()} == pids
+    require_same_leader(after == before, f"strangers depose a leader: {before}, then {after}")
 
 
 @parallel_case

@@ -19,6 +19,7 @@ from raft_partitions import (
     under_observed_load,
 )
 from support import eventually
+from unplanned_elections import require_same_leader
 
 from engine.errors import ConnectionFailed
 from engine.raft.config import LAB_TIMEOUTS
@@ -75,8 +76,8 @@ def test_removed_follower(folder: Path) -> None:
             until = time.monotonic() + 3 * LAB_TIMEOUTS.election_max / 1e9
             while time.monotonic() < until:
                 load.await_more(20)
-            assert group.await_leader(rest) == leader
-            assert max(s.term for s in group.statuses(rest).values()) == before
+            require_same_leader(group.await_leader(rest) == leader)
+            require_same_leader(max(s.term for s in group.statuses(rest).values()) == before)
             group.kill(name)
             load.stop()
             group.check(load, rest)
