@@ -47,7 +47,7 @@ class Cluster:
 
     def statuses(self) -> dict[int, Any]:
         """Return the status of each replica that answers, by id."""
-        return get_statuses(load_cluster(self.dir))
+        return get_statuses(load_cluster(self.dir), scaled_timeout(3))
 
     def pids(self) -> dict[int, int]:
         return {number: status.pid for number, status in self.statuses().items()}

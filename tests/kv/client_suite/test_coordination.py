@@ -9,7 +9,7 @@ from itertools import islice
 import pytest
 from support import eventually
 
-from engine.errors import ConnectionFailed, NotFoundError
+from engine.errors import ConnectionFailed, NotFoundError, RefusedError
 from engine.kv import commands as c
 from engine.kv.client import Compacted, Store
 
@@ -30,7 +30,7 @@ def test_end_of_a_lease_deletes_its_keys(store: Store, prefix: str) -> None:
 def test_key_with_a_ttl_expires(store: Store, prefix: str) -> None:
     with store.watch(prefix) as watch:
         while True:
-            with suppress(NotFoundError):  # the lease has ended before the put
+            with suppress(RefusedError):  # the lease has ended before the put
                 store.put(prefix, "", ttl=0.2)
                 break
         assert [event.deleted for event in islice(watch, 2)] == [False, True]

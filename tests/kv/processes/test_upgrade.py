@@ -123,10 +123,12 @@ def test_upgrade_under_load_runs_new_code_and_loses_nothing(
             expected = "".join(f"{n}," for n in range(writer.result())).encode()
             assert [row.value for row in store.prefix(key)] == [expected]
     after, leader = all_statuses(three), current_leader(before)
-    if leader and after[leader].term == before[leader].term + 1:  # no election by chance
-        assert replicas[-1]["id"] == leader
+    if leader and "transferring" in ran.err and after[leader].term == before[leader].term + 1:
+        assert replicas[-1]["id"] == leader  # since there was no election by chance
         assert f"replica {leader}: transferring leadership" in ran.err
     for number, time in start_times(three).items():
+        log = Path(three.dir, f"{number}.log").read_text().rpartition("restarting with")[0]
+        assert log.rfind("became leader") <= log.rfind("stepped down"), "a leader was restarted"
         assert time > started[number]
         assert (after[number].pid, version_of(after[number])) == (before[number].pid, "2.0")
         locks = [
