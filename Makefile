@@ -51,7 +51,7 @@ wordcount: $(VENV)/.ready  ## fetch the books and count their words on every cor
 # Tests that start processes often wait, so there is one more worker than there are cores. A test
 # that takes longer than the timeout fails with the stacks of its threads.
 TEST_WORKERS ?= $(shell expr $(WORKERS) + 1)
-PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope --timeout 900
+PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope
 # tests/shared/suites.py has the files of each suite.
 SUITES := $(addprefix test-,processes clients exhaustive labs instruments extras packaging releases spark redis)
 .PHONY: $(SUITES)

@@ -26,14 +26,17 @@ import psutil
 import pytest
 from compiled_code import stale_sources
 from forking import forked_processes
+from stalls import random_stalls
 from suites import SUITES, suite_of
-from support import REPORT_LINES, power_or_skip, scaled_timeout
+from support import REPORT_LINES, WATCHDOG, power_or_skip
 from support import ci_or_full as support_dose
 
 __all__ = ["forked_processes"]
 RUN_VARIABLE = "ENGINE_TEST_RUN"
 ALLOWED_PROCESSES = ("multiprocessing.resource_tracker",)
 """Processes that the standard library starts once and that end with the interpreter."""
+EXIT_SECONDS = min(WATCHDOG, 10)
+"""Time for processes that are ending when the last test has ended."""
 LARGE_FILE_BYTES = SEGMENT_BYTES = 4 << 20
 
 # The two checks of Hypothesis that measure time would make verdicts depend on the load of the
@@ -51,6 +54,7 @@ if not hasattr(tarfile, "data_filter"):  # Python 3.11.2 of Debian 12; the archi
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add options, which pytest must know before it reads any folder."""
     parser.addoption("--suite", choices=SUITES, help="run only the files of this suite")
+    parser.addoption("--stalls", action="store_true", help="stop processes for 1.3 s at random")
     parser.addoption("--impl", metavar="MODULE:FACTORY", help="whose servers a lab's tests attack")
 
 
@@ -83,6 +87,25 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return suite_of(collection_path.relative_to(Path(__file__).parent).as_posix()) != suite or None
 
 
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Leave out the tests that need a quiet computer from a suite, and from a run with stalls."""
+    if config.getoption("--suite") or config.getoption("--stalls"):
+        items[:] = [item for item in items if not item.get_closest_marker("real_timeouts")]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
+    """Stop the processes of the run at random, if `--stalls` is given."""
+    if not session.config.getoption("--stalls") or hasattr(session.config, "workerinput"):
+        return (yield)
+    with random_stalls() as stalled:
+        result = yield
+    session.config.stash.setdefault(REPORT_LINES, []).append(f"{len(stalled)} stalls")
+    if not stalled:
+        pytest.exit("--stalls has stopped no process: use it with -n and longer tests.", 1)
+    return result
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Exclude the collected tests from garbage collections, which would visit all of them."""
@@ -109,11 +132,13 @@ def pytest_runtest_call() -> Generator[None, object, object]:
         return (yield)
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Create a temporary folder for this run. Its path is short, because socket paths are limited
     to 107 bytes."""
     if stale := stale_sources():
         raise pytest.UsageError(f"{stale[0]} is newer than its compiled form: run `make kernels`.")
+    os.environ.setdefault("PYTEST_TIMEOUT", str(3 * WATCHDOG))
     os.environ[RUN_VARIABLE] = uuid.uuid4().hex
     # `nohup`, or a shell that starts the tests in the background, makes them ignore these signals,
     # and their children would inherit that.
@@ -148,11 +173,11 @@ def nothing_left_behind() -> Iterator[None]:
     """Fail the run if processes or temporary files outlive their tests."""
     yield
     left = find_leftover_processes()
-    _, alive = psutil.wait_procs(left, timeout=scaled_timeout(3))
+    _, alive = psutil.wait_procs(left, timeout=EXIT_SECONDS)
     descriptions = [describe_process(process) for process in alive]
     for process in alive:
         process.kill()
-    psutil.wait_procs(alive, timeout=scaled_timeout(3))  # also reaps children of this process
+    psutil.wait_procs(alive, timeout=EXIT_SECONDS)  # also reaps children of this process
     assert not descriptions, "processes were left behind:\n" + "\n".join(descriptions)
     gc.collect()  # a `Result` in a cycle deletes its files only then
     files = [name for name in os.listdir(tempfile.gettempdir()) if "engine" in name]

@@ -57,7 +57,7 @@ def folder(tmp_path, bytecode, monkeypatch):
 
 
 def bench(*arguments, code=0):
-    ran = engine("bench", "mr", *arguments, "--json", "--no-html", seconds=240)
+    ran = engine("bench", "mr", *arguments, "--json", "--no-html")
     assert ran.code == code, ran.out + ran.err
     return json.loads(ran.out)
 
@@ -122,7 +122,7 @@ def test_own_job_is_profiled_and_nothing_of_the_user_changes(folder, monkeypatch
     monkeypatch.setenv("PYTHONHASHSEED", "random")
     before = {path: path.stat().st_mtime_ns for path in (folder, *folder.rglob("*"))}
     job = ("jobs.py:SlowMap", "--profile", "lines.txt", "--set", "seconds=0.02")
-    ran = engine("bench", "mr", *job, *ONCE, "--no-html", seconds=240)
+    ran = engine("bench", "mr", *job, *ONCE, "--no-html")
     assert ran.code == 0, ran.err
     assert {path: path.stat().st_mtime_ns for path in (folder, *folder.rglob("*"))} == before
     table = ran.out.partition("hottest functions; own time includes libraries\n")[2]

@@ -39,7 +39,7 @@ PASSWORD, QUOTED = "s3cret/p@ss", "s3cret%2Fp%40ss"
 
 
 def bench(*flags, **options):
-    ran = engine("bench", "kv", "--json", *flags, seconds=120, **options)
+    ran = engine("bench", "kv", "--json", *flags, **options)
     assert ran.code == 0, ran.err
     return json.loads(ran.out), ran.err
 

@@ -278,7 +278,7 @@ def test_full_run_passes_valid_options_to_every_benchmark(bench, tmp_path, monke
     bench.run_all.main()
     monkeypatch.undo()
     assert [command[2] for command in commands] == list(bench.run.MODULES)
-    ran = run([sys.executable, "-c", PARSE_ONLY, json.dumps(commands)], cwd=FOLDER, seconds=120)
+    ran = run([sys.executable, "-c", PARSE_ONLY, json.dumps(commands)], cwd=FOLDER)
     assert ran.out.split() == list(bench.run.MODULES), ran.err
 
 
@@ -291,7 +291,7 @@ def test_quick_run_measures_and_draws(bench, tmp_path):
     command += ["--texts", str(tmp_path), "--size", "1K", "--large-size", "10K", "--rounds", "0"]
     command += ["--parts", "words", "--corpora", "repeated"]
     command += ci_or_full(["--run", "wordcount", "--only", "engine"], [])
-    ran = run(command, seconds=1200)
+    ran = run(command)
     assert ran.code == 0, ran.err
     assert "| repeated 0.01 MB, peak RSS of the largest process relative to" in ran.out
     tables = json.loads((tmp_path / "quick/wordcount.json").read_text())["tables"]
@@ -306,6 +306,6 @@ def test_stopwatch_is_compared_with_hyperfine(tmp_path):
     if filesystem(tmp_path) in IN_MEMORY or not shutil.which("hyperfine"):
         pytest.skip("this needs a real disk and hyperfine")
     command = [sys.executable, str(FOLDER / "run.py"), "hyperfine", "--folder", str(tmp_path)]
-    ran = run([*command, "--size=1M", "--rounds=1", "--runs=2", "--workers=2"], seconds=120)
+    ran = run([*command, "--size=1M", "--rounds=1", "--runs=2", "--workers=2"])
     assert ran.code == 0, ran.err
     assert "| --workers 2, difference from hyperfine (ratio " in ran.out

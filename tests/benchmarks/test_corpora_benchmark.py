@@ -16,7 +16,7 @@ def run_tiny(folder, *arguments):
     """Return the result of the command, and its saved results."""
     command = [sys.executable, str(BENCHMARK), "corpora", "--folder", str(folder), "--rounds", "0"]
     command += ["--size", "200K", "--short-size", "50K", "--large-size", "400K", *arguments]
-    ran = run(command, seconds=300)
+    ran = run(command)
     if "in memory: choose another --folder" in ran.err:
         pytest.skip("benchmarks need a disk")
     assert "Traceback" not in ran.err, ran.err

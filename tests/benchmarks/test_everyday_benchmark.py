@@ -16,7 +16,7 @@ def test_quick_run_checks_every_output(tmp_path):
     import_or_skip("duckdb", "test-extras")
     jobs = ["words", "regex", "bigrams", "cities", "filter", *ci_or_full([], ["spark"])]
     command = [sys.executable, str(BENCHMARK), "everyday", "--quick", "--folder", str(tmp_path)]
-    ran = run([*command, "--jobs", ",".join(jobs)], seconds=600)
+    ran = run([*command, "--jobs", ",".join(jobs)])
     if "in memory: choose another --folder" in ran.err:
         pytest.skip("benchmarks need a disk")
     assert ran.code == 0, ran.err

@@ -26,7 +26,7 @@ pytestmark = [
 def results_of(tmp_path):
     def run_script(name, *flags):
         command = [sys.executable, str(FOLDER / "run.py"), name, "--folder", str(tmp_path)]
-        ran = run([*command, *flags], seconds=300)
+        ran = run([*command, *flags])
         assert ran.code == 0, ran.err
         return json.loads((tmp_path / f"{name}.json").read_text())
 

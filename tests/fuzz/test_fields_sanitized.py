@@ -88,7 +88,7 @@ def driver(request, tmp_path_factory):
             (pytest.fail if IN_CI else pytest.skip)(f"{program} is missing: see CONTRIBUTING.md")
     path = tmp_path_factory.mktemp("fields") / "driver"
     source = FOLDER / "fields_driver.c"
-    built = run([*compiler, *include_flags("inputs"), str(source), "-o", str(path)], seconds=300)
+    built = run([*compiler, *include_flags("inputs"), str(source), "-o", str(path)])
     assert built.code == 0, built.err
     return [*emulator, path]
 

@@ -143,7 +143,7 @@ def test_crash(lab):
                 workers[index] = lab.worker()
         return not coordinator.running
 
-    until(finished, 120, "the coordinator")
+    until(finished, "the coordinator")
     coordinator.succeed()
     assert merged(lab.out) == expected
     assert deaths > 0, "nothing crashed: the test proved nothing"

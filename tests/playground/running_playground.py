@@ -45,7 +45,7 @@ class RunningPlayground:
     def wait_for(self, condition: Callable[[Any], object], description: str) -> Any:
         """Return the first status that meets a condition."""
         return eventually(
-            lambda: condition(status := self.status()) and status, 120, description=description
+            lambda: condition(status := self.status()) and status, description=description
         )
 
     def check_end(self, end: Callable[[], object]) -> int:

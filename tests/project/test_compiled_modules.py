@@ -14,7 +14,7 @@ SOURCE = {"ENGINE_INTERPRETED": "1"}
 
 def python(code, *arguments, **variables):
     command = [sys.executable, "-P", "-c", code, *arguments]
-    ran = run(command, ci_or_full(300, 1500), env=os.environ | variables)
+    ran = run(command, env=os.environ | variables)
     assert ran.code == 0, ran.err
     return json.loads(ran.out)
 

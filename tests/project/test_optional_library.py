@@ -33,7 +33,7 @@ def test_wheel_is_built_when_the_library_does_not_compile(tmp_path: Path) -> Non
     (tmp_path / "ext/typed/modules.txt").write_text("")
     (tmp_path / "ext/power_loss/power_loss.c").write_text('#error "another C library"\n')
     command = [sys.executable, "-m", "build", "--wheel", "--no-isolation", str(tmp_path)]
-    ran = run(command, seconds=120, env=os.environ | {"ENGINE_CFLAGS": "-O0"})
+    ran = run(command, env=os.environ | {"ENGINE_CFLAGS": "-O0"})
     assert ran.code == 0, ran.out[-4000:] + ran.err[-4000:]
     (wheel,) = (tmp_path / "dist").glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:

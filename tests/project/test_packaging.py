@@ -53,7 +53,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
             shutil.copy(path, copy)
     dist = tmp_path_factory.mktemp("dist")
     command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", str(dist), str(copy)]
-    ran = run(command, seconds=600, env=os.environ | QUICK_BUILD)
+    ran = run(command, env=os.environ | QUICK_BUILD)
     assert ran.code == 0, ran.out[-4000:] + ran.err[-4000:]
     return Built(next(dist.glob("*.tar.gz")), next(dist.glob("*.whl")))
 
@@ -182,7 +182,7 @@ def test_manylinux_wheel_needs_no_later_glibc_than_2_28(built: Built, tmp_path: 
     assert run(["tar", "-xf", str(built.sdist)], cwd=tmp_path).code == 0
     tree = tmp_path / f"engine-{__version__}"
     settings = (f"DIST={tmp_path}", f"PYTHON={os.path.realpath(sys.executable)}")
-    ran = run(["make", "wheel", *settings], 900, cwd=tree, env=CLEAN | {"ENGINE_CFLAGS": "-O0"})
+    ran = run(["make", "wheel", *settings], cwd=tree, env=CLEAN | {"ENGINE_CFLAGS": "-O0"})
     assert ran.code == 0, ran.err[-4000:]
     (wheel,) = tmp_path.glob(f"*manylinux_2_28_{platform.machine()}.whl")
     with zipfile.ZipFile(wheel) as archive:

@@ -51,7 +51,7 @@ def run_planted(folder: Path, *flags: str, **modules: str) -> CommandResult:
         (folder / f"test_{name}.py").write_text(header + text)
     (folder / "pytest.ini").write_text(f"[pytest]\npythonpath = '{ROOT}/tests/shared'\n")
     command = [sys.executable, "-m", "pytest", "-q", "--import-mode=importlib", "--basetemp=temp"]
-    return run([*command, *flags], cwd=folder, env={**os.environ, "ENGINE_TIME_FACTOR": "0.2"})
+    return run([*command, *flags], cwd=folder, env={**os.environ, "ENGINE_WATCHDOG": "3"})
 
 
 @pytest.mark.parametrize(

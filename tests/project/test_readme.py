@@ -93,7 +93,7 @@ def test_blocks_work_in_their_order(tmp_path: Path) -> None:
         assert script.count(start) == 1
         script = script.replace(start, substitute)
     try:
-        ran = run(["bash", "-e", "-c", script], seconds=900, cwd=tmp_path, env=user_environment())
+        ran = run(["bash", "-e", "-c", script], cwd=tmp_path, env=user_environment())
     finally:
         stopped = engine("kv", "down", "--dir", str(tmp_path / "engine/store"))
         shutil.rmtree(tmp_path / "engine/.venv", ignore_errors=True)

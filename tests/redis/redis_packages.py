@@ -47,7 +47,7 @@ def _install(name: str, pins: Sequence[str], command: Sequence[str]) -> Path:
             folder.mkdir()
             for pin in pins:
                 shutil.copy(PROGRAMS / pin, folder)
-            installed = run(command, 280, cwd=folder)
+            installed = run(command, cwd=folder)
             assert installed.code == 0, installed.err
             marker.touch()
     return folder

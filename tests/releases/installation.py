@@ -58,7 +58,7 @@ def _build(commit: str, folder: Path) -> None:
     setup.write_text(setup.read_text().replace('"-O3"', '"-O0", "-Wno-misleading-indentation"'))
     for name in UNUSED_KERNELS.split():
         (folder / "ext" / f"{name}.pyx").unlink(missing_ok=True)
-    built = run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], 900, cwd=folder)
+    built = run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], cwd=folder)
     assert built.code == 0, built.err
     (folder / "built").touch()
 
@@ -80,7 +80,7 @@ class Installation:
     def run(self, version: str, *arguments: object) -> CommandResult:
         """Run a command of a release, whichever is installed."""
         environment = os.environ | {"PYTHONPATH": str(self._packages(version))}
-        return engine(*map(str, arguments), seconds=180, env=environment, cwd=self._folder)
+        return engine(*map(str, arguments), env=environment, cwd=self._folder)
 
     def _packages(self, version: str) -> Path:
         packages = self._folder / f"release-{version}"

@@ -74,7 +74,7 @@ def test_level_rises_only_when_every_member_supports_it(installation, tmp_path):
         assert_replicas_agree(group, 3)
 
         installation.install(CURRENT)
-        assert engine("kv", "upgrade", "--cluster", group.dir, seconds=180).code == 0
+        assert engine("kv", "upgrade", "--cluster", group.dir).code == 0
         eventually(lambda: levels(group) == [CURRENT_LEVEL] * 3)
         put_with_new_operation(group, b"late")
         assert_replicas_agree(group, 3)

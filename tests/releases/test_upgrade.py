@@ -41,7 +41,7 @@ with Store(sys.argv[1], timeout=None) as store, store.watch("end") as end:
 
 
 def succeed(*arguments):
-    ran = engine(*map(str, arguments), seconds=300)
+    ran = engine(*map(str, arguments))
     assert ran.code == 0, ran
     return ran.out
 

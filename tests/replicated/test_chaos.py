@@ -18,7 +18,7 @@ CLASSES = Path(__file__).with_name("example_classes.py")
 def chaos(folder, name, *flags, **options):
     patience = str(min(100, 6 * TIME_FACTOR))
     arguments = "chaos", f"{CLASSES}:{name}", "--patience", patience, "--json", *flags
-    ran = engine(*arguments, seconds=400, cwd=folder, **options)
+    ran = engine(*arguments, cwd=folder, **options)
     return ran.code, json.loads(ran.out)
 
 
@@ -75,7 +75,7 @@ def test_repeated_command_or_stale_query_is_found(tmp_path, switch, kinds):
 def test_class_attribute_is_blamed_and_no_answer(tmp_path):
     model = f"{CLASSES}:WithClassAttribute"
     flags = *plan(tmp_path, "lead"), "--patience", str(min(100, 6 * TIME_FACTOR)), "--dir", "run"
-    ran = engine("chaos", model, *flags, seconds=400, cwd=tmp_path)
+    ran = engine("chaos", model, *flags, cwd=tmp_path)
     assert (ran.code, "single object" in ran.out, "put " in ran.err) == (1, False, False)
     assert "put changes the class attribute WithClassAttribute.items" in ran.out
     put = {"client": 1, "op": "put", "key": "a", "args": ["x", 1], "call": 1, "return": 2}

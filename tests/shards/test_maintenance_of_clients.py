@@ -96,7 +96,7 @@ def test_quiet_watches_survive_an_upgrade(tmp_path: Path) -> None:
         heavy_writes(group.dir),
     ):
         for command in (("snapshot", str(tmp_path / "backup")), ("upgrade",)):
-            ran = engine("kv", *command, "--cluster", group.dir, seconds=SECONDS)
+            ran = engine("kv", *command, "--cluster", group.dir)
             assert ran.code == 0, ran.err
 
 

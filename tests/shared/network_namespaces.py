@@ -31,7 +31,7 @@ with open(sys.argv[1], "ab", buffering=0) as file:
 
 
 def ip(*words: str) -> None:
-    ran = run(["ip", *words], 20)
+    ran = run(["ip", *words])
     assert ran.code == 0, f"ip {' '.join(words)}: {ran.err}"
 
 
@@ -42,7 +42,7 @@ def need_namespaces() -> None:
         pytest.skip("only root makes network namespaces")
     why = "there is no program `ip`"
     if shutil.which("ip"):
-        ran = run(["ip", "netns", "add", name], 20)
+        ran = run(["ip", "netns", "add", name])
         if ran.code == 0:
             ip("netns", "del", name)
             return
@@ -112,7 +112,7 @@ class Hosts:
             process.send_signal(signal.SIGKILL)
             process.wait()
         for name in self._made:
-            run(["ip", "netns", "del", name], 20)
+            run(["ip", "netns", "del", name])
 
     def connect_cable(self, host: int, *, connected: bool) -> None:
         """Connect a host to the switch, or disconnect it."""
@@ -130,7 +130,7 @@ class Hosts:
 
     def run(self, host: int, *command: object, **how: Any) -> CommandResult:
         """Run a command on a host to its end."""
-        return run([*self.entering(host), *map(str, command)], 120, **how)
+        return run([*self.entering(host), *map(str, command)], **how)
 
     def engine(self, host: int, *arguments: object) -> CommandResult:
         return self.run(host, *PROGRAM, *arguments)

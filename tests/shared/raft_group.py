@@ -80,7 +80,7 @@ class RaftGroup(ReplicaGroup):
             settled = all(s.term <= term for s in statuses.values())
             return name if name and settled else ""
 
-        return eventually(result, seconds, "a leader")
+        return eventually(result, "a leader")
 
     def followers(self) -> list[str]:
         leader = self.await_leader()
@@ -117,7 +117,7 @@ class RaftGroup(ReplicaGroup):
             complete = len(statuses) == len(names or self.running())
             return statuses if complete and len(states) == 1 else {}
 
-        return eventually(result, seconds, "all members have applied the same")
+        return eventually(result, "all members have applied the same")
 
     # --- load ------------------------------------------------------------------------------------
 
@@ -264,7 +264,7 @@ class Load:
     def await_more(self, count: int, seconds: float = 60) -> None:
         """Wait until `count` more commands are acknowledged."""
         target, self._idle_at = len(self.acknowledged) + count, inf
-        eventually(lambda: len(self.acknowledged) >= target, seconds, "progress")
+        eventually(lambda: len(self.acknowledged) >= target, "progress")
         self._idle_at = time.monotonic() + BUSY_SECONDS
 
     def stop(self) -> None:
@@ -375,7 +375,7 @@ class Observer:
 
     def await_commands(self, commands: int, seconds: float = 60) -> None:
         """Wait until this many commands of some member were observed."""
-        eventually(lambda: max(self._reached) >= commands or self._errors, seconds, "the observer")
+        eventually(lambda: max(self._reached) >= commands or self._errors, "the observer")
 
     def stop(self) -> None:
         """End the threads, and raise their first error."""

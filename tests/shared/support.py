@@ -2,8 +2,6 @@
 
 `ENGINE_DOSE=full` (`make soak`) selects all cases, and the large size of property tests, seeds and
 repetitions, but at most `ENGINE_SOAK_FACTOR` times that of CI; `inf` lifts this limit.
-`ENGINE_TIME_FACTOR=3` triples every timeout, for a slow or busy computer. No test passes because of
-a timeout, which only limits how long it waits before it fails.
 """
 
 from __future__ import annotations
@@ -25,7 +23,10 @@ from engine.errors import EngineError
 
 T = TypeVar("T")
 
-TIME_FACTOR = float(os.environ.get("ENGINE_TIME_FACTOR", "1"))
+WATCHDOG = float(os.environ.get("ENGINE_WATCHDOG", "300"))
+"""Seconds after which a wait counts as a hang: the only deadline of the tests. No test passes
+because of it. `conftest.py` ends a test that takes three times as long as a whole."""
+TIME_FACTOR = 1.0
 SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "9"))
 REPORT_LINES = pytest.StashKey[list[str]]()
 """Lines for the end of the test report, in the stash of pytest's configuration: figures that are
@@ -47,32 +48,33 @@ def ci_or_full(ci: T, full: T) -> T:
     return full
 
 
+def first_seed() -> int:
+    """Return the first of a test's seeds: a fixed one, or `ENGINE_FIRST_SEED`, which the soak
+    draws anew for each run and prints."""
+    return int(os.environ.get("ENGINE_FIRST_SEED", "1000"))
+
+
 def scaled_timeout(seconds: float) -> float:
     """Return the timeout for something that takes a fraction of `seconds` on an idle computer."""
-    return seconds * TIME_FACTOR
+    return seconds
 
 
-def eventually(condition: Callable[[], T], seconds: float = 60.0, description: str = "") -> T:
-    """Return the first true result of `condition`.
-
-    The test fails after `scaled_timeout(seconds)`.
-    """
-    deadline, pause = time.monotonic() + scaled_timeout(seconds), 0.005
+def eventually(condition: Callable[[], T], description: str = "") -> T:
+    """Return the first true result of `condition`."""
+    deadline, pause = time.monotonic() + WATCHDOG, 0.005
     while not (result := condition()):
         if time.monotonic() > deadline:
-            waited = f"{scaled_timeout(seconds):.0f} s"
-            pytest.fail(f"timed out after {waited}, waiting for {description or condition}")
+            pytest.fail(f"timed out after {WATCHDOG:.0f} s, waiting for {description or condition}")
         time.sleep(pause)
         pause = min(1.1 * pause, 0.03)  # many conditions send requests, which cost processor time
     return result
 
 
 def check_speed(seconds: float, limit: float, label: str) -> None:
-    """Fail a soak if something took longer than `scaled_timeout(limit)` seconds. Other runs skip
-    this check, because the result depends on the load of the computer."""
+    """Fail a soak if something took longer than `limit` seconds. Other runs skip this check,
+    because the result depends on the load of the computer."""
     if ci_or_full(ci=False, full=True):
-        most = scaled_timeout(limit)
-        assert seconds <= most, f"{label} took {seconds:.3g} s; the limit is {most:.3g} s"
+        assert seconds <= limit, f"{label} took {seconds:.3g} s; the limit is {limit:.3g} s"
 
 
 def import_or_skip(module: str, extra: str) -> Any:
@@ -125,13 +127,13 @@ class CommandResult(NamedTuple):
     err: str
 
 
-def run(command: Sequence[str], seconds: float = 60.0, **options: Any) -> CommandResult:
-    """Run a command to its end. After `scaled_timeout(seconds)` it is killed and the test fails."""
+def run(command: Sequence[str], **options: Any) -> CommandResult:
+    """Run a command to its end."""
     completed = subprocess.run(
         list(command),
         capture_output=True,
         text=True,
-        timeout=scaled_timeout(seconds),
+        timeout=WATCHDOG,
         stdin=subprocess.DEVNULL,
         check=False,
         **options,
@@ -145,8 +147,6 @@ def engine_command(*arguments: object, code: str | None = None) -> list[str]:
     return [sys.executable, *program, *map(str, arguments)]
 
 
-def engine(
-    *arguments: Any, code: str | None = None, seconds: float = 60.0, **options: Any
-) -> CommandResult:
+def engine(*arguments: Any, code: str | None = None, **options: Any) -> CommandResult:
     """Run `engine …` as a user would, or Python code with these arguments, in a new process."""
-    return run(engine_command(*arguments, code=code), seconds, **options)
+    return run(engine_command(*arguments, code=code), **options)

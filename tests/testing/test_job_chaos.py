@@ -77,7 +77,7 @@ def chaos(app, *arguments, code=0, plant="", as_json=True):
     """Return the report or the text of a test; `plant` is run in the command's process first."""
     app = f"{JOBS}:{app}" if app[0].isupper() else app
     words = ["mr", "chaos", app, "--workers", 2, "--reducers", 2, *arguments, *["--json"] * as_json]
-    done = engine(*map(str, words), code=plant + MAIN, seconds=600)
+    done = engine(*map(str, words), code=plant + MAIN)
     assert done.code == code, done.out + done.err
     return json.loads(done.out) if as_json else done.out
 
@@ -154,9 +154,9 @@ def test_seed_is_printed_and_repeats_the_plan(texts):
         fields = ("point", "count", "target", "kind", "pause_ms")
         return [sorted([f[name] for name in fields] for f in r["faults"]) for r in report["runs"]]
 
-    first = engine("mr", "chaos", "wordcount", str(texts), "--json", seconds=600)
+    first = engine("mr", "chaos", "wordcount", str(texts), "--json")
     seed = first.err.splitlines()[0].removeprefix("seed ")
-    again = engine("mr", "chaos", "wordcount", str(texts), "--json", "--seed", seed, seconds=600)
+    again = engine("mr", "chaos", "wordcount", str(texts), "--json", "--seed", seed)
     assert plan(json.loads(first.out)) == plan(json.loads(again.out))
     sizes = [{"splits": 9, "partitions": 9}]
     assert plan_faults(1, sizes) != plan_faults(2, sizes)

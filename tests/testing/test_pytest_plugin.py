@@ -51,7 +51,7 @@ def run_pytest(folder: Path, tests: str, *flags: str, **variables: str) -> Comma
     (folder / "test_user.py").write_text(tests)
     command = [sys.executable, "-m", "pytest", "-p", "engine_cmd.pytest_plugin", "-W", "error"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
-    return run([*command, "--strict-markers", *flags], 180, cwd=folder, env=environment)
+    return run([*command, "--strict-markers", *flags], cwd=folder, env=environment)
 
 
 def test_documented_tests_pass_in_parallel(tmp_path: Path) -> None:
@@ -68,7 +68,7 @@ def test_documented_bug_is_found(tmp_path: Path) -> None:
     program = EXAMPLES[2]
     (tmp_path / "count.py").write_text(program)
     command = "--only", "pause:all", "--", sys.executable, "count.py"
-    ran = engine("chaos", *command, cwd=tmp_path, seconds=180)
+    ran = engine("chaos", *command, cwd=tmp_path)
     assert ran.code == 1, ran
     assert re.search(r"\d+ appends have left \d+ marks", ran.err)
 

@@ -52,7 +52,7 @@ def tool(name, package):
 
 
 def output_of(*command):
-    ran = run(list(map(str, command)), seconds=300)
+    ran = run(list(map(str, command)))
     assert ran.code == 0, ran.err
     return ran.out
 

@@ -52,7 +52,7 @@ def in_children(work: Callable[[int], Any], count: int = CHILDREN) -> list[Any]:
 
 def run_program(text: str, *arguments: str) -> str:
     """Run a Python program that must succeed without a warning, and return its output."""
-    ran = run([sys.executable, "-Wignore::DeprecationWarning", "-c", text, *arguments], 120)
+    ran = run([sys.executable, "-Wignore::DeprecationWarning", "-c", text, *arguments])
     assert (ran.code, ran.err) == (0, "")
     return ran.out
 

@@ -59,7 +59,7 @@ def wait_until_sent(store: Store, monkeypatch: pytest.MonkeyPatch) -> Callable[[
 
     monkeypatch.setattr(RoutingCore, "submit", record)
     return lambda count: eventually(
-        lambda: sum(one.send_count > 0 and not one.done for one in requests) == count, 20
+        lambda: sum(one.send_count > 0 and not one.done for one in requests) == count
     )
 
 

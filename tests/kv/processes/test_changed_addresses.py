@@ -78,11 +78,11 @@ class MovingGroup:
                 for status in map(self.status, NAMES)
             )
 
-        eventually(all_agree, 30, description=f"the addresses {addresses}")
+        eventually(all_agree, description=f"the addresses {addresses}")
         with CommandClient(clients, timeout=scaled_timeout(30)) as client:
             self.commands += 1
             assert client.submit(b"command") == self.commands
-        eventually(all_agree, 30, description="the command on all members")
+        eventually(all_agree, description="the command on all members")
 
 
 @pytest.fixture(scope="module")

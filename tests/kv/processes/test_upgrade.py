@@ -77,7 +77,7 @@ def start_times(three: Cluster, count: int = 3) -> dict[int, int]:
 
 
 def upgrade(name: object, *arguments: str) -> CommandResult:
-    return engine("kv", "upgrade", "--cluster", str(name), *arguments, seconds=180)
+    return engine("kv", "upgrade", "--cluster", str(name), *arguments)
 
 
 def append_until(done: threading.Event, folder: str, key: str) -> int:

@@ -175,7 +175,7 @@ class DiskLab(ShardLab):
             needed = needed or leader.last
             return all(matches[member] >= needed for member in running)
 
-        eventually(recovered, SECONDS, "all replicas vote and have all entries")
+        eventually(recovered, "all replicas vote and have all entries")
 
     def group_status(self, group: int) -> tuple[Status | None, dict[int, Status]]:
         """Return the status of a group's leader, and those of all running replicas. The leader is

@@ -71,7 +71,7 @@ class Records:
         owners = self.lab.operator.query().owners
         served = {shard for shard, owner in enumerate(owners) if owner not in missing}
         assert 0 < len(served) < len(owners)
-        eventually(lambda: threads.failed or served <= threads.results.keys(), SECONDS, "readers")
+        eventually(lambda: threads.failed or served <= threads.results.keys(), "readers")
         self.check(self.in_shards(served))
         assert threads.results.keys() == served, f"{[*threads.results]} were read, not {served}"
 
@@ -98,7 +98,6 @@ class Appenders:
         targets = [count + number for count in self.counts]
         eventually(
             lambda: self._threads.failed or all(map(int.__ge__, self.counts, targets)),
-            SECONDS,
             f"{targets} appends",
         )
 

@@ -91,7 +91,7 @@ class Operator(ControllerClerk):
             found = [self.shards_of(group) for group in groups]
             return all(one is not None and one.configuration == number for one in found)
 
-        eventually(adopted, SECONDS, f"configuration {number} in {groups}")
+        eventually(adopted, f"configuration {number} in {groups}")
 
     def close(self) -> None:
         super().close()
@@ -149,7 +149,7 @@ class ShardLab(KvLab):
             self.operator.create(self.shards, self.endpoints_of(CONTROLLER).peers)
             for group in self.groups:
                 self.leader(self.members[group], SECONDS)
-                eventually(lambda group=group: self._enable_sharding(group), SECONDS)  # type: ignore[misc]
+                eventually(lambda group=group: self._enable_sharding(group))  # type: ignore[misc]
         except BaseException:
             self.close()
             raise

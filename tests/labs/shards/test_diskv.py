@@ -104,7 +104,7 @@ def check_disks(lab: DiskLab, values: Values, limit: int) -> None:
     are killed, and after their restart."""
     for _ in range(2):
         lab.wait_until_equal()
-        eventually(lambda: lab.is_small(limit), SECONDS, f"{limit} bytes instead of more")
+        eventually(lambda: lab.is_small(limit), f"{limit} bytes instead of more")
         lab.kill_groups(1)
         assert lab.stored_bytes() <= limit, f"killed replicas store {lab.stored_bytes()} bytes"
         lab.restart_groups(1)
@@ -196,9 +196,7 @@ def test_concurrent_crash(lab: DiskLab) -> None:
 
     def await_appends() -> None:
         targets = [count + 1 for count in counts]
-        eventually(
-            lambda: threads.failed or all(map(int.__ge__, counts, targets)), SECONDS, "appends"
-        )
+        eventually(lambda: threads.failed or all(map(int.__ge__, counts, targets)), "appends")
 
     members = lab.members[1]
     for end, at in product((lab.kill, lab.lose_disk), members[: ci_or_full(1, 3)]):
@@ -247,9 +245,7 @@ def await_requests(
         return [lab.proxy.total(*link).requests for link in names]
 
     targets = [requests + number for requests in sent()]
-    eventually(
-        lambda: threads.results or all(map(int.__ge__, sent(), targets)), SECONDS, "requests"
-    )
+    eventually(lambda: threads.results or all(map(int.__ge__, sent(), targets)), "requests")
 
 
 def test_rejoin_mix1(larger: DiskLab) -> None:
@@ -315,7 +311,7 @@ def test_majority_lost(lab: DiskLab) -> None:
             return MAJORITY_LOST in str(error)
         raise AssertionError(f"{found!r} was read from a minority")
 
-    eventually(is_refused, SECONDS, "the reason")
+    eventually(is_refused, "the reason")
     lab.return_disk(*lost)
     values.check()
 
@@ -342,7 +338,7 @@ def test_data_before_vote(lab: DiskLab) -> None:
         lab.proxy.cut(lab.names[other], lab.names[at], "request")
     lab.lose_disk(at)
     lab.restart(at)
-    eventually(lambda: lab.role_of(at), SECONDS, "the replacement")
+    eventually(lambda: lab.role_of(at), "the replacement")
     for _ in range(5):
         values.append(KEY)
     role = lab.role_of(at)

@@ -131,7 +131,7 @@ def test_retry_across_move(lab: ShardLab) -> None:
     clerk.append(key, unique_text(0, 0))
     lab.proxy.cut(clerk.name, "*", "reply")
     threads = lab.start_threads([clerk], lambda one, *_: one.append(key, unique_text(0, 1)))
-    eventually(lambda: unique_text(0, 1) in other.get(key), SECONDS, "the append")
+    eventually(lambda: unique_text(0, 1) in other.get(key), "the append")
     lab.operator.add(2)
     lab.leave(1)
     assert not threads.results
@@ -227,7 +227,7 @@ def test_unreliable3(lab: ShardLab) -> None:
 
     def await_progress() -> None:
         target = sum(counts) + 3 * SHARDS
-        eventually(lambda: threads.failed or sum(counts) >= target, SECONDS, "requests")
+        eventually(lambda: threads.failed or sum(counts) >= target, "requests")
 
     change_groups(lab, await_progress)
     threads.stop(SECONDS)
@@ -287,7 +287,7 @@ def test_challenge1_delete(tmp_path: Path) -> None:
         for _ in range(3):  # each write is followed by a snapshot
             records.append()
         limit = 2 * DELETE_BYTES_MAX + GROUPS * SEGMENTS_BYTES_MAX
-        eventually(lambda: lab.stored_bytes() <= limit, SECONDS, f"files of {limit} bytes")
+        eventually(lambda: lab.stored_bytes() <= limit, f"files of {limit} bytes")
         lab.finish()
 
 

@@ -95,7 +95,7 @@ def test_delete_basic(tmp_path: Path) -> None:
         lab.join(2)
         records = Records(lab, LARGE_KEYS, LARGE_BYTES)
         limit = before + DELETE_LIMIT
-        eventually(lambda: sum(lab.snapshots()) <= limit, SECONDS, f"snapshots of {limit} bytes")
+        eventually(lambda: sum(lab.snapshots()) <= limit, f"snapshots of {limit} bytes")
         records.check()
         lab.finish()
 
@@ -216,7 +216,7 @@ def interrupt_change(
     operator.before_write = cut
     clerks: list[Any] = [operator]
     threads = lab.start_threads(clerks, lambda one, *_: change(one))
-    eventually(lambda: threads.failed or is_cut.is_set(), SECONDS, "the change")
+    eventually(lambda: threads.failed or is_cut.is_set(), "the change")
     return threads
 
 
@@ -232,7 +232,7 @@ def test_recover_controller(lab: ShardLab) -> None:
             lab, lambda one, joins=joins: one.add(3) if joins else one.leave([3]), lost
         )
         number += lost == "reply"
-        eventually(lambda n=number: lab.operator.query().number == n, SECONDS, "the write")  # type: ignore[misc]
+        eventually(lambda n=number: lab.operator.query().number == n, "the write")  # type: ignore[misc]
         threads.abort()
         lab.proxy.heal()
         lab.restart_groups(1 + turn % 2)
@@ -269,7 +269,7 @@ def test_partition_controller_join(lab: ShardLab) -> None:
     records, number = Records(lab, KEYS), lab.operator.query().number
     lab.kill_groups(2)
     threads = interrupt_change(lab, lambda one: one.add(2), "reply")
-    eventually(lambda: 2 in lab.operator.query().groups, SECONDS, "the join")
+    eventually(lambda: 2 in lab.operator.query().groups, "the join")
     lab.restart_groups(2)
     lab.join(3)
     lab.leave(2)
@@ -303,7 +303,7 @@ def test_partition_recovery(lab: ShardLab, clients: int, unreliable: bool) -> No
         first: Any = lab.new_operator()
         operators.append(first)
         threads = lab.start_threads([first], lambda one, _, over: join_and_leave(one, 3, over))
-        eventually(lambda: threads.failed or len(first.requested) > 1, SECONDS, "changes")
+        eventually(lambda: threads.failed or len(first.requested) > 1, "changes")
         lab.kill_groups(1)
         lab.cut_off(first, CONTROLLER)
         leader = lab.leader(lab.members[CONTROLLER], SECONDS)

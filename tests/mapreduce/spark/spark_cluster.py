@@ -112,7 +112,7 @@ class SparkCluster:
             assert self._processes[-1].poll() is None, log.read_text()
             return re.search(pattern, log.read_text())
 
-        return eventually(has_started, START_SECONDS, pattern).groups()
+        return eventually(has_started, pattern).groups()
 
     def _start_worker(self) -> None:
         """Start a worker, which registers in the background."""

@@ -121,7 +121,7 @@ def run_notebook(cluster, builder, scratch, *more):
     Path("cells.json").write_text(json.dumps(cells))
     environment = os.environ | cluster.environment | {"IPYTHONDIR": os.path.abspath("ipython")}
     environment |= {"PYSPARK_PYTHON": str(cluster.python), "SPARK_LOCAL_IP": "127.0.0.1"}
-    ran = run([sys.executable, "-c", NOTEBOOK], START_SECONDS, env=environment)
+    ran = run([sys.executable, "-c", NOTEBOOK], env=environment)
     assert ran.code == 0, ran.out[-6000:] + ran.err[-3000:]
     return ran
 
@@ -155,7 +155,7 @@ def run_with_a_killed_executor(cluster, s3, bucket, command, *flags, **options):
 
     def kill():
         try:
-            eventually(lambda: os.listdir(gates) or ran.done(), START_SECONDS, "a reduce task")
+            eventually(lambda: os.listdir(gates) or ran.done(), "a reduce task")
             for pid in os.listdir(gates)[:1]:
                 cluster.kill_executor_of(int(pid))
         finally:
@@ -278,7 +278,7 @@ class TestConnect:
             flags = ("--on", cluster.connect, "--reducers", 2, "--format", form)
             with counting_proxy(os.environ["AWS_ENDPOINT_URL"]) as (url, sizes):
                 environment = os.environ | {"AWS_ENDPOINT_URL": url}
-                ran = engine("mr", "run", *words, *flags, seconds=START_SECONDS, env=environment)
+                ran = engine("mr", "run", *words, *flags, env=environment)
             assert ran.code == 0, ran.err
             totals.append(sum(sizes))
         found = objects_of(s3, bucket, str(count))
@@ -289,7 +289,7 @@ class TestConnect:
         for folder in ("out", "killed"):
             s3.put_object(Bucket=bucket, Key=f"{folder}/.job/1f/archive", Body=b"a")
         words = ("wordcount", f"s3://{bucket}", "--out", f"s3://{bucket}/out", "--resume")
-        ran = engine("mr", "run", *words, "--on", cluster.connect, seconds=START_SECONDS)
+        ran = engine("mr", "run", *words, "--on", cluster.connect)
         assert (ran.code, ran.err.count("was left out")) == (0, 1), ran.err
         assert "killed was left out" in ran.err
 
@@ -301,7 +301,7 @@ class TestConnect:
         killed = subprocess.run(line, env=os.environ | {"TMPDIR": os.getcwd()})
         assert killed.returncode == -signal.SIGKILL
         assert "finish it with --resume" in engine(*words).err
-        ran = engine(*words, "--resume", seconds=START_SECONDS)
+        ran = engine(*words, "--resume")
         assert ran.code == 0, ran.err
         assert Path("calls").read_text() == "hhh"
         assert_as_local(objects_of(s3, bucket, "out"), words[2], "orders.csv", "cities.csv")
@@ -314,9 +314,7 @@ class TestConnect:
         kernel.with_name(kernel.name.replace("power_loss", "newer")).write_bytes(broken)
         words = ("wordcount", "cities.csv", "--out", "out", "--on", cluster.connect)
         environment = os.environ | {"PYTHONPATH": os.path.abspath("copy")}
-        ran = run(
-            [sys.executable, "-m", "engine", "mr", "run", *words], START_SECONDS, env=environment
-        )
+        ran = run([sys.executable, "-m", "engine", "mr", "run", *words], env=environment)
         assert (ran.code, ran.err.count("\n")) == (1, 1), ran.err
         assert "cannot load the kernels of engine (version `GLIBC_9." in ran.err
         assert "install the manylinux wheel" in ran.err

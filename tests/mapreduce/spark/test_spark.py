@@ -383,7 +383,7 @@ def test_documented_examples(cluster, tmp_path, monkeypatch, capsys):
     run_page(page, capsys, left_out=programs)
     if ci_or_full(False, True):
         release_cores(cluster)
-        ran = run([sys.executable, "examples.py"], START_SECONDS)
+        ran = run([sys.executable, "examples.py"])
         assert (ran.out, ran.err) == (programs[0].partition("\n")[2], "")
 
 
@@ -393,7 +393,7 @@ def test_documented_examples(cluster, tmp_path, monkeypatch, capsys):
 def release_cores(cluster):
     """End the shared session; the next job in this process starts another."""
     close_idle_session()
-    eventually(lambda: not cluster.state()["activeapps"], START_SECONDS, "the end of the session")
+    eventually(lambda: not cluster.state()["activeapps"], "the end of the session")
 
 
 def start_command(cluster, *arguments, **settings):
@@ -457,19 +457,19 @@ def test_interrupted_job_leaves_no_process(cluster, project, number):
     options = ("--set", "how=hang", "--set", f"log={project / 'log'}", "--skip-bad", "1")
     with start_command(cluster, job("Bad"), "few", *options) as command:
         try:
-            eventually(Path("log").exists, START_SECONDS, "the record that hangs")
+            eventually(Path("log").exists, "the record that hangs")
             below = psutil.Process(command.pid).children(recursive=True)
             assert "java" in {process.name() for process in below}
             below += cluster.executor_processes()
         finally:
             command.send_signal(number)
         assert command.communicate(timeout=scaled_timeout(START_SECONDS)) == ("", "")
-    eventually(lambda: not any(map(is_running, below)), START_SECONDS, "the end of all processes")
+    eventually(lambda: not any(map(is_running, below)), "the end of all processes")
     if number == signal.SIGINT:
         assert (command.returncode, Path("spark").exists()) == (-signal.SIGINT, False)
         return
     flags = (*options, "--record-timeout", "2", "--resume", *flags_of(cluster))
-    ran = engine("mr", "run", job("Bad"), "few", "--out", "spark", *flags, seconds=START_SECONDS)
+    ran = engine("mr", "run", job("Bad"), "few", "--out", "spark", *flags)
     assert (ran.code, "started over" in ran.err, "3 distinct" in ran.out) == (0, True, True), ran
 
 
@@ -512,7 +512,7 @@ def test_worker_is_killed_while_it_holds_shuffle_data(cluster, project):
     def kill_a_worker():
         """Kill one when all maps have ended, two reduces wait and two have not begun."""
         try:
-            eventually(lambda: len(logged("reduce")) == 2, START_SECONDS, "two reduce tasks")
+            eventually(lambda: len(logged("reduce")) == 2, "two reduce tasks")
             _, worker, pid = logged("reduce")[0]
             maps = logged("map")
             cluster.kill_worker_of(int(pid))

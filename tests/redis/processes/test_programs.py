@@ -47,7 +47,7 @@ def url_of(address: tuple[str, int], database: int = 0) -> str:
 
 def check_program(program: Path, *arguments: str) -> None:
     command, environment = interpreter(program.suffix)
-    ran = run([*command, str(program), *arguments], 120, env=environment)
+    ran = run([*command, str(program), *arguments], env=environment)
     assert (ran.code, ran.out) == (0, "ok\n"), ran.err
 
 
@@ -146,9 +146,7 @@ class Attempts:
             return len(successes) >= SUCCESSES and len({one["replica"] for one in further}) == 2
 
         for key in keys:
-            eventually(
-                lambda key=key: self.read() or has_progressed(key), 120, f"progress of {key}"
-            )
+            eventually(lambda key=key: self.read() or has_progressed(key), f"progress of {key}")
 
 
 @contextmanager

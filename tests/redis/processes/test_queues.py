@@ -132,7 +132,7 @@ class Traffic:
                     self._workers[index] = self._start("work")
             return condition()
 
-        eventually(check, 400, description)
+        eventually(check, description)
 
     def wait_for_progress(self) -> None:
         self.wait_until(lambda: self.connections >= len(self._workers), "the workers")

@@ -216,7 +216,7 @@ def test_remote_address_without_users_is_refused(tmp_path: Path, verb: str) -> N
     authority, user_file = CertificateAuthority(tmp_path), UserFile(tmp_path / "keys")
     tls = security_flags(authority, user_file)[:4]
     flags = ("--dir", str(tmp_path / "a"), "--redis", "0.0.0.0:0", *tls, "--json")
-    ran = engine("kv", verb, *flags, seconds=20)
+    ran = engine("kv", verb, *flags)
     error = json.loads(ran.out)["error"]
     assert (ran.code, "need TLS and users" in error) == (6, True)
     assert not os.path.lexists(tmp_path / "a")

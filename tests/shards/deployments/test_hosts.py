@@ -136,7 +136,7 @@ def test_operator_sees_all_parts(hosts: ShardedHosts) -> None:
 def test_upgrade_restarts_all_parts_under_load(hosts: ShardedHosts) -> None:
     before = statuses(hosts)
     with appending(hosts, "upgrade"):
-        ran = engine("shards", "upgrade", "--dir", hosts.folder, "--json", seconds=300)
+        ran = engine("shards", "upgrade", "--dir", hosts.folder, "--json")
     assert ran.code == 0, ran
     groups = [one["group"] for one in json.loads(ran.out)["replicas"]]
     assert groups == ["controller"] * 3 + ["group 1"] * 3 + ["group 2"] * 3
@@ -158,7 +158,7 @@ def test_upgrade_command_runs_once_for_each_host(hosts: ShardedHosts) -> None:
     before = statuses(hosts)
     with appending(hosts, "command"):
         words = ("--cluster", hosts.folder, "--json", "--", sys.executable, "-c", RESTART_HOST)
-        ran = engine("kv", "upgrade", *words, seconds=300)
+        ran = engine("kv", "upgrade", *words)
     assert (ran.code, ran.err.count("restarted a host")) == (0, 3), ran
     assert sorted(one["id"] for one in json.loads(ran.out)["replicas"]) == [*range(1, 10)]
     for number, after in statuses(hosts).items():

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from support import ci_or_full, engine, run, scaled_timeout
+from support import ci_or_full, engine, run
 
 from engine.kernels.checksum import crc32c
 from engine.storage.filesystem import LocalDirectory
@@ -278,4 +278,4 @@ def test_programs_run_without_power_loss(tmp_path: Path) -> None:
     """The programs never end by themselves, so a test cannot pass because of an early exit."""
     for text, _ in PROGRAMS.values():
         command = [sys.executable, "-c", text, str(tmp_path / "missing"), "1", ""]
-        assert run(command, seconds=scaled_timeout(20)).code == 1
+        assert run(command).code == 1

@@ -60,7 +60,7 @@ def tab(tmp_path_factory):
 def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
     (tmp_path / "job.py").write_text(JOB)
     (tmp_path / f"{HOSTILE}.txt").write_text("a line\nanother one\n" * 10_000)
-    ran = engine("bench", *COMMANDS[kind], "--rounds", "2", "--json", cwd=tmp_path, seconds=120)
+    ran = engine("bench", *COMMANDS[kind], "--rounds", "2", "--json", cwd=tmp_path)
     assert ran.code == 0, ran.err
     assert "round 2" in ran.err
     result, address = json.loads(ran.out), (tmp_path / f"bench-{kind}.html").as_uri()

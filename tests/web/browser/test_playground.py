@@ -67,10 +67,10 @@ class Page:
         return eventually(click_once, description=f"{reply!r} after a click on {name!r}")
 
     def wait_for_text(self, selector: str, text: str) -> None:
-        eventually(lambda: text in self.tab.text(selector), 120, f"{text!r} in {selector}")
+        eventually(lambda: text in self.tab.text(selector), f"{text!r} in {selector}")
 
     def wait_for_level(self, level: str) -> None:
-        eventually(lambda: self.tab.run("document.body.className") == level, 120, level)
+        eventually(lambda: self.tab.run("document.body.className") == level, level)
 
     def wait_for_store(self, condition: Callable[[Any], object], description: str) -> Any:
         return self.playground.wait_for(lambda one: condition(one["store"]), description)["store"]
@@ -146,7 +146,7 @@ def test_faults_of_workers_change_no_count(page: Page) -> None:
         status = page.playground.wait_for(lambda one: one["job"]["round"] > number, "a new round")
         return bool(status["job"]["history"][0]["deaths"] == 2)
 
-    eventually(disturbed_round, 300)
+    eventually(disturbed_round)
     page.wait_for_text("#history", "2 workers replaced")
     history = page.playground.status()["job"]["history"]
     assert {entry["result"] for entry in history} == {"identical"}
@@ -229,6 +229,6 @@ def test_losses_from_outside_are_found(page: Page) -> None:
             (page.playground.folder / f"round-{last['round']}/mr-out-2").unlink(missing_ok=True)
         return "mr-out-2 is missing" in page.tab.text("#sentences")
 
-    eventually(remove_output, 120)
+    eventually(remove_output)
     page.click("Repair", "Repaired")
     page.wait_for_level("good")
