@@ -44,7 +44,7 @@ def engine_store(request: pytest.FixtureRequest) -> Iterator[TemporaryStore]:
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the seed and the logs of each store among the fixtures to the report of a failure."""
     outcome = yield
-    module = sys.modules.get("engine.testing.temporary_store")
+    module = sys.modules.get("engine.testing.kill_tests.temporary_store")
     if module is None or outcome.excinfo or not (report := outcome.get_result()).failed:
         return
     fixtures = getattr(item, "funcargs", None) or {}

@@ -1,7 +1,7 @@
 """Names of earlier releases and what they are called today; `engine.deprecation` applies them."""
 
 _CHAOS, _SIMULATOR = "engine.testing.chaos", "engine.testing.simulator"
-_SUBSTITUTES = "engine.testing.old_interfaces"
+_SUBSTITUTES = f"{_CHAOS}.old_interfaces"
 
 _MOVES = {
     ("engine", "engine.labs"): "replication_queue sessions",
@@ -43,6 +43,9 @@ _MOVES = {
     "chaos.report=chaos.runner simulations.kv.network=simulations.kv.simulated_replica "
     "simulations.mapreduce.bad_records=simulations.mapreduce.job_inputs "
     "simulator.swarm_testing=simulator.cluster",
+    ("engine.testing", _CHAOS): "old_interfaces process_group",
+    ("engine.testing", "engine.testing.kill_tests"): "class_calls class_chaos class_replay "
+    "new_store program_run store_group temporary_store",
     ("engine.testing.simulations.backup", "engine.testing.simulations.primary_backup"): "mutants "
     "simulation",
     ("engine.views", "engine.labs.views"): "client messages process view_service",

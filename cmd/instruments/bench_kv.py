@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from engine.bench.store_benchmark import StoreCase
     from engine.bench.store_report import Turns
     from engine.bench.store_target import Target
-    from engine.testing.temporary_store import TemporaryStore
+    from engine.testing.kill_tests.temporary_store import TemporaryStore
 
 T = TypeVar("T")
 
@@ -176,7 +176,7 @@ def _cases(flags: Namespace) -> list[StoreCase]:
 def _open_target(flags: Namespace, stack: ExitStack) -> tuple[Target, TemporaryStore | None]:
     from engine.bench.store_engine import StoreTarget
     from engine.bench.store_redis import RedisTarget
-    from engine.testing.temporary_store import TemporaryStore
+    from engine.testing.kill_tests.temporary_store import TemporaryStore
 
     if flags.redis is not None:
         return RedisTarget(flags.redis, timeout=flags.timeout), None

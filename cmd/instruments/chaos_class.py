@@ -33,8 +33,8 @@ def run(flags: Namespace, configure: Callable[[Namespace], RunConfig]) -> int:
     from engine.replicated.fingerprint import ReachedCode
     from engine.testing.chaos.fault_plan import Fault
     from engine.testing.chaos.invariants import WrongData
-    from engine.testing.class_calls import calls_of_function, generated_calls
-    from engine.testing.class_chaos import ClassChaosRun
+    from engine.testing.kill_tests.class_calls import calls_of_function, generated_calls
+    from engine.testing.kill_tests.class_chaos import ClassChaosRun
 
     if not flags.plan:
         flags.seconds, flags.replicas = flags.seconds or SECONDS, flags.replicas or REPLICAS

@@ -23,7 +23,7 @@ from engine_cmd.instruments.verdicts import (
 )
 
 if TYPE_CHECKING:
-    from engine.testing.program_run import InjectedFault, ProgramRun
+    from engine.testing.kill_tests.program_run import InjectedFault, ProgramRun
 
 REPLICAS = (3, 5, 7)
 FAULT_SECONDS = 1.0
@@ -32,8 +32,8 @@ LOG_FILE = "replicas.log"
 
 def run(flags: Namespace, command: list[str]) -> int:
     """Run a command, print the verdict, and return its exit code."""
-    from engine.testing.program_run import ProgramRun, program_faults, program_kinds
-    from engine.testing.temporary_store import TemporaryStore, choose_seed
+    from engine.testing.kill_tests.program_run import ProgramRun, program_faults, program_kinds
+    from engine.testing.kill_tests.temporary_store import TemporaryStore, choose_seed
 
     kinds = program_kinds(flags.only.split(",") if flags.only else (), sharded=flags.sharded)
     sharded = flags.sharded or any(kind.startswith("move") for kind in kinds)

@@ -53,7 +53,7 @@ def _run(argv: list[str]) -> int:
 
     from engine.runtime.termination import Hangup, Termination
     from engine.storage.files import remove_tree
-    from engine.testing.job_chaos.runner import JobChaos, check_request
+    from engine.testing.kill_tests.job_chaos.runner import JobChaos, check_request
 
     request = make_request(flags)
     check_request(request, flags.dir)

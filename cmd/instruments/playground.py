@@ -32,7 +32,7 @@ def main(argv: list[str]) -> int:
     import os
 
     from engine.playground.server import run_playground
-    from engine.testing.process_group import StopRequest, run_in_process_group
+    from engine.testing.chaos.process_group import StopRequest, run_in_process_group
     from engine.web.http_server import parse_port
 
     port = parse_port(flags.listen or "0")

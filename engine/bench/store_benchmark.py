@@ -12,7 +12,7 @@ from engine.bench.store_workload import MIXES, Load, Turn
 from engine.record import Record
 
 if TYPE_CHECKING:
-    from engine.testing.temporary_store import TemporaryStore
+    from engine.testing.kill_tests.temporary_store import TemporaryStore
 
 
 class StoreCase(Record):

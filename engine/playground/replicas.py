@@ -11,7 +11,7 @@ from engine.closeable import Closeable
 from engine.errors import RefusedError
 from engine.kv.admin.lifecycle import ClusterStart
 from engine.kv.admin.supervisor import ReplicaSupervisor
-from engine.testing.process_group import DOWN, PAUSED, RUNNING, process_state, send_signal
+from engine.testing.chaos.process_group import DOWN, PAUSED, RUNNING, process_state, send_signal
 from engine.web.status_poller import ClusterStatus, StatusPoller
 
 REPLICAS = 3

@@ -29,7 +29,7 @@ from engine.kernels.process import parent_death_signal
 from engine.kv.admin.supervisor import last_error_message, replica_environment
 from engine.playground.job import BYTES_PER_SECOND
 from engine.playground.replicas import ALLOWED_ACTIONS, signal_process
-from engine.testing.process_group import DOWN, PAUSED, process_state
+from engine.testing.chaos.process_group import DOWN, PAUSED, process_state
 from engine.web.http_server import HOST
 
 JOB = "engine.playground.job:SlowWordCount"

@@ -26,7 +26,7 @@ from engine.playground import writes
 from engine.playground.replicas import REPLICAS, SIGNALS, Replicas
 from engine.playground.rounds import WORKERS, Rounds
 from engine.static_files import fill, read_static
-from engine.testing.process_group import StopRequest
+from engine.testing.chaos.process_group import StopRequest
 from engine.web.health import CRITICAL, OK, WARNING
 from engine.web.http_server import PLAIN, HttpServer, Paths, Response, page_policy
 

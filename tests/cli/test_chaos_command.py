@@ -19,11 +19,13 @@ import psutil
 import pytest
 from support import ci_or_full, engine, eventually, is_running, scaled_timeout, status_after
 
-from engine.testing.program_run import KINDS, program_faults, program_kinds
+from engine.testing.kill_tests.program_run import KINDS, program_faults, program_kinds
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.forked_programs("engine_cmd.instruments.chaos", "engine.testing.program_run"),
+    pytest.mark.forked_programs(
+        "engine_cmd.instruments.chaos", "engine.testing.kill_tests.program_run"
+    ),
 ]
 
 COUNTER = sys.executable, str(Path(__file__).parents[1] / "testing/programs/counter.py")

@@ -145,6 +145,44 @@ def test_packages_of_mapreduce_import_only_those_before_them() -> None:
     assert not [(module, target) for module, target in between if level(module) < level(target)]
 
 
+TESTING_PARTS = {
+    "simulator": set(),
+    "simulations": {"simulator"},
+    "model_checker": {"simulator", "simulations"},
+    "chaos": {"simulator"},
+    "kill_tests": {"chaos"},
+}
+"""The parts of `engine.testing`, and the others that each may import. `kill_tests` is for users."""
+
+
+def imports_between_testing_parts(files: dict[str, Source]) -> Iterator[str]:
+    prefix = "engine.testing."
+    for module, targets in graph(files, typing_too=True).items():
+        if module.startswith(prefix):
+            part = module.split(".")[2]
+            if part not in TESTING_PARTS:
+                yield f"{module} belongs to no part"
+            allowed = tuple(prefix + one for one in {part, *TESTING_PARTS.get(part, ())})
+            for target in targets:
+                if package(target) == "engine.testing" and not target.startswith(allowed):
+                    yield f"{module} imports {target}"
+
+
+def test_parts_of_testing_import_in_one_direction() -> None:
+    found = sorted(imports_between_testing_parts(product()))
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize(
+    ("module", "target"),
+    [("chaos.a", "kill_tests.b"), ("kill_tests.a", "simulations.b"), ("loose", "loose")],
+)
+def test_wrong_import_between_parts_of_testing_is_found(module: str, target: str) -> None:
+    texts = {target: "", module: f"import engine.testing.{target}\n"}
+    files = {f"engine.testing.{name}": Source("engine/x.py", text) for name, text in texts.items()}
+    assert list(imports_between_testing_parts(files))
+
+
 def imports_of_testing(files: dict[str, Source]) -> Iterator[str]:
     for module, targets in graph(files, typing_too=True).items():
         if module.startswith(INSTRUMENTS):

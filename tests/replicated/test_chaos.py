@@ -10,7 +10,7 @@ from support import TIME_FACTOR, ci_or_full, engine
 
 from engine.errors import UsageError
 from engine.replicated.definition import load_class
-from engine.testing.class_calls import calls_of_function, generated_calls
+from engine.testing.kill_tests.class_calls import calls_of_function, generated_calls
 
 CLASSES = Path(__file__).with_name("example_classes.py")
 

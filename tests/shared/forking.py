@@ -29,7 +29,7 @@ from support import ci_or_full, eventually, is_running
 
 from engine.runtime.interpreter import has_pidfd
 from engine.testing.chaos.keeper import Keeper
-from engine.testing.temporary_store import REDIS_MODULES, REPLICA_MODULES
+from engine.testing.kill_tests.temporary_store import REDIS_MODULES, REPLICA_MODULES
 
 FOLDERS = ("cli", "kv", "labs", "mapreduce", "redis", "replica", "replicated", "shards", "web")
 COMMAND_MODULES = "ctypes engine_cmd.main engine.testing.chaos.keeper locale pkgutil"

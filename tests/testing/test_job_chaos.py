@@ -15,10 +15,10 @@ from mapreduce import orders
 from support import ci_or_full, engine, import_or_skip, is_running, status_after
 
 from engine.mapreduce.outputs.output_committer import OutputDirectory
-from engine.testing.job_chaos.fault_plan import POINTS, plan_faults
+from engine.testing.kill_tests.job_chaos.fault_plan import POINTS, plan_faults
 
 pytestmark = pytest.mark.forked_programs(
-    "engine_cmd.instruments.mr_chaos", "engine.testing.job_chaos.runner", "email.utils"
+    "engine_cmd.instruments.mr_chaos", "engine.testing.kill_tests.job_chaos.runner", "email.utils"
 )
 JOBS = APPS / "chaos_jobs.py"
 TEXTS = {
@@ -28,12 +28,12 @@ TEXTS = {
 PHASES = ("plan", "map", "commit", "shuffle", "reduce", "publish")
 MAIN = "import sys; from engine_cmd.main import main; sys.exit(main(sys.argv[1:]))"
 FEWER_RUNS = ci_or_full(
-    "from engine.testing.job_chaos import experiments\n"
+    "from engine.testing.kill_tests.job_chaos import experiments\n"
     "experiments.SEEDS = experiments.CONFIRMATIONS = 1\n",
     "",
 )
 NO_FAULTS = FEWER_RUNS + (
-    "from engine.testing.job_chaos import runner\n"
+    "from engine.testing.kill_tests.job_chaos import runner\n"
     "runner.JobChaos._inject_faults = lambda *arguments: None\n"
 )
 """Leaves the finding to the experiments, and saves the time of the faults."""
@@ -193,7 +193,7 @@ MORE_PLANTED = [
     ("job", "cause", "method", "detail"), ci_or_full(PLANTED, PLANTED + MORE_PLANTED)
 )
 def test_planted_fault_is_found_and_explained(texts, job, cause, method, detail):
-    seeds = "from engine.testing.job_chaos import experiments; experiments.SEEDS = 8\n"
+    seeds = "from engine.testing.kill_tests.job_chaos import experiments; experiments.SEEDS = 8\n"
     report = chaos(job, texts, code=1, plant=NO_FAULTS + seeds * (cause == "set-order"))
     found, difference = report["cause"], report["difference"]
     assert (report["verdict"], found["name"], found["method"]) == ("failed", cause, method)
@@ -295,7 +295,7 @@ def test_counters_that_the_engine_loses_are_found(texts):
 
 def test_run_without_a_hit_is_no_pass(texts):
     plant = (
-        "from engine.testing.job_chaos import fault_plan, runner\n"
+        "from engine.testing.kill_tests.job_chaos import fault_plan, runner\n"
         "late = fault_plan.Fault(1, 'map', 'split read', 1000, 'worker', 'kill')\n"
         "runner.plan_faults = lambda seed, steps: [[late]]\n"
     )
@@ -311,7 +311,7 @@ def test_job_without_output_is_no_pass(texts):
 
 def test_hanging_run_is_no_pass(texts):
     plant = (
-        "from engine.testing.job_chaos import fault_plan, runner\n"
+        "from engine.testing.kill_tests.job_chaos import fault_plan, runner\n"
         "runner.TIMEOUT_SECONDS, runner.TIMEOUT_FACTOR = 0.5, 0\n"
         "fault_plan.PAUSE_MS['coordinator'] = (10**9, 10**9)\n"
     )
@@ -321,7 +321,7 @@ def test_hanging_run_is_no_pass(texts):
 @pytest.mark.parametrize("name", ["a.txt", "new.txt"])
 def test_input_that_changes_gives_no_verdict(texts, name):
     plant = (
-        "from engine.testing.job_chaos import runner\n"
+        "from engine.testing.kill_tests.job_chaos import runner\n"
         "def plan(*arguments, plan=runner.plan_faults):\n"
         f"    open('texts/{name}', 'w').write('other')\n"
         "    return plan(*arguments)\n"
@@ -358,7 +358,7 @@ def test_wrong_argument_gets_one_sentence(texts, tmp_path, arguments, code, word
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_end_of_the_command_leaves_no_paused_process(texts, tmp_path, number):
     plant = (
-        "from engine.testing.job_chaos import fault_plan, runner\n"
+        "from engine.testing.kill_tests.job_chaos import fault_plan, runner\n"
         "pause = fault_plan.Fault(1, '', 'part journaled', 1, 'coordinator', 'pause', 10**9)\n"
         "runner.plan_faults = lambda seed, steps: [[pause]]\n"
         "from engine_cmd.main import main; main()"
@@ -387,7 +387,7 @@ def test_process_of_another_group_gets_no_signal(texts, tmp_path):
         bystander = start(code="import signal; signal.pause()")
         plant = (
             "import os\n"
-            "from engine.testing.job_chaos.job_run import JobRun\n"
+            "from engine.testing.kill_tests.job_chaos.job_run import JobRun\n"
             "def on_point(self, packet, pipe, on_point=JobRun._on_point):\n"
             "    if packet['pid'] != self._pid:  # as if the pids of workers had been reused\n"
             f"        packet['pid'] = {bystander.pid}\n"

@@ -13,13 +13,13 @@ import pytest
 from harness import programs
 from support import eventually, is_running
 
-from engine.testing.process_group import RUNNING, process_state, send_signal
+from engine.testing.chaos.process_group import RUNNING, process_state, send_signal
 
 pytestmark = pytest.mark.processes
 
 PROGRAM = """
 import json, os, signal, subprocess, sys, tempfile
-from engine.testing.process_group import run_in_process_group
+from engine.testing.chaos.process_group import run_in_process_group
 
 def function(folder, stop):
     for number in (signal.SIGCONT, signal.SIGSTOP):

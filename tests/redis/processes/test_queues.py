@@ -34,7 +34,7 @@ from support import ci_or_full, eventually, import_or_skip, run
 
 from engine.kv.sharding import shard_of
 from engine.testing import TemporaryStore
-from engine.testing.new_store import SHARDS
+from engine.testing.kill_tests.new_store import SHARDS
 
 pytestmark = pytest.mark.processes
 

@@ -14,7 +14,7 @@ from web.browser.chrome import Tab, browser
 from web.browser.layout import check_layout
 
 from engine.kv.client.store import Store
-from engine.testing.process_group import RUNNING, process_state
+from engine.testing.chaos.process_group import RUNNING, process_state
 
 pytestmark = pytest.mark.processes
 

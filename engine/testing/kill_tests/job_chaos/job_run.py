@@ -25,9 +25,14 @@ from engine.mapreduce.request import Request
 from engine.record import Record
 from engine.runtime.child_setup import become_child
 from engine.runtime.termination import flush_streams
-from engine.testing.job_chaos.fault_plan import COORDINATOR, KILL, Fault
-from engine.testing.job_chaos.hooks import DEFINITION, PACKET_BYTES_MAX, TEXT_MAX, run_coordinator
-from engine.testing.job_chaos.variation import Variation
+from engine.testing.kill_tests.job_chaos.fault_plan import COORDINATOR, KILL, Fault
+from engine.testing.kill_tests.job_chaos.hooks import (
+    DEFINITION,
+    PACKET_BYTES_MAX,
+    TEXT_MAX,
+    run_coordinator,
+)
+from engine.testing.kill_tests.job_chaos.variation import Variation
 
 EXIT_SECONDS = 10.0
 """Time that the killed processes of a run have to exit."""

@@ -25,7 +25,7 @@ from engine.testing.chaos.keeper import Keeper
 
 if TYPE_CHECKING:
     from engine.kv.client.store import Store
-    from engine.testing.store_group import StoreGroup
+    from engine.testing.kill_tests.store_group import StoreGroup
 
 REPLICAS_MAX, GROUPS_MAX = 9, 16
 SEED_VARIABLE = "ENGINE_SEED"
@@ -106,7 +106,7 @@ class TemporaryStore(Closeable):
         from engine.runtime.tcp_ports import reserve_port
         from engine.shards.deployments.store_folders import part_folder
         from engine.testing.chaos.process_cluster import Cluster
-        from engine.testing.store_group import StoreGroup
+        from engine.testing.kill_tests.store_group import StoreGroup
 
         self.cluster = os.path.join(keeper.folder, "store")
         """The store's folder, for `Store(…)`, `--cluster` and $ENGINE_CLUSTER."""
@@ -129,7 +129,7 @@ class TemporaryStore(Closeable):
         with open(os.path.join(self.keeper.folder, "creation"), "w+", errors="replace") as errors:
             arguments = self.cluster, str(replicas), str(groups)
             process = self.keeper.run_module(
-                "engine.testing.new_store", arguments, stderr=errors.fileno()
+                "engine.testing.kill_tests.new_store", arguments, stderr=errors.fileno()
             )
             if process.wait():
                 errors.seek(0)

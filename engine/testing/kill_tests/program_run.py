@@ -23,8 +23,8 @@ from engine.record import Record
 from engine.testing.chaos.fault_plan import NO_FAULT, Fault, check_kind, schedule
 from engine.testing.chaos.keeper import KeptProcess
 from engine.testing.chaos.nemesis import Nemesis
-from engine.testing.process_group import RUNNING, process_state
-from engine.testing.temporary_store import TemporaryStore
+from engine.testing.chaos.process_group import RUNNING, process_state
+from engine.testing.kill_tests.temporary_store import TemporaryStore
 
 KINDS = (
     *("kill", "pause", "lost-disk", "lead"),

@@ -6,7 +6,7 @@ import re
 from itertools import zip_longest
 from typing import Any
 
-from engine.testing.job_chaos.call_trace import (
+from engine.testing.kill_tests.job_chaos.call_trace import (
     CLOCK,
     DROPPED,
     GENERATOR,
@@ -15,7 +15,12 @@ from engine.testing.job_chaos.call_trace import (
     Call,
     differing_calls,
 )
-from engine.testing.job_chaos.experiments import KEEPS_STATE, NOT_ASSOCIATIVE, RANDOM, Experiment
+from engine.testing.kill_tests.job_chaos.experiments import (
+    KEEPS_STATE,
+    NOT_ASSOCIATIVE,
+    RANDOM,
+    Experiment,
+)
 
 _NOTICED = {CLOCK: "The job reads the clock in", STATE: "While it runs, the job changes"}
 _FOR_COUNTER = (

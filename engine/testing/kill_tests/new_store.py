@@ -1,6 +1,6 @@
 """Creates the folder of a temporary store, as `engine kv up` or `engine shards up` would leave it.
 
-    python -m engine.testing.new_store FOLDER REPLICAS GROUPS
+    python -m engine.testing.kill_tests.new_store FOLDER REPLICAS GROUPS
 
 It runs as a child of the keeper, so that the folders for sockets are created in the keeper's own.
 """

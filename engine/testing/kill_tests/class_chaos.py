@@ -29,8 +29,8 @@ from engine.testing.chaos.invariants import Undecided, Violation, WrongData
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.runner import POLL_SECONDS, STOP_SECONDS, ChaosRun, OnProgress, RunConfig
 from engine.testing.chaos.workload import PAUSE_SECONDS, PINNED_SECONDS, SharedState
-from engine.testing.class_calls import CallSource
-from engine.testing.class_replay import diagnose
+from engine.testing.kill_tests.class_calls import CallSource
+from engine.testing.kill_tests.class_replay import diagnose
 from engine.verify.history import Operation
 
 CLIENTS = 4

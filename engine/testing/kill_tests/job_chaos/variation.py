@@ -32,7 +32,7 @@ from engine.mapreduce.job import (
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS
 from engine.mapreduce.messages import JobConfig, Map
 from engine.record import Record
-from engine.testing.job_chaos.call_trace import (
+from engine.testing.kill_tests.job_chaos.call_trace import (
     CLOCK,
     DROPPED,
     HAS_COMBINE,
@@ -43,7 +43,7 @@ from engine.testing.job_chaos.call_trace import (
     subject_of,
     variables_of,
 )
-from engine.testing.job_chaos.virtual_clock import VirtualClock
+from engine.testing.kill_tests.job_chaos.virtual_clock import VirtualClock
 
 REORDER_MAP, REPEAT_REDUCE = "reorder-map", "repeat-reduce"
 SKIP_COMBINE, NEST_COMBINE, COMMIT_SPLITS = "skip-combine", "nest-combine", "new-workers"

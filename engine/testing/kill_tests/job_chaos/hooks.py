@@ -27,8 +27,8 @@ from engine.mapreduce.job import job_counters, restore_counters
 from engine.mapreduce.request import Request, Summary
 from engine.runtime import interpreter
 from engine.sansio import Event, Received, Send, Write
-from engine.testing.job_chaos.fault_plan import PUBLISH_POINTS
-from engine.testing.job_chaos.variation import Variation, VariedWorker
+from engine.testing.kill_tests.job_chaos.fault_plan import PUBLISH_POINTS
+from engine.testing.kill_tests.job_chaos.variation import Variation, VariedWorker
 
 SETTINGS = "_ENGINE_JOB_CHAOS"
 """Variable through which the workers of a step get the settings of their run."""

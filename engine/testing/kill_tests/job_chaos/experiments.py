@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from engine.record import Record
-from engine.testing.job_chaos import variation
-from engine.testing.job_chaos.call_trace import CLOCK, HAS_COMBINE, Call
-from engine.testing.job_chaos.fault_plan import KILL, WORKER, Fault
+from engine.testing.kill_tests.job_chaos import variation
+from engine.testing.kill_tests.job_chaos.call_trace import CLOCK, HAS_COMBINE, Call
+from engine.testing.kill_tests.job_chaos.fault_plan import KILL, WORKER, Fault
 
 DAY_NS = 86_400 * 10**9
 CLOCK_SHIFT_DAYS = {"ahead": 400.5636, "behind": -9000.2718}

@@ -11,8 +11,8 @@ from engine.mapreduce.outputs.output_committer import listed_outputs, read_manif
 from engine.mapreduce.outputs.output_formats import format_of_manifest
 from engine.mapreduce.outputs.output_reader import read_records
 from engine.record import Record
-from engine.testing.job_chaos.call_trace import Call, digest_of, shorten
-from engine.testing.job_chaos.job_run import JobRun
+from engine.testing.kill_tests.job_chaos.call_trace import Call, digest_of, shorten
+from engine.testing.kill_tests.job_chaos.job_run import JobRun
 
 _TOTALS = ("records", "skipped")
 """Counters of the engine in a manifest that are compared besides those of the job."""

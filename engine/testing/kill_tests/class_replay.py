@@ -1,6 +1,6 @@
 """Finds why a class is not deterministic, by replaying a history under changed conditions.
 
-    python -m engine.testing.class_replay CLASS HISTORY
+    python -m engine.testing.kill_tests.class_replay CLASS HISTORY
 
 | a replay differs from the first one | cause |
 |---|---|

@@ -18,14 +18,14 @@ from engine.mapreduce.store_url import is_store_url
 from engine.mapreduce.units import format_duration, plural
 from engine.runtime.limits import usable_cores
 from engine.storage.files import remove_tree
-from engine.testing.job_chaos import experiments
-from engine.testing.job_chaos.call_trace import Call, read_trace
-from engine.testing.job_chaos.differences import RunResult, first_difference, result_of
-from engine.testing.job_chaos.experiments import CONTROL, REPEAT, Experiment
-from engine.testing.job_chaos.fault_plan import Fault, plan_faults
-from engine.testing.job_chaos.findings import explain
-from engine.testing.job_chaos.job_run import JobRun, RunTimedOut, run_all
-from engine.testing.job_chaos.variation import Variation
+from engine.testing.kill_tests.job_chaos import experiments
+from engine.testing.kill_tests.job_chaos.call_trace import Call, read_trace
+from engine.testing.kill_tests.job_chaos.differences import RunResult, first_difference, result_of
+from engine.testing.kill_tests.job_chaos.experiments import CONTROL, REPEAT, Experiment
+from engine.testing.kill_tests.job_chaos.fault_plan import Fault, plan_faults
+from engine.testing.kill_tests.job_chaos.findings import explain
+from engine.testing.kill_tests.job_chaos.job_run import JobRun, RunTimedOut, run_all
+from engine.testing.kill_tests.job_chaos.variation import Variation
 
 TIMEOUT_SECONDS, TIMEOUT_FACTOR = 120.0, 30
 """A run may take the seconds, plus the factor times the undisturbed run for each worker."""
