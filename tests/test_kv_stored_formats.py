@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from harness import programs
 from kv.running_cluster import Cluster
-from support import engine, eventually
+from support import WATCHDOG, engine, eventually
 
 from engine.kv.client.store import Store
 
@@ -44,6 +44,6 @@ def test_a_store_and_a_backup_of_an_earlier_version(tmp_path: Path) -> None:
             assert json.loads(engine("kv", "range", *at, "--json").out).items() >= expected.items()
             assert json.loads(engine("kv", "lease", "show", LEASE, *at, "--json").out)["keys"] == 1
             eventually(partial(hashes_agree, cluster), description="equal data on all replicas")
-            with Store(cluster.dir) as store:
+            with Store(cluster.dir, timeout=WATCHDOG) as store:
                 assert store.put("new", "1") > newest
             cluster.down()

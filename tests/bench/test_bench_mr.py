@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import ci_or_full, engine, eventually, is_running, run, scaled_timeout, status_after
+from support import WATCHDOG, ci_or_full, engine, eventually, is_running, run, status_after
 
 from engine.bench.job_limits import PARTS, TaskTime, divide_time
 from engine.bench.job_runs import JobRunner
@@ -207,7 +207,7 @@ def test_signal_leaves_no_process(folder, tmp_path, number):
             eventually((folder / "started").exists)
             children = psutil.Process(process.pid).children(recursive=True)
             (os.killpg if number == signal.SIGINT else os.kill)(process.pid, number)
-            _, err = process.communicate(timeout=scaled_timeout(60))
+            _, err = process.communicate()
         finally:
             process.kill()
     assert b"Traceback" not in err
@@ -228,6 +228,7 @@ def shares_of(work, *arguments):
     return {name: part.share for name, part in parts.items()}
 
 
+@pytest.mark.real_timeouts
 @pytest.mark.parametrize(
     ("limit", "arguments"),
     [
@@ -241,19 +242,17 @@ def shares_of(work, *arguments):
     ],
 )
 def test_planted_limit_is_found(folder, tmp_path, limit, arguments):
-    """A short input usually suffices; on a busy computer, the start of the job may outweigh it."""
+    """Shares are of the elapsed time, so on a busy computer the start of the job may outweigh
+    the planted part."""
     os.mkfifo("fifo")
+    lines = 2 * LINES
     record = gzip.compress(b'{"a": %s}\n' % json.dumps([[{"b": 1.5}]] * 5000).encode())
-    for lines in (LINES // 4, LINES, 2 * LINES):
-        (folder / "lines.txt").write_text("".join(f"line {n}\n" for n in range(lines)))
-        (folder / "nested.jsonl.gz").write_bytes(record * 75 * lines)
-        (tmp_path / str(lines)).mkdir()
-        shares = shares_of(tmp_path / str(lines), *arguments.split())
-        if limit != "disk":
-            del shares["disk"]  # other tests may keep it busy for any time
-        if max(shares, key=shares.get) == limit:
-            return
-    pytest.fail(f"the limit is not {limit}: {shares}")
+    (folder / "lines.txt").write_text("".join(f"line {n}\n" for n in range(lines)))
+    (folder / "nested.jsonl.gz").write_bytes(record * 75 * lines)
+    shares = shares_of(tmp_path, *arguments.split())
+    if limit != "disk":
+        del shares["disk"]  # other tests may keep it busy for any time
+    assert max(shares, key=shares.get) == limit, shares
 
 
 @pytest.mark.parametrize(
@@ -319,7 +318,7 @@ def test_stopwatch_counts_the_whole_tree_and_ends_orphans(folder):
             return super().__call__(launcher)
 
     command = [sys.executable, "-c", PARENT_AND_ORPHAN]
-    ran = measure(command, folder, os.environ, timeout=scaled_timeout(60), watch=Sampler())
+    ran = measure(command, folder, os.environ, timeout=WATCHDOG, watch=Sampler())
     assert (ran.code, ran.timed_out, ran.left_behind > 0) == (3, False, True)
     assert ran.tree > 200e6 > ran.largest > 100e6
     assert min(ran.cpu, ran.wall) > 0.25

@@ -17,7 +17,7 @@ from in_process_gateway import CertificateAuthority
 from kv.client_suite.deployments import DEPLOYMENTS
 from kv.processes.test_cluster_file_replicas import free_address
 from raw_redis_client import RawRedisClient, is_listening, require_program
-from support import engine, eventually, scaled_timeout, status_after
+from support import WATCHDOG, engine, eventually, status_after
 
 from engine.bench import store_report
 from engine.bench.store_benchmark import StoreCase
@@ -32,8 +32,7 @@ from engine.testing import TemporaryStore
 from engine_cmd.main import run as run_command
 
 pytestmark = pytest.mark.processes
-PATIENCE = scaled_timeout(60)
-SMALL = ["--records", "300", "--no-html", "--timeout", str(PATIENCE)]
+SMALL = ["--records", "300", "--no-html", "--timeout", str(WATCHDOG)]
 QUICK = [*SMALL, "--seconds", "0.05", "--rounds", "1", "--mix", "A", "--clients", "8"]
 PASSWORD, QUOTED = "s3cret/p@ss", "s3cret%2Fp%40ss"
 
@@ -61,7 +60,7 @@ def interrupt(number, has_keys, *flags):
             assert has_keys()
             process.send_signal(number)
             process.send_signal(number)
-            assert process.wait(PATIENCE) in (status_after(number), -number), process.stderr.read()
+            assert process.wait() in (status_after(number), -number), process.stderr.read()
         finally:
             process.kill()
 
@@ -139,9 +138,9 @@ def test_write_is_carried_out_once_when_the_leader_fails_before_its_answer_arriv
                 hit.extend(getattr(store, fault)(store.leader()))
 
     hit = []
-    with TemporaryStore(proxy=False) as store, Failing(store.cluster, timeout=PATIENCE) as target:
+    with TemporaryStore(proxy=False) as store, Failing(store.cluster, timeout=WATCHDOG) as target:
         LoadGenerator(target, 20_000).fill(10)
-        info = store.client(timeout=PATIENCE).info()
+        info = store.client(timeout=WATCHDOG).info()
         assert (info.keys, info.revision, target.retried > 0) == (20_000, 20_000, True)
 
 
@@ -219,7 +218,7 @@ def test_late_or_busy_generator_is_named_as_the_limit():
 @pytest.fixture(scope="module", params=DEPLOYMENTS)
 def deployment(request, tmp_path_factory):
     with DEPLOYMENTS[request.param](tmp_path_factory.mktemp("store")) as started:
-        with Store(started.cluster, timeout=PATIENCE) as store:
+        with Store(started.cluster, timeout=WATCHDOG) as store:
             for key in "a", "engine-bench-", "engine-bench-000000000000/000000000001", "z":
                 store.put(key, "mine")
         yield started
@@ -228,7 +227,7 @@ def deployment(request, tmp_path_factory):
 @pytest.fixture
 def store(deployment):
     """Client of a store whose keys, with their revisions, must be the same after the test."""
-    with Store(deployment.cluster, timeout=PATIENCE) as client:
+    with Store(deployment.cluster, timeout=WATCHDOG) as client:
         before = [*client.range()]
         yield client
         assert [*client.range()] == before
@@ -263,7 +262,7 @@ def test_requests_bypass_the_library_once_the_leaders_are_known(deployment, stor
         )
 
     carried = []
-    with LoadGenerator(Counting(deployment.cluster, timeout=PATIENCE), 20) as generator:
+    with LoadGenerator(Counting(deployment.cluster, timeout=WATCHDOG), 20) as generator:
         generator.fill(300_000)
         assert eventually(is_direct)
 
@@ -293,7 +292,7 @@ def test_signal_waits_for_the_outstanding_writes(deployment, store):
     seen = []
     with (
         pytest.raises(KeyboardInterrupt),
-        LoadGenerator(Interrupted(deployment.cluster, timeout=PATIENCE), 10**6) as generator,
+        LoadGenerator(Interrupted(deployment.cluster, timeout=WATCHDOG), 10**6) as generator,
     ):
         generator.fill(10)
     assert (seen[0].started, seen[0].finished) == (1024, 1024)
@@ -307,7 +306,7 @@ def test_refusal_of_the_store_ends_the_run(deployment, store):
 
 @only("plain_folder")
 def test_read_of_a_missing_key_is_not_counted(deployment, store):
-    with LoadGenerator(StoreTarget(deployment.cluster, timeout=PATIENCE), 10) as generator:
+    with LoadGenerator(StoreTarget(deployment.cluster, timeout=WATCHDOG), 10) as generator:
         generator.fill(1)
         store.delete_prefix(generator.prefix)
         with pytest.raises(NotFoundError, match="deleted a key"):
@@ -317,7 +316,7 @@ def test_read_of_a_missing_key_is_not_counted(deployment, store):
 @only("sharded_folder")
 def test_load_follows_a_shard_that_moves(deployment, store):
     group = str(3 - store.configuration.owners[0])
-    with LoadGenerator(StoreTarget(deployment.cluster, timeout=PATIENCE), 100) as generator:
+    with LoadGenerator(StoreTarget(deployment.cluster, timeout=WATCHDOG), 100) as generator:
         generator.fill(10)
         assert engine("shards", "move", "0", group, "--cluster", deployment.cluster).code == 0
         eventually(lambda: generator.measure(Load(MIXES["A"], 8), 0.1) and generator.target.retried)
@@ -332,7 +331,7 @@ def test_keys_beyond_the_quota_are_removed():
 
 def test_keys_that_cannot_be_removed_are_named():
     with TemporaryStore(1, proxy=False) as store:
-        generator = LoadGenerator(StoreTarget(store.cluster, timeout=PATIENCE), 10)
+        generator = LoadGenerator(StoreTarget(store.cluster, timeout=WATCHDOG), 10)
         generator.fill(1)
         generator.target._options["timeout"] = 0.05
         store.kill(1)
@@ -426,7 +425,7 @@ def test_redis_port_of_a_sharded_store_is_a_redis_server():
 
 def test_silent_redis_ends_the_run(redis):
     address, client = redis
-    with RedisTarget(f"redis://:{QUOTED}@{address}", timeout=PATIENCE) as target:
+    with RedisTarget(f"redis://:{QUOTED}@{address}", timeout=WATCHDOG) as target:
         client.call("CLIENT", "PAUSE", "3600000", "WRITE")
         target._patience = 10**8
         with pytest.raises(ConnectionFailed, match="timed out"):
@@ -443,4 +442,4 @@ def test_other_protocol_is_not_taken_for_redis():
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=answer, daemon=True).start()
         with pytest.raises(ConnectionFailed, match="does not speak the Redis protocol"):
-            RedisTarget(f"redis://127.0.0.1:{server.getsockname()[1]}", timeout=PATIENCE)
+            RedisTarget(f"redis://127.0.0.1:{server.getsockname()[1]}", timeout=WATCHDOG)

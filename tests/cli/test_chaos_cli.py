@@ -14,7 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import engine, eventually, scaled_timeout, status_after
+from support import WATCHDOG, check_speed, engine, eventually, first_seed, status_after
 
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.mutants import MUTANTS
@@ -27,6 +27,8 @@ pytestmark = [
 ]
 
 PLAN = [Fault("kill:leader", 0.2, 1), Fault("quiet", 0.2, 2)]
+PATIENT = ("--patience", "30")
+"""Makes the shortest deadline of a run, 10 s for a recovery, as long as the watchdog."""
 
 
 @pytest.fixture
@@ -119,14 +121,14 @@ def test_sharded_run_has_all_faults() -> None:
 @pytest.mark.usefixtures("library")
 def test_plan_is_replayed(plan: str, tmp_path: Path) -> None:
     folder = tmp_path / "run"
-    ran = engine("chaos", "--dir", str(folder), "--plan", plan, "--json")
+    ran = engine("chaos", "--dir", str(folder), "--plan", plan, *PATIENT, "--json")
     assert ran.code == 0, ran
     report = json.loads(ran.out)
     assert (report["verdict"], report["violations"], report["error"]) == ("ok", [], None)
     assert report["accidents"] == {"kill": 1, "quiet": 1}
     assert (report["seed"], report["replicas"]) == (1, 3)
     assert report["operations"]["acknowledged"]["append"] > 0
-    assert report["recovery_seconds"]["max"] < scaled_timeout(10)
+    check_speed(report["recovery_seconds"]["max"], 10, "the recovery")
     assert [line.split()[2] for line in ran.err.splitlines()[1:]] == ["kill:leader", "quiet"]
     assert (folder / "plan.json").read_text() == Path(plan).read_text()
     ran = engine("verify", str(folder / "history.jsonl"), "--model", "store", "--json")
@@ -139,7 +141,7 @@ def test_plan_is_replayed(plan: str, tmp_path: Path) -> None:
 @pytest.mark.usefixtures("library")
 def test_mutant_store_reports_violation(tmp_path: Path) -> None:
     folder = tmp_path / "run"
-    words = ("--seconds", "8", "--seed", "2", "--only", "resets:clients", "--replicas", "3")
+    words = ("--seconds", int(WATCHDOG), "--seed", 2, "--only", "resets:clients", "--replicas", 3)
     ran = engine("chaos", "--dir", str(folder), *words, "--unsafe", "no-dedupe", "--i-am-testing")
     assert ran.code == 1, ran
     assert "the store broke its guarantees:" in ran.out
@@ -160,7 +162,7 @@ def test_undecided_run_has_its_own_exit_code(
 ) -> None:
     """A run whose searches reach their limit continues, and reports it at the end."""
     folder = tmp_path / "run"
-    ran = engine("chaos", "--dir", str(folder), "--plan", plan, "--json", code=LIMITED)
+    ran = engine("chaos", "--dir", str(folder), "--plan", plan, *PATIENT, "--json", code=LIMITED)
     assert ran.code == 5, ran
     report = json.loads(ran.out)
     assert (report["verdict"], report["violations"]) == ("undecided", [])
@@ -186,12 +188,12 @@ def test_mutant_needs_consent_flag() -> None:
 @pytest.mark.usefixtures("library")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_ends_all_replicas(number: signal.Signals, tmp_path: Path) -> None:
-    with _running(tmp_path, "--replicas", "3") as process:
+    with _running(tmp_path, "--replicas", "3", "--seed", str(first_seed())) as process:
         children = psutil.Process(process.pid).children(recursive=True)
         assert len(children) >= 3
         journals = [j for j in Path("/dev/shm").glob("*.power") if _opened(process.pid, j)]
         process.send_signal(number)
-        process.communicate(timeout=scaled_timeout(30))
+        process.communicate()
         assert process.returncode == status_after(number)
     eventually(
         lambda: not any(child.is_running() for child in children), description="the end of all"
@@ -208,7 +210,7 @@ def test_signal_ends_run_without_running_replicas(tmp_path: Path) -> None:
     with _running(tmp_path, "--plan", str(path)) as process:
         eventually(lambda: _replicas(process.pid) <= 1, description="the death of a majority")
         process.send_signal(signal.SIGTERM)
-        out, err = process.communicate(timeout=scaled_timeout(30))
+        out, err = process.communicate()
         assert process.returncode == 128 + signal.SIGTERM, (out, err)
     assert (tmp_path / "run" / "history.jsonl").stat().st_size
 
@@ -218,7 +220,7 @@ def _running(tmp_path: Path, *flags: str) -> Iterator[subprocess.Popen[str]]:
     """Start a run, wait for its first fault, and end it after the test."""
     command = [sys.executable, "-m", "engine_cmd.main", "chaos", "--dir", str(tmp_path / "run")]
     with subprocess.Popen(
-        [*command, *flags], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        [*command, *PATIENT, *flags], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
         try:
             assert process.stderr is not None

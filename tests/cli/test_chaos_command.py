@@ -13,11 +13,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
-from threading import Timer
 
 import psutil
 import pytest
-from support import ci_or_full, engine, eventually, is_running, scaled_timeout, status_after
+from support import ci_or_full, engine, eventually, first_seed, is_running, status_after
 
 from engine.testing.kill_tests.program_run import KINDS, program_faults, program_kinds
 
@@ -29,22 +28,18 @@ pytestmark = [
 ]
 
 COUNTER = sys.executable, str(Path(__file__).parents[1] / "testing/programs/counter.py")
-TIMEOUT = scaled_timeout(180)
 SEEDS = ci_or_full(range(1), range(20))
 
 
 @contextmanager
 def chaos(*arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """Start a run, which the test may wait for until it is killed after `TIMEOUT`."""
-    command = [sys.executable, "-m", "engine_cmd.main", "chaos", *arguments]
+    """Start a run, and kill it after the block."""
+    command = [sys.executable, "-m", "engine_cmd.main", "chaos", "--seed", str(first_seed())]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-    with subprocess.Popen(command, **pipes, text=True) as process:
-        limit = Timer(TIMEOUT, process.kill)
-        limit.start()
+    with subprocess.Popen([*command, *arguments], **pipes, text=True) as process:
         try:
             yield process
         finally:
-            limit.cancel()
             process.kill()
 
 

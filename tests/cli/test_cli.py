@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import pytest
-from support import check_speed, engine, run, scaled_timeout
+from support import check_speed, ci_or_full, engine, run
 
 from engine import __version__, errors
 from engine.mapreduce import client
@@ -290,7 +290,7 @@ def test_top_keeps_keys_with_spaces_and_refuses_other_values(tmp_path: Any) -> N
 def test_version_is_quick() -> None:
     """The goal is 50 ms. The limit is twice as much CPU time, in the best of five runs."""
     seconds = []
-    for _ in range(5):
+    for _ in range(ci_or_full(1, 5)):
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
         ran = engine("--version")
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -342,7 +342,6 @@ def test_broken_pipe_is_not_reported() -> None:
             [sys.executable, "-m", "engine_cmd.main", "--help"],
             stdout=write,
             stderr=subprocess.PIPE,
-            timeout=scaled_timeout(20),
             check=False,
         )
     finally:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from kv.locks.pseudo_terminal import terminal
 from kv.running_cluster import cluster
-from support import eventually, run, scaled_timeout
+from support import eventually, run
 
 pytestmark = pytest.mark.processes
 ENGINE = shlex.join([sys.executable, "-m", "engine"])
@@ -60,7 +60,7 @@ def test_one_ctrl_c_ends_a_shell_loop(tmp_path: Path, command: str) -> None:
             eventually((tmp_path / "started").exists, description="the job")
         finally:
             os.killpg(shell.pid, signal.SIGINT)
-        out, err = shell.communicate(timeout=scaled_timeout(60))
+        out, err = shell.communicate()
     assert (shell.returncode, err) == (-signal.SIGINT, "")
     assert not (tmp_path / "out").exists()
     if command.startswith(ENGINE):

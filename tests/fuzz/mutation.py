@@ -1,4 +1,4 @@
-"""Mutations of valid bytes. The seed depends on the commit, so each commit tries other inputs.
+"""Mutations of valid bytes. The seed is fixed; each soak has another one.
 
 A failing input is printed as hex. Save it as a file in `regressions/TARGET/`, or for a decoder
 without a target in `corpus/`; every later run tries it first.
@@ -7,12 +7,11 @@ without a target in `corpus/`; every later run tries it first.
 from __future__ import annotations
 
 import random
-import subprocess
 from collections.abc import Callable, Iterator, Sequence
-from functools import cache
 from pathlib import Path
 
 import pytest
+from support import first_seed
 
 FOLDER = Path(__file__).parent
 CORPUS = FOLDER / "corpus"
@@ -23,13 +22,6 @@ ODD_BYTES = (
     b"\x91" * 100, b"\x81\xa1a\x01", b"\xc3", b"\xa1\xff", b"\x80\x04\x95",
 )  # fmt: skip
 """Range limits, msgpack headers with large lengths, other msgpack types, and a pickle."""
-
-
-@cache
-def commit() -> bytes:
-    """Return the commit that seeds are derived from; without git, derive them from the corpus."""
-    git = subprocess.run(["git", "rev-parse", "HEAD"], cwd=FOLDER, capture_output=True, check=False)
-    return git.stdout or b"".join(path.read_bytes() for path in sorted(CORPUS.rglob("*.bin")))
 
 
 def corpus(name: str) -> dict[str, bytes]:
@@ -69,7 +61,7 @@ def mutate(rng: random.Random, data: bytes, others: list[bytes], tokens: Sequenc
 def mutants(name: str, good: list[bytes], rounds: int, tokens: Sequence[bytes]) -> Iterator[bytes]:
     """Yield the good inputs, then `rounds` mutations of them."""
     yield from good
-    rng = random.Random(commit() + name.encode())
+    rng = random.Random(f"{first_seed()} {name}")
     for _ in range(rounds):
         yield mutate(rng, rng.choice(good), good, tokens)
 

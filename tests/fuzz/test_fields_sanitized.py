@@ -1,7 +1,7 @@
 """The parsers of the field kernel under AddressSanitizer, without SSE2, and on emulated ARM.
 
 `fields_driver.c` gives each buffer exactly its size, so that one byte too many is an error. The
-seed depends on the commit; a failure prints its case.
+seed is that of `first_seed`; a failure prints its case.
 """
 
 import os
@@ -25,8 +25,8 @@ from fields_reference import (
     json_case,
     json_reference,
 )
-from mutation import FOLDER, commit
-from support import IN_CI, ci_or_full, run, scaled_timeout
+from mutation import FOLDER
+from support import IN_CI, ci_or_full, first_seed, run
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
@@ -72,7 +72,7 @@ LIMIT_CASES = {
 @cache
 def cases_of(name):
     """Return the separator, the arguments and the expected result of each case of a format."""
-    rng, (generate, reference) = random.Random(commit() + name.encode()), FORMATS[name]
+    rng, (generate, reference) = random.Random(f"{first_seed()} {name}"), FORMATS[name]
     cases = [(b"\n\n", case) for case in LIMIT_CASES[name]]
     cases += [(rng.choice(SEPARATORS), generate(rng)) for _ in range(ci_or_full(2000, 100_000))]
     return [(separator, case, reference(*case)) for separator, case in cases]
@@ -134,7 +134,6 @@ def test_parser_stays_within_its_buffers_and_equals_the_reference(driver, name):
         input=encode(len(cases)) + b"".join(encode_case(name, *case[:2]) for case in cases),
         capture_output=True,
         env={**os.environ, "ASAN_OPTIONS": "detect_leaks=0"},  # containers may forbid its ptrace
-        timeout=scaled_timeout(300),
         check=False,
     )
     results = list(decode_results(ran.stdout))

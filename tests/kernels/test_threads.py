@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import msgpack
 import pytest
 from code_rules import ROOT, kernel_sources
-from support import ci_or_full, run, scaled_timeout
+from support import WATCHDOG, ci_or_full, run
 
 from engine import mapreduce
 from engine.kernels.count_merge import merge_to_text
@@ -33,7 +33,7 @@ KERNELS = [path.stem for path in kernel_sources()]
 
 def in_threads(function):
     """Call `function` with the number of each thread, at the same time. Returns the results."""
-    barrier = threading.Barrier(THREADS, timeout=scaled_timeout(60))
+    barrier = threading.Barrier(THREADS, timeout=WATCHDOG)
 
     def call(number):
         barrier.wait()
@@ -81,7 +81,7 @@ def test_gets_of_separate_tables_keep_their_responses():
 
 def test_puts_of_separate_tables_keep_their_requests():
     """The callback makes all threads meet inside the kernel, also where there is a GIL."""
-    barrier = threading.Barrier(THREADS, timeout=scaled_timeout(60))
+    barrier = threading.Barrier(THREADS, timeout=WATCHDOG)
 
     def write(number):
         sessions = [new_session(0, bytes([n]) * 8) for n in range(3)]

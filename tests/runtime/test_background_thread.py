@@ -136,12 +136,11 @@ def test_close_waits_for_running_job_and_drops_others() -> None:
     worker = BackgroundThread(work)
     for number in range(3):
         worker.submit(Job(number, number))
-    assert begun.wait(10)
+    begun.wait()
     closing = threading.Thread(target=worker.close)
     closing.start()
     eventually(lambda: worker._jobs.qsize() == 1, description="the rest to be given up")
     go_on.set()
-    closing.join(10)
-    assert not closing.is_alive()
+    closing.join()
     assert done == [0]
     worker.close()  # a second call does nothing

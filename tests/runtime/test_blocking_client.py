@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from time import monotonic
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import zmq
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError, UsageError
 from engine.mapreduce.messages import Scanned, Stop
@@ -21,9 +22,12 @@ from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Received
 from engine.wire import token_auth
 from engine.wire.endpoint import Listener
 
+UNANSWERED = -5
+
 
 class Service:
-    """Server thread that answers `Scanned(n)` with `Stop("n")`, except for negative numbers."""
+    """Server thread that answers `Scanned(n)` with `Stop("n")`; a negative number only when it
+    is repeated, and `UNANSWERED` never."""
 
     def __init__(self, address: str = "ipc://*", **options: Any) -> None:
         self.listener = Listener(address, **({"roles": ("client",)} | options))
@@ -39,8 +43,9 @@ class Service:
             zmq.zmq_poll(polled, 10)
             for event in self.listener.poll(100, 1 << 20):
                 self.events.append(event)
-                if isinstance(event, Received) and event.message.attempt >= 0:
-                    self.listener.send(event.link, Stop(str(event.message.attempt)))
+                number = event.message.attempt if isinstance(event, Received) else UNANSWERED
+                if number >= 0 or (number != UNANSWERED and self.received().count(number) > 1):
+                    self.listener.send(event.link, Stop(str(number)))
 
     def received(self) -> list[int]:
         return [e.message.attempt for e in self.events if isinstance(e, Received)]
@@ -100,8 +105,7 @@ class EchoCall(RetryingCall):
 class EchoClient(Client):
     """A client like those of the services."""
 
-    def __init__(self, *addresses: str, timeout: float | None = 20.0, **options: Any) -> None:
-        timeout = None if timeout is None else scaled_timeout(timeout)
+    def __init__(self, *addresses: str, timeout: float | None = WATCHDOG, **options: Any) -> None:
         super().__init__(CallRunner(timeout=timeout, **options))
         self.addresses = addresses
         self.connected: set[str] = set()
@@ -111,6 +115,11 @@ class EchoClient(Client):
         return self._runner.run(
             EchoCall(number, *addresses, runner=self._runner, connected=self.connected)
         )
+
+    def request_briefly(self, number: int) -> Any:
+        """Send a request with a timeout that is meant to expire."""
+        with patch.object(self._runner, "_timeout", 0.1):
+            return self.request(number)
 
 
 # --- answers -------------------------------------------------------------------------------------
@@ -178,14 +187,12 @@ def test_role_is_sent_to_server(serve: Callable[..., Service]) -> None:
 
 
 def test_missing_server_raises_connection_failed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        environment, "WAIT_MS_MAX", 60_000
-    )  # only the call sets the time to wake up
+    monkeypatch.setattr(environment, "WAIT_MS_MAX", 3_600_000)  # only the call ends a wait
     began = monotonic()
     with EchoClient("ipc:///nowhere/at/all", timeout=0.2) as client:
         with pytest.raises(ConnectionFailed, match="No answer from ipc:///nowhere/at/all"):
             client.request(1)
-        assert 0.2 <= monotonic() - began < scaled_timeout(20)
+        assert monotonic() - began >= 0.2
         with pytest.raises(ConnectionFailed, match="nothing was done"):
             client.request(2)
 
@@ -194,26 +201,30 @@ def test_unanswered_request_raises_outcome_unknown(
     serve: Callable[..., Service],
 ) -> None:
     service = serve()
-    with EchoClient(service.address, timeout=1) as client:
-        client.request(1)
+    with EchoClient(service.address) as client:
+        assert client.request(-1) == (service.address, Stop("-1")), "a request is repeated"
         with pytest.raises(OutcomeUnknown, match="may have been done"):
-            client.request(-5)
+            client.request_briefly(UNANSWERED)
         assert client.request(2) == (service.address, Stop("2")), "the next call is a new one"
-    assert len([n for n in service.received() if n == -5]) > 1, "the request was repeated meanwhile"
 
 
 def test_request_to_disconnected_server_raises_connection_failed(
     serve: Callable[..., Service],
 ) -> None:
     service = serve()
-    with EchoClient(service.address, timeout=1) as client:
+    with EchoClient(service.address) as client:
         client.request(1)
         service.close()
-        # The client has not polled the connection since, so it may send the first request into it.
-        with pytest.raises((OutcomeUnknown, ConnectionFailed)):
-            client.request(2)
+
+        def has_noticed() -> bool:
+            """Until the client has polled the end of the connection, it sends requests into it."""
+            with pytest.raises((OutcomeUnknown, ConnectionFailed)):
+                client.request_briefly(2)
+            return not client.connected
+
+        eventually(has_noticed)
         with pytest.raises(ConnectionFailed):
-            client.request(3)
+            client.request_briefly(3)
 
 
 def test_error_of_call_is_raised(serve: Callable[..., Service]) -> None:

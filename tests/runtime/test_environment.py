@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import zmq
-from support import eventually, scaled_timeout
+from support import eventually
 
 from engine.errors import RefusedError, UsageError
 from engine.mapreduce.messages import Scanned, Stop
@@ -21,7 +21,7 @@ from engine.wire import token_auth
 from engine.wire.endpoint import Listener
 
 LIMITS = (100, 1 << 20)
-LONG = 60_000
+LONG = 3_600_000
 """Milliseconds that no test waits: a wait of this length is woken up, or hangs."""
 
 
@@ -300,13 +300,6 @@ def long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "WAIT_MS_MAX", LONG)
 
 
-def waited(environment: SocketEnvironment, until: int | None) -> float:
-    """Return the duration of a wait in seconds."""
-    began = monotonic_ns()
-    environment.wait(until)
-    return (monotonic_ns() - began) / SECOND
-
-
 @pytest.mark.usefixtures("long_waits")
 def test_wait_ends_when_message_arrives(scene: Endpoints) -> None:
     server, client = scene.server(), scene.environment()
@@ -316,12 +309,13 @@ def test_wait_ends_when_message_arrives(scene: Endpoints) -> None:
     for number in range(3):
         client.send([Send(peer(address_of(server)), Scanned(number + 1))])
         while Scanned(number + 1) not in scene.received(server):  # monitors may wake it, too
-            assert waited(server, None) < scaled_timeout(20)
+            server.wait(None)
             scene.events[server] += server.poll(*LIMITS)
         server.send([Send(link, Stop(str(number)))])
         while Stop(str(number)) not in scene.received(client):
-            assert waited(client, None) < scaled_timeout(20)
+            client.wait(None)
             scene.events[client] += client.poll(*LIMITS)
+    assert scene.received(client) == [Stop("0"), Stop("1"), Stop("2")]
 
 
 @pytest.mark.usefixtures("long_waits")
@@ -329,10 +323,11 @@ def test_wait_ends_when_client_connects(scene: Endpoints) -> None:
     server, client = scene.server(), scene.environment()
     client.send([Send(peer(address_of(server)), Scanned(1))])
     while not scene.events[client]:
-        assert waited(client, None) < scaled_timeout(20)
+        client.wait(None)
         scene.events[client] += client.poll(*LIMITS)
-        assert waited(server, server.now() + SECOND // 100) < scaled_timeout(20)
+        server.wait(server.now() + SECOND // 100)
         scene.events[server] += server.poll(*LIMITS)
+    assert scene.events[client] == [LinkChanged(peer(address_of(server)), True)]
 
 
 @pytest.mark.usefixtures("long_waits")
@@ -340,11 +335,10 @@ def test_wait_ends_at_deadline(scene: Endpoints) -> None:
     environment = scene.server()
     for nanos in (30_000_000, 1_500_000, 1):
         until = environment.now() + nanos
-        took = waited(environment, until)
+        environment.wait(until)
         assert environment.now() >= until, "too early: it would turn again and again"
-        assert took < scaled_timeout(20)
-    assert waited(environment, environment.now()) < scaled_timeout(20)
-    assert waited(environment, 0) < scaled_timeout(20), "a time that is past"
+    environment.wait(environment.now())
+    environment.wait(0)  # a time that is past
 
 
 @pytest.mark.usefixtures("long_waits")
@@ -359,7 +353,7 @@ def test_wait_ends_for_hello_retry(scene: Endpoints) -> None:
         client.poll(*LIMITS)
     said_at = client._peers[listener.address]._hello_sent_at
     while client._peers[listener.address]._hello_sent_at == said_at:
-        assert waited(client, None) < scaled_timeout(20)
+        client.wait(None)
         client.poll(*LIMITS)
     scene.poll_until(lambda: scene.events[client])
 
@@ -368,7 +362,7 @@ def test_wait_is_limited(scene: Endpoints) -> None:
     """Without a limit a termination signal would go unnoticed."""
     environment = scene.server()
     for until in (None, environment.now() + 3600 * SECOND):
-        assert waited(environment, until) < scaled_timeout(20)
+        environment.wait(until)
     assert module.WAIT_MS_MAX <= 500
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 from service_manager import NotifySocket, probe
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import RefusedError
 from engine.runtime import health as health_module
@@ -34,7 +34,7 @@ def server(health: Health) -> Iterator[ProbeServer]:
 
 def connect(server: ProbeServer) -> socket.socket:
     host, port = server.address.split(":")
-    return socket.create_connection((host, int(port)), scaled_timeout(30))
+    return socket.create_connection((host, int(port)), WATCHDOG)
 
 
 def test_probes_follow_the_reports_of_the_loop(

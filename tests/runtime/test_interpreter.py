@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import scaled_timeout
 
 ROOT = Path(__file__).resolve().parents[2]
 BEGIN = f"""
@@ -43,7 +42,6 @@ def run(
         input=text,
         capture_output=True,
         text=True,
-        timeout=scaled_timeout(60),
         check=False,
     )
 

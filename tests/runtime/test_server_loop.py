@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import json
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -16,7 +15,7 @@ from time import monotonic
 from typing import Any
 
 import pytest
-from support import scaled_timeout
+from support import WATCHDOG, check_speed
 
 from engine.runtime.environment import WAIT_MS_MAX
 from engine.runtime.server_loop import (
@@ -78,12 +77,11 @@ class Program:
     def read_line(self, where: str) -> str:
         """Return the next line of output."""
         stream: Any = getattr(self.process, where)
-        assert select.select([stream], [], [], scaled_timeout(20))[0], "no output"
         line: str = stream.readline()
         return line
 
     def wait_for_exit(self) -> tuple[int, str, str]:
-        out, err = self.process.communicate(timeout=scaled_timeout(20))
+        out, err = self.process.communicate()
         return self.process.returncode, out, err
 
 
@@ -107,7 +105,7 @@ def test_start_is_announced_as_sentence(start: Callable[..., Program]) -> None:
     assert sentence.startswith("engine: test server at ipc://")
     address = sentence.split(" at ")[1].strip()
     with Dialer(address, role="client") as dialer:
-        dialer.connect(scaled_timeout(10))  # the announced server accepts connections
+        dialer.connect(WATCHDOG)  # the announced server accepts connections
     program.process.terminate()
     assert program.wait_for_exit() == (0, "clean exit\n", "")
 
@@ -118,7 +116,7 @@ def test_start_is_announced_as_json(start: Callable[..., Program]) -> None:
     assert announcement.keys() == {"address", "pid"}
     assert announcement["pid"] == program.process.pid
     with Dialer(announcement["address"], role="client") as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
     program.process.terminate()
     assert program.wait_for_exit() == (0, "clean exit\n", "")
 
@@ -133,7 +131,7 @@ def test_signal_ends_server_promptly_with_exit_code_0(
     program.process.send_signal(number)
     code, out, err = program.wait_for_exit()
     assert (code, out, err) == (0, "clean exit\n", "")
-    assert monotonic() - began < scaled_timeout(WAIT_MS_MAX / 1000 + 3)
+    check_speed(monotonic() - began, WAIT_MS_MAX / 1000 + 3, "the exit")
 
 
 def test_repeated_signals_have_no_effect(start: Callable[..., Program]) -> None:

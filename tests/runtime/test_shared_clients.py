@@ -13,7 +13,7 @@ import pytest
 from harness import programs
 from kv.client_suite.test_forks import in_children
 from kv.running_cluster import cluster
-from support import engine, eventually, scaled_timeout
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import UsageError
 from engine.kv.cluster_config import load_cluster
@@ -26,7 +26,6 @@ pytestmark = [
     pytest.mark.processes,
     pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning"),
 ]
-TIMEOUT = scaled_timeout(60)
 
 
 @pytest.fixture(scope="module")
@@ -47,11 +46,11 @@ def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
         member = json.loads(engine("raft", "init", log, "--json").out)["members"][log]
         start("raft", "serve", "--dir", log, "--initial", f"{member}=ipc://{log}/peers")
         made = {
-            "commands": CommandClient([f"ipc://{log}/clients"], timeout=TIMEOUT),
-            "views": Views(views, timeout=TIMEOUT),
-            "backup": Store(views, timeout=TIMEOUT),
-            "locks": Locks([serve("lock", "--primary")], timeout=TIMEOUT),
-            "admin": AdminClient(load_cluster(store.dir)[0].admin, timeout=TIMEOUT),
+            "commands": CommandClient([f"ipc://{log}/clients"], timeout=WATCHDOG),
+            "views": Views(views, timeout=WATCHDOG),
+            "backup": Store(views, timeout=WATCHDOG),
+            "locks": Locks([serve("lock", "--primary")], timeout=WATCHDOG),
+            "admin": AdminClient(load_cluster(store.dir)[0].admin, timeout=WATCHDOG),
         }
         yield {name: stack.enter_context(client) for name, client in made.items()}
 

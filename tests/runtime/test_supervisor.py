@@ -11,14 +11,13 @@ import signal
 import subprocess
 import sys
 import textwrap
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
-from support import TIME_FACTOR, ci_or_full, eventually, is_running, run, scaled_timeout
+from support import ci_or_full, eventually, is_running, run
 
 ROOT = Path(__file__).resolve().parents[2]
 LINUX = sys.platform == "linux"
@@ -76,11 +75,11 @@ MARK = "the program's own main module"
 with open(os.environ["RUNS"], "a") as file:
     file.write("run\\n")
 
-def wait(supervisor, seconds=30.0 * float(os.environ.get("ENGINE_TIME_FACTOR", "1"))):
+def wait(supervisor):
     poll = select.poll()
     for fd in supervisor.filenos():
         poll.register(fd, select.POLLIN)
-    assert poll.poll(seconds * 1000), "nothing happened"
+    poll.poll()
     return supervisor.events()
 
 def until(supervisor, true):
@@ -141,14 +140,8 @@ def children(pid: int) -> list[psutil.Process]:
     return psutil.Process(pid).children(recursive=True)
 
 
-def wait_for_exit(family: list[psutil.Process], seconds: float) -> list[psutil.Process]:
-    """Wait until all processes have ended, up to a time limit, and return those that still run."""
-    deadline = time.monotonic() + seconds * TIME_FACTOR
-    while alive := [process for process in family if is_running(process)]:
-        if time.monotonic() > deadline:
-            break
-        time.sleep(0.002)
-    return alive
+def wait_for_exit(family: list[psutil.Process] | list[int]) -> None:
+    eventually(lambda: not any(map(is_running, family)), "the end of all processes")
 
 
 @pytest.fixture(params=ZYGOTES if LINUX else [SPAWN])
@@ -277,14 +270,15 @@ def test_kill_ends_only_the_given_worker(program: Program, method: str) -> None:
         supervisor.kill(0)
         supervisor.kill(0)
         report(ended(supervisor, 1), sorted(pids_of(supervisor)))
-        began = time.monotonic()
+        from engine.runtime.workers import zygote
+        zygote.JOIN_MS = 3_600_000  # it must exit by itself
         supervisor.close()
-        report(time.monotonic() - began, pids_of(supervisor))
+        report(pids_of(supervisor))
         """
     )
     assert reports[0] == [[[1, -9]]]
     assert reports[1] == [[[0, -9]], [2]]
-    assert reports[2][0] < 4.5 * TIME_FACTOR, "it waited for a zygote that does not exit"
+    assert reports[2] == [{}]
 
 
 @pytest.mark.parametrize("method", METHODS)
@@ -311,7 +305,7 @@ def test_sigkill_of_the_parent_leaves_no_workers(
     process, family = running
     assert len(family) == 4
     process.kill()
-    assert wait_for_exit(family, 20.0) == []
+    wait_for_exit(family)
 
 
 @pytest.mark.skipif(not LINUX, reason="PR_SET_PDEATHSIG is Linux's")
@@ -340,9 +334,10 @@ def test_sigkill_of_a_spawning_parent_leaves_no_workers(program: Program, lastin
     process.wait()
     process.stdout.close()
     if lasting:
-        assert wait_for_exit(family, 20.0) == []
+        wait_for_exit(family)
     else:  # the end of a thread must not end the workers: only the pipe signals it
-        assert wait_for_exit(family, 0.2) == family
+        psutil.wait_procs(family, timeout=0.2)
+        assert all(map(is_running, family))
         for worker in family:
             worker.kill()
 
@@ -368,9 +363,7 @@ def test_zygote_death_ends_its_workers_and_switches_to_spawn(program: Program, m
     assert reports[0] == [[[0, -9], [1, -9], [2, -9]], "spawn"]
     nodes, pids = reports[1]
     assert nodes == [3]
-    assert (
-        wait_for_exit([psutil.Process(pid) for pid in pids if psutil.pid_exists(pid)], 20.0) == []
-    )
+    wait_for_exit(pids)
 
 
 @pytest.mark.skipif(not LINUX, reason="limits and pids as on Linux")
@@ -472,7 +465,7 @@ def test_system_without_pidfds_uses_spawn(program: Program, missing: str) -> Non
             os.kill(pids_of(supervisor)[2], signal.SIGKILL)
             poll = select.poll()
             poll.register(supervisor._children[2].fd)
-            assert poll.poll(10_000)
+            poll.poll()
             supervisor.kill(2)  # it is dead, and its pid may be reused
             report(ended(supervisor, 1))
             supervisor.spawn(5)
@@ -636,7 +629,6 @@ def test_hash_seed_with_any_kind_of_program(
         cwd=program.folder,
         capture_output=True,
         text=True,
-        timeout=scaled_timeout(60),
         check=False,
     )
     assert (ran.returncode, ran.stderr) == (0, "")

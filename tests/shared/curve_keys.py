@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import zmq
-from support import scaled_timeout
+from support import WATCHDOG
 
 from engine.mapreduce.messages import Scanned, Stop
 from engine.sansio import Event, LinkChanged, Received
@@ -109,15 +109,15 @@ class RawDealer:
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self.socket = self.context.socket(zmq.DEALER)
         self.socket.setsockopt(zmq.LINGER, linger)
-        self.socket.setsockopt(zmq.RCVTIMEO, int(scaled_timeout(10) * 1000))
+        self.socket.setsockopt(zmq.RCVTIMEO, int(WATCHDOG * 1000))
         for name, value in options.items():
             self.socket.setsockopt(getattr(zmq, name), value)
         self.monitor = self.socket.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED | FAILED)
         self.socket.connect(address)
 
-    def is_accepted(self, seconds: float = 10.0) -> bool | None:
+    def is_accepted(self, seconds: float = WATCHDOG) -> bool | None:
         """Return whether the handshake succeeded, or None after a timeout."""
-        if not self.monitor.poll(int(scaled_timeout(seconds) * 1000)):
+        if not self.monitor.poll(int(seconds * 1000)):
             return None
         event: int = struct.unpack_from("=H", self.monitor.recv_multipart()[0])[0]
         return event == zmq.EVENT_HANDSHAKE_SUCCEEDED

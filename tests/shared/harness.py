@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import psutil
-from support import engine_command, is_running, scaled_timeout
+from support import WATCHDOG, engine_command, is_running
 from support import eventually as until
 
 __all__ = ["until"]
@@ -53,8 +53,8 @@ class Program:
     def running(self) -> bool:
         return self.process.poll() is None
 
-    def wait(self, seconds: float = 60) -> int:
-        return self.process.wait(scaled_timeout(seconds))
+    def wait(self, seconds: float = WATCHDOG) -> int:
+        return self.process.wait(seconds)
 
     def stdout(self) -> str:
         return self.out.read_text()
@@ -65,8 +65,8 @@ class Program:
     def json(self) -> Any:
         return json.loads(self.stdout())
 
-    def succeed(self, seconds: float = 60) -> Program:
-        code = self.wait(seconds)
+    def succeed(self) -> Program:
+        code = self.wait()
         assert code == 0, f"exit {code}: {self.stdout()}\n{self.stderr()}"
         return self
 
@@ -113,7 +113,7 @@ def programs(folder: Path) -> Iterator[Callable[..., Program]]:
         for program in started:
             if program.running:
                 program.kill()
-        _, left = psutil.wait_procs(families, timeout=scaled_timeout(5))
+        _, left = psutil.wait_procs(families, timeout=WATCHDOG)
         alive = list(filter(is_running, left))
         for process in alive:
             process.kill()

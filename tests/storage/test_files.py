@@ -217,7 +217,5 @@ os.wait()
 
 
 def test_forked_child_neither_keeps_nor_releases_lock(tmp_path: Path) -> None:
-    result = subprocess.run(
-        [sys.executable, "-c", FORKER, str(tmp_path)], capture_output=True, timeout=60
-    )
+    result = subprocess.run([sys.executable, "-c", FORKER, str(tmp_path)], capture_output=True)
     assert result.returncode == 0, result.stderr.decode()

@@ -12,7 +12,7 @@ import psutil
 import pytest
 from harness import APPS, programs, until, write_books
 from mapreduce import orders
-from support import ci_or_full, engine, import_or_skip, is_running, status_after
+from support import ci_or_full, engine, first_seed, import_or_skip, is_running, status_after
 
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.testing.kill_tests.job_chaos.fault_plan import POINTS, plan_faults
@@ -76,8 +76,10 @@ def texts(tmp_path, monkeypatch):
 def chaos(app, *arguments, code=0, plant="", as_json=True):
     """Return the report or the text of a test; `plant` is run in the command's process first."""
     app = f"{JOBS}:{app}" if app[0].isupper() else app
-    words = ["mr", "chaos", app, "--workers", 2, "--reducers", 2, *arguments, *["--json"] * as_json]
-    done = engine(*map(str, words), code=plant + MAIN)
+    defaults = "--workers", 2, "--reducers", 2, "--seed", first_seed()
+    done = engine(
+        "mr", "chaos", app, *defaults, *arguments, *["--json"] * as_json, code=plant + MAIN
+    )
     assert done.code == code, done.out + done.err
     return json.loads(done.out) if as_json else done.out
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import REPORT_LINES, SOAK_FACTOR, TIME_FACTOR, ci_or_full, eventually
+from support import REPORT_LINES, SOAK_FACTOR, WATCHDOG, ci_or_full, eventually
 
 from engine.errors import EngineError
 from engine.testing.chaos import workload
@@ -30,7 +30,7 @@ from engine.testing.chaos.invariants import Violation, WrongData
 from engine.testing.chaos.mutants import MUTANTS
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.replica_group import ReplicaGroup
-from engine.testing.chaos.runner import ChaosRun, RunConfig
+from engine.testing.chaos.runner import RECOVERY_SECONDS, ChaosRun, RunConfig
 from engine.verify.history import read_history
 from engine.verify.linearizable import LINEARIZABLE, check, overall_verdict
 from engine.verify.store_model import StoreModel
@@ -54,8 +54,9 @@ UNSAFE = {
 }
 """The mutants, each with the fault that reveals it and the class of the expected violation. Which
 check notices it first depends on timing."""
-PATIENCE = 6
-"""Factor of all timeouts where the store, and not its speed, is tested."""
+PATIENCE = ci_or_full(WATCHDOG / RECOVERY_SECONDS, 1)
+"""Factor of the deadlines of a run that must pass. Only a soak checks how fast a store recovers."""
+SHARDED_PATIENCE = max(PATIENCE, 6)
 REPLICAS = ci_or_full(3, 5)
 FAULTS_MAX = 50
 """Maximum number of faults; most runs need one or two, and end with the first violation."""
@@ -68,9 +69,9 @@ def attack(
     unsafe: str = "",
     *,
     replicas: int = REPLICAS,
-    factor: float = TIME_FACTOR,
+    factor: float = 1,
 ) -> ChaosRun:
-    """Run a plan, and return the run."""
+    """Run a plan, and return the run. A mutant may be detected by a deadline, so `factor` is 1."""
     plan = [Fault(kind, seconds, seed + at) for at, (kind, seconds) in enumerate(faults)]
     names = {fault.name for fault in plan}
     config = RunConfig(
@@ -103,7 +104,7 @@ def test_store_passes_chaos_run(seed: int, tmp_path: Path, request: pytest.Fixtu
     if not SECONDS:
         faults = until_kinds(faults, FAULT_KINDS_MIN)
     config = RunConfig(
-        str(tmp_path / "run"), SECONDS, seed, 5, faults, FAULT_KINDS_MIN, factor=TIME_FACTOR
+        str(tmp_path / "run"), SECONDS, seed, 5, faults, FAULT_KINDS_MIN, factor=PATIENCE
     )
     chaos = ChaosRun(config, print)
     passed = chaos.run()
@@ -140,7 +141,7 @@ def check_history_file(folder: Path) -> list[Any]:
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 20)))
 def test_sharded_store_survives_moves_and_lost_disks(seed: int, tmp_path: Path) -> None:
     faults = [("move:leader", 0.5), ("lost-disk:minority", 0.2), ("move:quiet", 0.3)]
-    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=PATIENCE * TIME_FACTOR)
+    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=SHARDED_PATIENCE)
     report = chaos.report()
     assert report["verdict"] == "ok", report["violations"] + report["undecided"]
     assert report["accidents"] == {"lost-disk": 1, "move": 2}
@@ -166,7 +167,7 @@ def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
         ],
     )
     faults = [(kind, 0.3) for kind in kinds]
-    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=PATIENCE * TIME_FACTOR)
+    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=SHARDED_PATIENCE)
     report = chaos.report()
     assert report["verdict"] == "ok", report["violations"] + report["undecided"]
     assert sum(report["accidents"].values()) == len(kinds)
@@ -204,7 +205,7 @@ def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
 @pytest.mark.parametrize("switch", ci_or_full(["no-fsync"], ["no-fsync", "skip-crc"]))
 def test_mutant_passes_without_its_fault(switch: str, tmp_path: Path) -> None:
     """Without its fault a mutant is not detected, so the other tests detect nothing else."""
-    report = attack(tmp_path / "run", [("kill:all", 0.1)], 1, switch).report()
+    report = attack(tmp_path / "run", [("kill:all", 0.1)], 1, switch, factor=PATIENCE).report()
     assert report["verdict"] == "ok", report["violations"]
 
 
@@ -214,7 +215,7 @@ def test_unmutated_store_survives_same_faults(tmp_path: Path) -> None:
     faults = [fault for fault, _ in UNSAFE.values()]
     assert [kind for kind, _ in faults] == [one.fault for one in MUTANTS.values()]
     faults = [fault for fault in faults if not needs_shards([fault[0].partition(":")[0]])]
-    report = attack(tmp_path / "run", faults, 1).report()
+    report = attack(tmp_path / "run", faults, 1, factor=PATIENCE).report()
     assert report["verdict"] == "ok", report["violations"]
 
 
@@ -227,7 +228,7 @@ def test_unstartable_replica_is_replaced(tmp_path: Path) -> None:
     def alive() -> None:
         eventually(lambda: group.current_leader(nemesis.members), description="a leader")
 
-    with ReplicaGroup(tmp_path, 3, spares=1, power=True, factor=TIME_FACTOR) as group:
+    with ReplicaGroup(tmp_path, 3, spares=1, power=True, factor=PATIENCE) as group:
         assert not group.start_all(group.founders)
         nemesis = Nemesis(group, alive)
         (name,) = nemesis._kill_for_corruption("one")

@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 import redis
-from support import engine, eventually, is_running, run, scaled_timeout
+from support import WATCHDOG, engine, eventually, is_running, run
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv.aio import AsyncStore
@@ -26,7 +26,6 @@ from engine.testing import TemporaryStore
 
 pytestmark = pytest.mark.processes
 
-TIMEOUT = scaled_timeout(60)
 KEYS = [f"key {number}" for number in range(12)]
 
 
@@ -43,18 +42,18 @@ def store(shared: TemporaryStore) -> Iterator[TemporaryStore]:
 
 
 def write(store: TemporaryStore, value: str) -> None:
-    with Store(store.cluster, timeout=TIMEOUT) as client:
+    with Store(store.cluster, timeout=WATCHDOG) as client:
         for key in KEYS:
             client.put(key, value)
 
 
 def values(store: TemporaryStore) -> set[str]:
-    with Store(store.cluster, timeout=TIMEOUT) as client:
+    with Store(store.cluster, timeout=WATCHDOG) as client:
         return {entry.value.decode() for entry in client.get_many(KEYS)}
 
 
 def local_value(store: TemporaryStore, replica: int) -> str:
-    with Store(load_cluster(store.cluster)[replica - 1].client, timeout=TIMEOUT) as client:
+    with Store(load_cluster(store.cluster)[replica - 1].client, timeout=WATCHDOG) as client:
         entry = client.get(KEYS[-1], local=True)
         return entry.value.decode() if entry else ""
 
@@ -133,7 +132,7 @@ def test_data_and_redis_ports_survive_the_loss_of_each_disk(store: TemporaryStor
         store.restart()
     assert values(store) == {"copied"}
     for port in store.redis_ports.values():  # each forwards to a leader with a new ID
-        with redis.Redis(port=port, socket_timeout=TIMEOUT) as client:
+        with redis.Redis(port=port, socket_timeout=WATCHDOG) as client:
             assert client.get(KEYS[0]) == b"copied"
 
 
@@ -150,7 +149,7 @@ def test_sharded_store_survives_a_fault_in_each_group() -> None:
         store.heal()
         moved = engine("shards", "move", "0", "2", "--timeout", "never", env=store.environment())
         assert moved.code == 0, moved.err
-        with redis.Redis.from_url(store.redis_url, socket_timeout=TIMEOUT) as client:
+        with redis.Redis.from_url(store.redis_url, socket_timeout=WATCHDOG) as client:
             assert {client.get(key) for key in KEYS} == {b"second"}
         left = remains(store)
     assert are_gone(*left)
@@ -245,7 +244,7 @@ def test_faults_do_not_stop_the_tasks_of_asyncio(store: TemporaryStore) -> None:
             store.kill_leader()
             store.restart()
 
-        async with AsyncStore(store.cluster, timeout=TIMEOUT) as client:
+        async with AsyncStore(store.cluster, timeout=WATCHDOG) as client:
             count, task = 0, asyncio.ensure_future(asyncio.to_thread(faults))
             while not count or not task.done():
                 await client.append("marks", "x")
@@ -326,7 +325,7 @@ def test_nothing_outlives_the_owner(number: int, send) -> None:
         send(owner.pid, number)
         if number == signal.SIGINT:
             assert owner.stdout.readline() == b"continued\n"
-        assert owner.wait(TIMEOUT) == -number
+        assert owner.wait() == -number
         eventually(lambda: are_gone(processes, folders))
 
 

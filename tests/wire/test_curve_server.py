@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import zmq
 from curve_keys import LOOPBACK, KeyFolders, ListenerThread, RawDealer, curve_options
-from support import ci_or_full, eventually, scaled_timeout
+from support import WATCHDOG, ci_or_full, eventually
 
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.mapreduce.messages import Scanned, Stop
@@ -70,7 +70,7 @@ def serve(people: KeyFolders) -> Iterator[Serve]:
 
 def exchange(dialer: Dialer, number: int) -> Any:
     dialer.send(Scanned(number))
-    return dialer.receive(scaled_timeout(10))
+    return dialer.receive(WATCHDOG)
 
 
 def assert_working(
@@ -78,7 +78,7 @@ def assert_working(
 ) -> None:
     """Check that the server answers allowed clients."""
     with Dialer(service.address, role=role, token=people.path(name)) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         assert exchange(dialer, 5) == Stop("5")
 
 
@@ -100,7 +100,7 @@ def poll_until(outgoing: ReconnectingDialer, true: Callable[[], Any]) -> list[An
 def test_allowed_peer_is_identified_by_key_name(people: KeyFolders, serve: Serve) -> None:
     service = serve(roles=("client", "replica"))
     with Dialer(service.address, role="client", token=people.path("client")) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         assert exchange(dialer, 7) == Stop("7")
         assert service.links() == [("client", "client", True)]
     assert_working(people, service, "client", "admin")
@@ -157,7 +157,7 @@ def test_rejected_client_gets_error(people: KeyFolders, serve: Serve, who: str) 
         Dialer(service.address, role="replica", token=people.path(who)) as dialer,
         pytest.raises(RefusedError, match=f"does not allow our key {who} as replica"),
     ):
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
 
 
 def test_role_is_taken_from_key_not_from_hello(people: KeyFolders, serve: Serve) -> None:
@@ -170,7 +170,7 @@ def test_role_is_taken_from_key_not_from_hello(people: KeyFolders, serve: Serve)
             Dialer(service.address, role=claimed, token=people.path("worker")) as dialer,
             pytest.raises(RefusedError, match=f"key worker is not allowed to connect as {claimed}"),
         ):
-            dialer.connect(scaled_timeout(10))
+            dialer.connect(WATCHDOG)
     assert service.counts["refused_claim"] == 2
     assert service.links() == []
     assert_working(people, service)
@@ -180,12 +180,12 @@ def test_member_cannot_spoof_sender(people: KeyFolders, serve: Serve) -> None:
     people.allow("n1", n2="replica member=2")
     service = serve(roles=("replica",))
     with Dialer(service.address, role="replica", token=people.path("n2")) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         dialer.send(TimeoutNow(7, 2, 1))
         eventually(service.messages)
         dialer.send(TimeoutNow(8, 3, 1))
         with pytest.raises(RefusedError, match="belongs to another member"):
-            dialer.receive(scaled_timeout(10))
+            dialer.receive(WATCHDOG)
     assert service.counts["refused_sender"] == 1
     assert service.messages() == [TimeoutNow(7, 2, 1)]
     assert_working(people, service, "replica", "n2")
@@ -198,7 +198,7 @@ def test_link_is_bound_to_its_key(people: KeyFolders, serve: Serve) -> None:
     service = serve()
     with Dialer(service.address, role="worker", node=3, token=people.path("worker")) as dialer:
         people.allow("n1", other="worker")
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         number, hello = dialer._link_number, dialer._hello
         with RawDealer(
             service.address, **curve_options(people.ring("other"), people.public["n1"])
@@ -228,14 +228,14 @@ def test_revoked_key_is_disconnected_at_once(people: KeyFolders, serve: Serve) -
         Dialer(service.address, role="client", token=people.path("client")) as dialer,
         Dialer(service.address, role="replica", token=people.path("n2")) as other,
     ):
-        dialer.connect(scaled_timeout(10))
-        other.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
+        other.connect(WATCHDOG)
         assert exchange(dialer, 1) == Stop("1")
         people.allow("n1", client="revoked")
         eventually(lambda: ("client", "client", False) in service.links())
         assert service.counts["dismissed"] == 1
         with pytest.raises(RefusedError, match="does not allow our key client"):
-            dialer.receive(scaled_timeout(10))
+            dialer.receive(WATCHDOG)
         assert exchange(other, 2) == Stop("2")
     assert [m for m in service.messages() if m == Scanned(1)] == [Scanned(1)]
     with RawDealer(
@@ -253,7 +253,7 @@ def test_revoked_key_without_a_link_is_disconnected(people: KeyFolders, serve: S
         RawDealer(service.address, **options) as refused,
         Dialer(service.address, role="replica", token=people.path("n2")) as other,
     ):
-        link = other.connect(scaled_timeout(10))
+        link = other.connect(WATCHDOG)
         assert silent.is_accepted()
         assert refused.is_accepted()
         refused.socket.send(encode_frame(Hello("replica", 1, 0, bytes(16)), 0, 0))
@@ -269,16 +269,16 @@ def test_revoked_key_without_a_link_is_disconnected(people: KeyFolders, serve: S
 def test_changed_role_ends_links_of_old_role(people: KeyFolders, serve: Serve) -> None:
     service = serve(roles=("client", "worker"))
     with Dialer(service.address, role="client", token=people.path("client")) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         people.allow("n1", client="worker")
         eventually(lambda: ("client", "client", False) in service.links())
         with pytest.raises(EngineError, match="has expired or is unknown to the server"):
-            dialer.receive(scaled_timeout(10))
+            dialer.receive(WATCHDOG)
     with (
         Dialer(service.address, role="client", token=people.path("client")) as dialer,
         pytest.raises(RefusedError, match="not allowed to connect as client"),
     ):
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
 
 
 def test_messages_of_revoked_connection_are_dropped(people: KeyFolders, serve: Serve) -> None:
@@ -288,12 +288,12 @@ def test_messages_of_revoked_connection_are_dropped(people: KeyFolders, serve: S
     assert guard is not None
     guard.close_connection = lambda way: None  # type: ignore[method-assign]
     with Dialer(service.address, role="worker", token=people.path("worker")) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         people.allow("n1", worker="revoked")
         eventually(lambda: ("worker", "worker", False) in service.links())
         dialer.send(Scanned(1))
         with pytest.raises(EngineError, match="has expired or is unknown to the server"):
-            dialer.receive(scaled_timeout(10))
+            dialer.receive(WATCHDOG)
     assert service.messages() == []
 
 
@@ -317,7 +317,7 @@ def test_malformed_allowed_file_rejects_new_connections(
     service = serve(roles=("client",))
     path = Path(people.path("n1")) / "allowed"
     with Dialer(service.address, role="client", token=people.path("client")) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         good = path.read_text()
         if how is None:
             path.unlink()
@@ -358,7 +358,7 @@ def test_closed_authentication_handler_rejects_all_connections(people: KeyFolder
         with RawDealer(
             door.address, **curve_options(people.ring("n2"), people.public["n1"])
         ) as raw:
-            assert not raw.is_accepted(2.0)
+            assert raw.is_accepted() is False
         with pytest.raises(zmq.ZMQError):
             door.poll(10, 1000)
 
@@ -394,7 +394,8 @@ def test_failed_self_test_prevents_listening(
     people: KeyFolders, monkeypatch: pytest.MonkeyPatch, breakage: Callable[..., None], finding: str
 ) -> None:
     breakage(monkeypatch)
-    monkeypatch.setattr(curve_server, "TEST_SECONDS", 0.5)
+    expires = finding == "our own key is refused"
+    monkeypatch.setattr(curve_server, "TEST_SECONDS", 0.1 if expires else WATCHDOG)
     with socket.socket() as found:
         found.bind(("127.0.0.1", 0))
         port = found.getsockname()[1]
@@ -445,7 +446,7 @@ def test_impostor_server_receives_no_hello(people: KeyFolders) -> None:
             Dialer(service.address, role="client", token=people.path("client")) as dialer,
             pytest.raises(ConnectionFailed, match="has no key that"),
         ):
-            dialer.connect(scaled_timeout(10))
+            dialer.connect(WATCHDOG)
         assert service.events == []
         assert service.counts["received"] == 0
     finally:
@@ -461,7 +462,7 @@ def test_server_without_keys_receives_no_hello(people: KeyFolders, tmp_path: Pat
             Dialer(service.address, role="client", token=people.path("client")) as dialer,
             pytest.raises(ConnectionFailed, match=r"does not authenticate with|has no key that"),
         ):
-            dialer.connect(scaled_timeout(10))
+            dialer.connect(WATCHDOG)
         assert service.counts["received"] == 0
     finally:
         service.close()
@@ -507,10 +508,10 @@ def test_worker_disconnects_from_revoked_server(people: KeyFolders) -> None:
     service = ListenerThread(people.path("n1"))
     try:
         with Dialer(service.address, role="worker", token=people.path("worker")) as dialer:
-            dialer.connect(scaled_timeout(10))
+            dialer.connect(WATCHDOG)
             people.allow("worker", n1="revoked")
             with pytest.raises(ConnectionFailed, match="has no key that"):
-                dialer.receive(scaled_timeout(10))
+                dialer.receive(WATCHDOG)
     finally:
         service.close()
 
@@ -548,7 +549,7 @@ def test_connections_without_handshake_are_closed(
             one.send((b"", b"\xff", b"\xff" + bytes(8), b"GET / HTTP/1.1\r\n")[number % 4])
         assert_working(people, service)
         for one in sockets:
-            one.settimeout(scaled_timeout(10))
+            one.settimeout(WATCHDOG)
             try:
                 while one.recv(4096):
                     pass
@@ -585,9 +586,9 @@ def test_allowed_client_gets_connection_limit_error(people: KeyFolders, serve: S
             way = {"role": "client", "node": node, "token": people.path("client")}
             dialer = stack.enter_context(Dialer(service.address, **way))
             if node < 7:
-                dialer.connect(scaled_timeout(20))
+                dialer.connect(WATCHDOG)
         with pytest.raises(RefusedError, match="has reached its connection limit"):
-            dialer.connect(scaled_timeout(20))
+            dialer.connect(WATCHDOG)
         assert service.counts["refused_full"] == 1
 
 

@@ -110,7 +110,8 @@ MUTANTS: list[tuple[Mutant, str, tuple[Any, ...]]] = [
     (_any_server_key_accepted, "test_impostor_server_receives_no_hello", ()),
 ]  # fmt: skip
 
-
+SILENT = (_allowed_file_read_once, _sender_not_checked, _revoked_links_kept)
+"""Mutants that are detected by an event that never comes."""
 DETECTED = (AssertionError, pytest.fail.Exception, EngineError)
 
 
@@ -143,8 +144,8 @@ def test_mutant_is_detected(
     body = getattr(tests, test)
     run_checks(body, tmp_path / "unchanged", arguments)
     mutant(monkeypatch)
-    if mutant is not _zap_domain_not_enforced:  # an accepted connection may take a while
-        # Do not wait long for events that never come.
-        monkeypatch.setattr(support, "TIME_FACTOR", 0.05)
+    if mutant in SILENT:
+        for module in (support, tests):
+            monkeypatch.setattr(module, "WATCHDOG", 0.5)
     with pytest.raises(DETECTED):
         run_checks(body, tmp_path / "mutant", arguments)

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 import zmq
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.mapreduce.messages import Join, Scanned, Stop
@@ -78,7 +78,7 @@ def token(tmp_path: Path) -> str:
 
 def exchange(dialer: Dialer, number: int) -> Any:
     dialer.send(Scanned(number))
-    return dialer.receive(scaled_timeout(10))
+    return dialer.receive()
 
 
 class Raw:
@@ -88,7 +88,7 @@ class Raw:
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self.socket = self.context.socket(zmq.DEALER)
         self.socket.setsockopt(zmq.LINGER, 0)
-        self.socket.setsockopt(zmq.RCVTIMEO, int(scaled_timeout(10) * 1000))
+        self.socket.setsockopt(zmq.RCVTIMEO, int(WATCHDOG * 1000))
         self.socket.connect(address)
 
     def exchange(self, frame: bytes) -> tuple[envelope.Envelope, Any]:
@@ -126,7 +126,7 @@ def test_interrupted_socket_calls_are_retried() -> None:
 def test_messages_carry_authenticated_link(serve: Callable[..., Service]) -> None:
     service = serve()
     with Dialer(service.address, role="worker", node=3, incarnation=7) as dialer:
-        link = dialer.connect(scaled_timeout(10))
+        link = dialer.connect(WATCHDOG)
         assert link == Link("worker", 3, 7)
         assert dialer.cluster == service.listener.cluster != 0
         assert exchange(dialer, 5) == Stop("5")
@@ -140,7 +140,7 @@ def test_messages_carry_authenticated_link(serve: Callable[..., Service]) -> Non
 def test_listener_assigns_unique_node_numbers(serve: Callable[..., Service]) -> None:
     service = serve()
     dialers = [Dialer(service.address, role="worker") for _ in range(3)]
-    nodes = [dialer.connect(scaled_timeout(10)).node for dialer in dialers]
+    nodes = [dialer.connect(WATCHDOG).node for dialer in dialers]
     assert nodes == [ASSIGNED_NODE_FIRST + n for n in range(3)]
     assert [exchange(dialer, n) for n, dialer in enumerate(dialers)] == [
         Stop("0"),
@@ -162,7 +162,7 @@ def test_dialer_waits_for_late_listener(serve: Callable[..., Service], tmp_path:
     with Dialer(address, role="worker", node=1) as patient:
         starter = threading.Timer(0.1, lambda: serve(address))
         starter.start()
-        assert patient.connect(scaled_timeout(10)).node == 1
+        assert patient.connect(WATCHDOG).node == 1
         starter.join()
     assert (folder / "s").exists()
 
@@ -172,7 +172,7 @@ def test_tcp_handshake_proves_token_of_both_sides(
 ) -> None:
     service = serve("tcp://127.0.0.1:*", token=token)
     with Dialer(service.address, role="worker", node=2, token=token) as dialer:
-        assert dialer.connect(scaled_timeout(10)) == Link("worker", 2)
+        assert dialer.connect(WATCHDOG) == Link("worker", 2)
         assert exchange(dialer, 1) == Stop("1")
 
 
@@ -189,7 +189,7 @@ def test_dialer_rejects_listener_without_token(
         Dialer(service.address, role="worker", token=other) as dialer,
         pytest.raises(ConnectionFailed, match="has a different token"),
     ):
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
     assert service.events == []
 
 
@@ -252,7 +252,7 @@ def test_mismatched_handshakes_are_refused_and_counted(
         Dialer(service.address, role="worker", cluster=6) as dialer,
         pytest.raises(RefusedError, match="another job"),
     ):
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
 
 
 def test_repeated_hello_keeps_link_and_later_incarnation_replaces_it(
@@ -279,7 +279,7 @@ def test_malformed_frames_are_counted_and_ignored(serve: Callable[..., Service])
     rng = random.Random(3)
     good = encode_frame(Hello("worker", 1, 0, bytes(16)), 0, 0)
     with Raw(service.address) as noisy, Dialer(service.address, role="worker") as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         for round_number in range(2000):
             damaged = bytearray(good)
             damaged[rng.choice((0, 1, 2, 3, 6, 7, 24, 25, 28))] ^= 1 << rng.randrange(8)
@@ -326,11 +326,11 @@ def test_undeliverable_message_is_dropped_and_counted(
 def test_dialer_detects_server_exit(serve: Callable[..., Service]) -> None:
     service = serve()
     with Dialer(service.address, role="worker", reconnect_timeout=0.2) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         assert dialer.receive(0.01) is None
         service.close()
         with pytest.raises(ConnectionFailed, match="Lost the connection"):
-            dialer.receive(scaled_timeout(20))
+            dialer.receive()
         with pytest.raises(ConnectionFailed, match="Lost the connection"):
             dialer.send(Join(1))
 
@@ -345,7 +345,7 @@ def test_messages_sent_before_server_exit_are_received(
             while True:
                 dialer.send(Join(1))
 
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         dialer.send(Scanned(1))
         dialer.send(Scanned(2))
         eventually(lambda: sum(isinstance(event, Received) for event in service.events) == 2)
@@ -361,18 +361,18 @@ def test_restarted_server_refuses_old_link(serve: Callable[..., Service], tmp_pa
     address = f"ipc://{folder}/s"
     first = serve(address, cluster=1)
     with Dialer(address, role="worker") as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         first.close()
         serve(address, cluster=1)
         with pytest.raises(ConnectionFailed, match="has expired or is unknown to the server"):
-            dialer.receive(scaled_timeout(20))
+            dialer.receive()
 
 
 def test_closed_watched_pipe_ends_connection(serve: Callable[..., Service]) -> None:
     service = serve()
     read, write = os.pipe()
     with Dialer(service.address, role="worker", watched_fds=(read,)) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         assert dialer.receive(0.01) is None
         dialer.send(Scanned(6))
         eventually(lambda: service.listener.counts["sent"] == 1)
@@ -380,7 +380,7 @@ def test_closed_watched_pipe_ends_connection(serve: Callable[..., Service]) -> N
         eventually(lambda: dialer.pollables()[0].socket.poll(0))
         assert dialer.receive() == Stop("6"), "last words come first"
         with pytest.raises(ConnectionFailed, match="has exited"):
-            dialer.receive(scaled_timeout(20))
+            dialer.receive()
     os.close(read)
 
 
@@ -407,7 +407,7 @@ def test_connect_without_timeout_ends_with_server_process(tmp_path: Path) -> Non
 def test_external_polling_misses_no_message(serve: Callable[..., Service]) -> None:
     service = serve()
     with Dialer(service.address, role="worker", reconnect_timeout=0.1) as dialer:
-        dialer.connect(scaled_timeout(10))
+        dialer.connect(WATCHDOG)
         assert dialer.receive(0) is None
         dialer.send(Scanned(8))
         assert eventually(lambda: dialer.receive(0)) == Stop("8")
@@ -471,14 +471,14 @@ def test_link_survives_reconnect(serve: Callable[..., Service]) -> None:
     folder.mkdir(0o700)
     wire = CuttableProxy(f"{folder}/s", service.address.removeprefix("ipc://"))
     with Dialer(f"ipc://{folder}/s", role="worker", node=4) as dialer:
-        link = dialer.connect(scaled_timeout(10))
+        link = dialer.connect(WATCHDOG)
         assert exchange(dialer, 1) == Stop("1")
         wire.cut()
         # It sends no messages, and is still reachable: it resumed its link by itself.
         assert dialer.receive(0.3) is None
         eventually(lambda: service.links()[-1] == (4, True) and service.listener.links == [link])
         service.listener.send(link, Stop("found"))
-        assert dialer.receive(scaled_timeout(10)) == Stop("found")
+        assert dialer.receive() == Stop("found")
         assert exchange(dialer, 2) == Stop("2")
     wire.close()
     assert {e.link for e in service.events if isinstance(e, Received)} == {link}

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from curve_keys import KeyFolders, ListenerThread
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.wire import reconnecting_dialer, token_auth
 from engine.wire.endpoint import Dialer, Listener, ReconnectingDialer
@@ -31,7 +31,7 @@ class Resolver:
     def __call__(self, host: str, port: Any, **options: Any) -> list[Any]:
         if host != self.name:
             return self._system(host, port, flags=socket.AI_NUMERICHOST, **options)
-        if not self.answers.wait(scaled_timeout(30)) or not self.addresses:
+        if not self.answers.wait(WATCHDOG) or not self.addresses:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [one for ip in self.addresses for one in self._system(ip, port, **options)]
 
@@ -111,4 +111,4 @@ def test_localhost_needs_only_a_token_and_no_resolver(tmp_path: Path, resolver: 
     with closing(ListenerThread(token, "tcp://localhost:*")) as server:
         assert server.address.startswith("tcp://localhost:")
         with Dialer(server.address, role="worker", token=token) as dialer:
-            assert dialer.connect(scaled_timeout(30)).role == "worker"
+            assert dialer.connect(WATCHDOG).role == "worker"

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from curve_keys import KeyFolders
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.wire import listening_socket, token_auth
@@ -98,11 +98,11 @@ def connect_raw(address: str) -> tuple[socket.socket, bool]:
     """Return a connection, and whether it was accepted: then ZeroMQ sends ten bytes and waits."""
     if address.startswith("ipc://"):
         made = socket.socket(socket.AF_UNIX)
-        made.settimeout(scaled_timeout(20))
+        made.settimeout(WATCHDOG)
         made.connect(address.removeprefix("ipc://"))
     else:
         host, _, port = address.removeprefix("tcp://").rpartition(":")
-        made = socket.create_connection((host, int(port)), scaled_timeout(20))
+        made = socket.create_connection((host, int(port)), WATCHDOG)
     return made, len(made.recv(4096)) == 10
 
 
@@ -150,7 +150,7 @@ def test_two_endpoints_do_not_take_each_others_reserve(start: Callable[..., Serv
 def gets_a_link(address: str) -> bool:
     with Dialer(address, role="client") as dialer:
         try:
-            return dialer.connect(scaled_timeout(20)).role == "client"
+            return dialer.connect(WATCHDOG).role == "client"
         except RefusedError:
             return False
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 import zmq
-from support import scaled_timeout
+from support import WATCHDOG
 
 from engine.wire.monitored_socket import MonitoredSocket
 
@@ -26,15 +26,15 @@ def test_unread_monitor_can_be_closed(tmp_path: Path) -> None:
             while not over.is_set():
                 try:
                     server.accept()[0].close()
+                    hung_up += 1
                 except TimeoutError:
-                    over.set()  # it no longer reconnects: its thread waits to report events
-                hung_up += 1
+                    if hung_up > 100:
+                        over.set()  # it no longer reconnects: its thread waits to report events
 
         Thread(target=hang_up, daemon=True).start()
         ends.socket.connect(f"ipc://{path}")
-        assert over.wait(scaled_timeout(30)), "the monitor is not full"
-        assert hung_up > 100
+        assert over.wait(WATCHDOG), "the monitor is not full"
         closing = Thread(target=ends.close, daemon=True)
         closing.start()
-        closing.join(scaled_timeout(10))
+        closing.join(WATCHDOG)
         assert not closing.is_alive()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import sys
 import threading
 import time
 from array import array
@@ -11,7 +12,7 @@ from itertools import chain, combinations, permutations
 from typing import Any
 
 import pytest
-from support import ci_or_full
+from support import WATCHDOG, ci_or_full
 
 from engine.kernels import linearizability
 from engine.kernels.linearizability import (
@@ -324,22 +325,21 @@ def test_invalid_arguments_are_refused(arguments: Any, why: str) -> None:
 
 
 def test_other_threads_run_during_a_search() -> None:
-    """The search releases the GIL, so other threads continue."""
-    took: list[float] = []
-
-    def run_search() -> None:
-        begun = time.monotonic()
-        assert search(CALLED, RETURNED, HARD, tries=3_000_000)[0] == UNDECIDED
-        took.append(time.monotonic() - begun)
-
-    thread = threading.Thread(target=run_search)
-    thread.start()
-    longest, last = 0.0, time.monotonic()
-    while not took and thread.is_alive():
-        now = time.monotonic()
-        longest, last = max(longest, now - last), now
-    thread.join()
-    assert longest < took[0] / 2
+    """Threads are never switched by force here, so the other one runs only if the search releases
+    the GIL."""
+    may_run, has_run = threading.Event(), threading.Event()
+    other = threading.Thread(target=lambda: may_run.wait() and has_run.set())
+    interval, deadline = sys.getswitchinterval(), time.monotonic() + WATCHDOG
+    sys.setswitchinterval(2 * WATCHDOG)
+    try:
+        other.start()
+        may_run.set()
+        while not has_run.is_set():
+            assert time.monotonic() < deadline, "the search holds the GIL"
+            assert search(CALLED, RETURNED, HARD, tries=100_000)[0] == UNDECIDED
+    finally:
+        sys.setswitchinterval(interval)
+        other.join()
 
 
 # --- longest orders -------------------------------------------------------------------------------

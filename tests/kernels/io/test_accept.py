@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import zmq
-from support import scaled_timeout
+from support import WATCHDOG
 
 from engine.kernels.accept import ConnectionLimit, install
 
@@ -35,7 +35,7 @@ def listening() -> Iterator[socket.socket]:
 def answer(listening: socket.socket) -> bytes:
     """Return the first bytes that a new connection receives: ten if it was accepted."""
     with socket.socket(socket.AF_UNIX) as made:
-        made.settimeout(scaled_timeout(20))
+        made.settimeout(WATCHDOG)
         made.connect(listening.getsockname())
         return made.recv(100)
 

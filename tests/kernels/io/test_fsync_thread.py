@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support import ci_or_full, eventually, scaled_timeout
+from support import WATCHDOG, ci_or_full, eventually
 
 from engine.kernels.fsync_thread import FsyncThread
 
@@ -40,7 +40,7 @@ def test_tickets_become_durable_in_order(files: list[int]) -> None:
             os.pwrite(files[0], b"x" * 100, 0)
             syncer.submit(submitted, tuple(files[: rng.randint(0, 3)]), rng.choice((-1, files[-1])))
         else:
-            assert readable(syncer, scaled_timeout(10)), "it is under way, and nothing comes of it"
+            assert readable(syncer, WATCHDOG), "it is under way, and nothing comes of it"
         durable = syncer.durable()
         assert seen <= durable <= submitted
         seen = durable
@@ -57,7 +57,7 @@ def test_a_failed_sync_is_final(files: list[int]) -> None:
     syncer.submit(1, (files[0],))
     eventually(lambda: syncer.durable() == 1)
     syncer.submit(2, (files[0], outer, files[1]))
-    assert readable(syncer, scaled_timeout(10))
+    assert readable(syncer, WATCHDOG)
     syncer.submit(3, (files[0],))
     for _ in range(2):
         with pytest.raises(OSError, match="Invalid argument"):
@@ -72,7 +72,7 @@ def test_failed_directory_sync_is_reported(files: list[int]) -> None:
     gone = os.dup(files[-1])
     os.close(gone)
     syncer.submit(1, (files[0],), gone)
-    assert readable(syncer, scaled_timeout(10))
+    assert readable(syncer, WATCHDOG)
     with pytest.raises(OSError, match="Bad file descriptor"):
         syncer.durable()
     syncer.close()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import eventually, is_running, run, scaled_timeout
+from support import eventually, is_running, run
 
 from engine.kernels import process
 from engine.runtime.interpreter import has_exited
@@ -92,8 +92,7 @@ signal.pause()
         handle = psutil.Process(child)
         parent.kill()
         parent.wait()
-        _, alive = psutil.wait_procs([handle], timeout=scaled_timeout(5))
-    assert not any(map(is_running, alive))
+    eventually(lambda: not is_running(handle), "the end of the child")
 
 
 def test_invalid_signal_raises() -> None:

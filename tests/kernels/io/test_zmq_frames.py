@@ -18,11 +18,14 @@ from typing import Any
 
 import pytest
 import zmq
-from support import ci_or_full, eventually, scaled_timeout
+from support import ci_or_full, eventually
 
 from engine.kernels.zmq_frames import FrameSocket, Poller, next_pause
 from engine.wire import envelope
 from engine.wire.envelope import PREFIX_BYTES
+
+FOREVER_MS = 3_600_000
+"""Timeout of a poll that must end by itself."""
 
 
 class SocketPair:
@@ -250,7 +253,7 @@ def test_unread_source_is_reported_again(polled: PolledPair) -> None:
     router = polled.pair.here
     for left in (3, 2, 1):
         for _ in range(3):
-            assert polled.ready(5000) == {router.socket}
+            assert polled.ready(FOREVER_MS) == {router.socket}
             assert not router.idle
         requests, others = router.receive(1, 1 << 20)
         assert len(requests) + len(others) == 1, left
@@ -266,7 +269,7 @@ def test_message_arriving_during_send_is_reported(polled: PolledPair) -> None:
     eventually(lambda: pair.here.socket.getsockopt(zmq.FD) in readable(polled.poller))
     for _ in range(200):  # now there is nothing left to read
         pair.here.send(pair.route, b"", b"")
-    assert polled.ready(5000) >= {pair.here.socket}
+    assert polled.ready(FOREVER_MS) >= {pair.here.socket}
 
 
 @pytest.mark.parametrize("polled", [300], indirect=True)
@@ -295,7 +298,7 @@ def test_spinning_poller_sees_messages_and_stops_in_time(polled: PolledPair, com
     timer = threading.Timer(0.02, lambda: os.write(polled.write, b"!"))
     if comes:
         timer.start()
-    assert polled.ready(30_000 if comes else 20) == ({polled.read} if comes else set())
+    assert polled.ready(FOREVER_MS if comes else 20) == ({polled.read} if comes else set())
     timer.cancel()
     assert polled.poller.spin_count == 1
 
@@ -363,7 +366,7 @@ def test_pause_shrinks_slowly_without_contention() -> None:
 def test_poller_waits_for_its_timeout(polled: PolledPair) -> None:
     begin = time.monotonic()
     assert polled.ready(60) == set()
-    assert 0.058 <= time.monotonic() - begin < scaled_timeout(10)
+    assert time.monotonic() - begin >= 0.058
 
 
 def test_arriving_message_wakes_the_poller(polled: PolledPair) -> None:
@@ -373,7 +376,7 @@ def test_arriving_message_wakes_the_poller(polled: PolledPair) -> None:
     ):
         timer = threading.Timer(0.02, wake)
         timer.start()
-        assert polled.ready(int(scaled_timeout(20_000))) == {source}
+        assert polled.ready(FOREVER_MS) == {source}
         timer.join()
         if source == polled.read:
             os.read(polled.read, 1)
@@ -401,7 +404,7 @@ def test_excluded_source_is_not_polled(polled: PolledPair) -> None:
     begin = time.monotonic()
     assert polled.poller.poll(30, [pair.here]) == []
     assert time.monotonic() - begin >= 0.028
-    assert polled.ready(5000) == {pair.here.socket}
+    assert polled.ready(FOREVER_MS) == {pair.here.socket}
 
 
 def test_polled_source_without_messages_is_idle(polled: PolledPair) -> None:
@@ -413,23 +416,28 @@ def test_polled_source_without_messages_is_idle(polled: PolledPair) -> None:
         assert router.idle
         router.idle = False
     polled.pair.there.send(None, b"", b"frame")
-    assert polled.ready(5000) == {router.socket}
+    assert polled.ready(FOREVER_MS) == {router.socket}
     assert not router.idle
 
 
 def test_signal_interrupts_the_poller(polled: PolledPair) -> None:
     signals: list[int] = []
     before = signal.signal(signal.SIGUSR1, lambda number, _: signals.append(number))
-    timer = threading.Timer(0.02, lambda: os.kill(os.getpid(), signal.SIGUSR1))
+    has_returned, main = threading.Event(), threading.get_ident()
+
+    def interrupt() -> None:
+        while not has_returned.wait(0.02):  # a signal may arrive before the poll has begun
+            signal.pthread_kill(main, signal.SIGUSR1)
+
+    sender = threading.Thread(target=interrupt)
+    sender.start()
     try:
-        timer.start()
-        begin = time.monotonic()
-        while not signals and time.monotonic() < begin + scaled_timeout(10):
-            assert polled.ready(int(scaled_timeout(20_000))) == set()
+        assert polled.ready(FOREVER_MS) == set()
     finally:
-        timer.join()
+        has_returned.set()
+        sender.join()
         signal.signal(signal.SIGUSR1, before)
-    assert signals == [signal.SIGUSR1]
+    assert signals
 
 
 def test_removed_source_is_not_polled(polled: PolledPair) -> None:

@@ -182,7 +182,7 @@ def test_a_native_job_loads_without_regular_expressions() -> None:
         "w.WordCount(); new = set(sys.modules) - before;"
         "assert not {'re', 'engine.mapreduce.apps.unicode_letters', 'msgpack'} & new, new"
     )
-    subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
+    subprocess.run([sys.executable, "-c", code], check=True)
 
 
 def test_documents_with_equal_base_names_are_distinguished(tmp_path, monkeypatch):

@@ -27,7 +27,7 @@ from mapreduce.corpora import (
     write,
     zip_of,
 )
-from support import import_or_skip, scaled_timeout
+from support import import_or_skip
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job, Pipeline, run
@@ -112,7 +112,6 @@ def test_standard_input(suffix):
         [sys.executable, *line.split()],
         input=compress(table(suffix), "gz") if suffix == "jsonl" else table(suffix),
         capture_output=True,
-        timeout=scaled_timeout(60),
         check=True,
     )
     assert dict(json.loads(done.stdout)["top"]) == COUNTS

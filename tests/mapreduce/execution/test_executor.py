@@ -778,13 +778,12 @@ worker._serve(FakeDialer(), None)
 """
 
 SLOW_JOB = """
-import time
 from engine.mapreduce import Job, progress
 from engine.runtime.workers.progress_pages import ProgressPages
 page = ProgressPages.attach({pages!r}).slot(0)
-before, deadline = page[progress.HEARTBEAT], time.monotonic() + 30
+before = page[progress.HEARTBEAT]
 while page[progress.HEARTBEAT] < before + 2:
-    assert time.monotonic() < deadline, "no heartbeat"
+    pass
 assert page[progress.RECORD] == 0
 class Slow(Job):
     def map(self, document, record):

@@ -6,6 +6,7 @@ import signal
 from typing import ClassVar
 
 import pytest
+from support import WATCHDOG
 
 from engine.errors import JobFailed
 from engine.mapreduce import Job, run
@@ -38,13 +39,13 @@ def text(tmp_path):
 
 
 def test_results_are_the_same(text):
-    with run(Counts, text, record_timeout=60) as result:
+    with run(Counts, text, record_timeout=WATCHDOG) as result:
         assert list(result) == [("a", 2), ("b", 1)]
 
 
 def test_exception_is_reported_with_line_and_key(text):
     with pytest.raises(JobFailed, match=r"methods.py, line \d+, in combine, for key 'a': ValueE"):
-        run(Counts, text, record_timeout=60, options={"fault": "raise"})
+        run(Counts, text, record_timeout=WATCHDOG, options={"fault": "raise"})
 
 
 @pytest.mark.processes

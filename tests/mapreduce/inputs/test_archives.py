@@ -105,7 +105,7 @@ def test_worker_shows_progress_while_it_reads_the_directory_of_a_large_zip_file(
     monkeypatch.setattr(archives, "_LARGE_ZIP_BYTES", 0)
     monkeypatch.setattr(archives, "_BEAT_SECONDS", 0.001)
     monkeypatch.setattr(
-        archives.ZipArchive, "_read_directory", lambda self: has_beaten.wait(60) and read(self)
+        archives.ZipArchive, "_read_directory", lambda self: has_beaten.wait() and read(self)
     )
     assert len(archives.ZipArchive("a", io.BytesIO(zip_of(MEMBERS)), has_beaten.set).members) == 3
 

@@ -14,7 +14,7 @@ from mapreduce import corpora
 from mapreduce.corpora import PythonCount, command, compress, counts, run_inline, write
 from mapreduce.input_jobs import leave_killed_job, request
 from mapreduce.web_servers import Answer, scripted_server
-from support import import_or_skip, scaled_timeout
+from support import import_or_skip
 
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce import Job, JoinJob, Pipeline, client, run
@@ -208,7 +208,6 @@ def test_flags_make_csv_of_standard_input_with_a_field():
         [sys.executable, *line.split()],
         input=b"x,y\nx,y\n",
         capture_output=True,
-        timeout=scaled_timeout(60),
         check=True,
     )
     assert (done.stdout.splitlines()[-1], done.stderr) == (b"2  y", b"")

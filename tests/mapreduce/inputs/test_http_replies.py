@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from mapreduce.remote_jobs import environment, job_process
 from mapreduce.web_servers import Answer, part_of, scripted_server, with_ranges
-from support import import_or_skip, run, scaled_timeout
+from support import import_or_skip, run
 
 from engine.mapreduce.inputs.remote.url_names import path_of_url, query_digest
 
@@ -218,7 +218,7 @@ print(list(result), result.summary.deaths)
 
 def test_worker_that_waits_for_a_server_is_not_hung(web):
     import_or_skip("fsspec", "remote")
-    lease = scaled_timeout(4)
+    lease = 4  # the subject: shorter than the pause, and longer than a stall of the worker
     refusals = {"/7": Answer(status=429, headers={"Retry-After": 1.5 * lease})}
     line = Answer(b"line\n", 200, TAG)
     links = "".join(f"<a href={number}>" for number in range(130))  # enough for batches

@@ -26,7 +26,7 @@ import pytest
 from mapreduce import input_jobs
 from mapreduce.input_jobs import collected
 from s3_server import s3_server
-from support import ci_or_full, engine, eventually, import_or_skip, run, scaled_timeout
+from support import ci_or_full, engine, eventually, import_or_skip, run
 
 from engine.errors import UsageError
 from engine.mapreduce.inputs.input_files import public_name
@@ -280,7 +280,8 @@ print(list(result), result.summary.deaths)
 
 
 def test_download_overlaps_with_the_work_and_outlives_silence_and_a_worker(web):
-    text, lease, sizes = corpus()["a.txt"], scaled_timeout(1), []
+    text, sizes = corpus()["a.txt"], []
+    lease = 4  # the subject: shorter than the silence, and longer than a stall of a worker
 
     def stay_silent():
         eventually(Path("mapped").exists, description="a record of the first half")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from mapreduce.input_jobs import collected, leave_killed_job, records, request
 from shards.running_store import sharded_store
-from support import ci_or_full, engine
+from support import WATCHDOG, ci_or_full, engine
 
 from engine.errors import ConnectionFailed, UsageError
 from engine.kv import commands
@@ -35,7 +35,7 @@ def store(request, tmp_path, monkeypatch):
     flags = ("--groups", "2", "--replicas", "1", "--shards", "4")
     folder = tmp_path / "store"
     running = plain_store(folder) if request.param == "plain" else sharded_store(folder, *flags)
-    with running, Store(str(folder), timeout=60) as client:
+    with running, Store(str(folder), timeout=WATCHDOG) as client:
         yield client
 
 

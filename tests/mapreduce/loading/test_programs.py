@@ -485,7 +485,7 @@ class Upper(Job):
             self.answered.put(self.asked.get().upper())
     def map(self, document, line):
         self.asked.put(line)
-        yield self.answered.get(timeout=10), 1
+        yield self.answered.get(), 1
     def reduce(self, key, values):
         yield key, len(values)
 """

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from harness import programs
 from mapreduce.monitoring.watched_jobs import JOBS, Gate, address_of, status_at
-from support import eventually, scaled_timeout
+from support import eventually
 
 from engine.mapreduce.monitoring.worker_usage import WorkerUsage
 from engine.web.job_page import render_page
@@ -101,7 +101,7 @@ def test_joined_worker_has_figures_only_on_this_computer(start, tmp_path, pid_of
     job = start("coordinator", "Heavy", "--listen", address)
     pid = {"itself": 0, "a bystander": os.getpid(), "the coordinator": job.pid}[pid_of]
     command = [sys.executable, "-c", WORKER_WITH_PID, address, str(pid)]
-    subprocess.run(command, check=True, timeout=scaled_timeout(60))
+    subprocess.run(command, check=True)
     job.succeed()
     (row,) = report()["processes"]
     assert is_heavy(row) if pid_of == "itself" else row["cpu_seconds"] is row["peak_bytes"] is None

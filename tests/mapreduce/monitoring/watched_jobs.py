@@ -8,7 +8,7 @@ import re
 from http.client import HTTPConnection
 from pathlib import Path
 
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 JOBS = '''
 import ctypes, os
@@ -81,7 +81,7 @@ def address_of(job) -> str:
 
 def status_at(address: str):
     """Return `/status.json` of this server."""
-    connection = HTTPConnection(address.split("/")[2], timeout=scaled_timeout(60))
+    connection = HTTPConnection(address.split("/")[2], timeout=WATCHDOG)
     try:
         connection.request("GET", "/status.json")
         return json.load(connection.getresponse())

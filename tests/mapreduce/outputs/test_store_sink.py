@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from kv.running_cluster import cluster
 from shards.running_store import sharded_store
-from support import ci_or_full, engine, import_or_skip, scaled_timeout
+from support import WATCHDOG, ci_or_full, engine, import_or_skip
 from support import run as run_command
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
@@ -48,7 +48,7 @@ class Target:
         self.url = f"kv://{folder}?prefix={self.prefix}"
 
     def client(self):
-        return Store(self.folder, timeout=scaled_timeout(60))
+        return Store(self.folder, timeout=WATCHDOG)
 
     def run(self, job="wordcount", **fields):
         app, cls = (job, None) if isinstance(job, str) else (f"{__name__}:{job.__name__}", job)
@@ -106,7 +106,7 @@ def target(replicas):
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(store_sink, "TIMEOUT_SECONDS", scaled_timeout(60))
+    monkeypatch.setattr(store_sink, "TIMEOUT_SECONDS", WATCHDOG)
     Path("in.txt").write_text(TEXT)
     os.mkdir("scratch")
 

@@ -24,13 +24,13 @@ from mapreduce.processes.fault_bench import (
     PARTITIONS,
     fault_bench,
 )
-from support import ci_or_full, scaled_timeout
+from support import ci_or_full
 
 from engine.mapreduce import messages
 
 pytestmark = [pytest.mark.processes, pytest.mark.forked_programs]
 every_phase = pytest.mark.parametrize("phase", ["map", "shuffle", "reduce"])
-TIMEOUT = ("--record-timeout", scaled_timeout(1))
+TIMEOUT = ("--record-timeout", 1)
 
 
 @pytest.fixture
@@ -94,9 +94,8 @@ def test_worker_is_stopped_nine_tenths_of_the_time(bench, phase):
     """Its heartbeat goes on and its task never ends, so the job must not wait for it."""
     run = bench.run("spin", phase)
     victim = bench.victim(run)
-    deadline = time.monotonic() + scaled_timeout(60)
     with suppress(psutil.NoSuchProcess):
-        while run.running and time.monotonic() < deadline:
+        while run.running:
             for action, seconds in ((victim.suspend, 0.09), (victim.resume, 0.01)):
                 action()
                 time.sleep(seconds)  # the duty cycle

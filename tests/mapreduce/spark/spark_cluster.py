@@ -31,7 +31,6 @@ OPEN_MODULES = [
     for name in ("java.nio", "sun.nio.ch", "java.lang", "java.lang.invoke", "java.util")
 ]
 PORTS = ("--host", "127.0.0.1", "--port", "0", "--webui-port", "0")
-START_SECONDS = 300
 OLD_SPARK = Path(sys.prefix, "spark-3.5")
 """Folder with the oldest pyspark that is supported, which `make test-spark` installs."""
 

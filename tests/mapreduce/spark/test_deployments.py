@@ -18,7 +18,7 @@ import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of
 from mapreduce.orders import JOBS, files_of, write_orders
-from mapreduce.spark.spark_cluster import START_SECONDS, SparkCluster
+from mapreduce.spark.spark_cluster import SparkCluster
 from s3_server import s3_server
 from support import ci_or_full, engine, engine_command, eventually, run
 
@@ -164,7 +164,7 @@ def run_with_a_killed_executor(cluster, s3, bucket, command, *flags, **options):
     words = ["gated.py", f"s3://{bucket}/orders.csv", "--out", f"s3://{bucket}/out", *flags]
     words += ["--reducers", "2", "--set", f"gates={gates}", "--json"]
     with ThreadPoolExecutor(1) as pool:
-        ran = pool.submit(run, [*command, *words], START_SECONDS, **options)
+        ran = pool.submit(run, [*command, *words], **options)
         kill()
     assert ran.result().code == 0, ran.result().out[-3000:] + ran.result().err[-3000:]
     assert len(os.listdir(gates)) > 3  # `open`, and the attempts of two tasks
@@ -206,7 +206,7 @@ class TestClassic:
     def test_command_starts_a_session(self, cluster, bucket):
         flags = [f"--conf={name}={value}" for name, value in cluster.settings().items()]
         words = (f"{JOBS}:Report", "orders.csv", "cities.csv", "--out", "out", "--reducers", 2)
-        options = {"seconds": START_SECONDS, "env": os.environ | cluster.environment}
+        options = {"env": os.environ | cluster.environment}
         ran = engine("mr", "run", *words, "--on", cluster.address, *flags, **options)
         assert (ran.code, ran.err) == (0, "")
         assert_as_local(files_of("out"), *words[:3])

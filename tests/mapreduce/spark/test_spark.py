@@ -26,8 +26,8 @@ import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, run_page
 from mapreduce.orders import JOBS, files_of, write_orders
-from mapreduce.spark.spark_cluster import PACKAGES, START_SECONDS, SparkCluster, make_python
-from support import ci_or_full, engine, eventually, import_or_skip, is_running, run, scaled_timeout
+from mapreduce.spark.spark_cluster import PACKAGES, SparkCluster, make_python
+from support import ci_or_full, engine, eventually, import_or_skip, is_running, run
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import client
@@ -463,7 +463,7 @@ def test_interrupted_job_leaves_no_process(cluster, project, number):
             below += cluster.executor_processes()
         finally:
             command.send_signal(number)
-        assert command.communicate(timeout=scaled_timeout(START_SECONDS)) == ("", "")
+        assert command.communicate() == ("", "")
     eventually(lambda: not any(map(is_running, below)), "the end of all processes")
     if number == signal.SIGINT:
         assert (command.returncode, Path("spark").exists()) == (-signal.SIGINT, False)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import CommandResult, eventually, is_running, run, scaled_timeout
+from support import CommandResult, eventually, is_running, run
 
 from engine.sansio_server import Server
 from engine.testing.chaos.failpoints import SERVER_LOOP as POINTS
@@ -224,7 +224,7 @@ def test_signal_ends_program(program: Path) -> None:
         assert started.stdout is not None
         assert int(started.stdout.readline()) == started.pid
         started.terminate()
-        assert started.wait(scaled_timeout(20)) == -signal.SIGTERM
+        assert started.wait() == -signal.SIGTERM
 
 
 @pytest.mark.parametrize("flags", [["-m"], []])

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support import IN_CI, TIME_FACTOR, ci_or_full, eventually, run
+from support import IN_CI, ci_or_full, eventually, run
 
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.testing.chaos.power_loss import controller as module
@@ -764,7 +764,7 @@ def test_cluster_process_loses_unsynced_data(
 ) -> None:
     path = tmp_path / "server.py"
     path.write_text(SERVER)
-    with Cluster(tmp_path, seed=7, factor=TIME_FACTOR) as cluster:
+    with Cluster(tmp_path, seed=7) as cluster:
         for round_ in range(3):
             node = cluster.start("a", str(folder), program=str(path), power=power)
             assert node.stderr_text().strip() == repr(b"synced " * round_)

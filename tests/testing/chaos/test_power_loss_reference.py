@@ -19,7 +19,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from support import ci_or_full, scaled_timeout
+from support import ci_or_full
 
 from engine.testing.chaos.power_loss.controller import Loss, PowerLoss
 
@@ -410,7 +410,6 @@ def run_program(root: Path, steps: list[Step], power: PowerLoss) -> list[dict[st
         env={**os.environ, **power.environment()},
         capture_output=True,
         text=True,
-        timeout=scaled_timeout(30),
         check=False,
     )
     assert ended.returncode == -signal.SIGKILL, ended.stderr

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import TIME_FACTOR, eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.labs.locks.client import Locks
@@ -30,7 +30,7 @@ signal.pause()
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    with Cluster(tmp_path, seed=7, factor=TIME_FACTOR) as made:
+    with Cluster(tmp_path, seed=7) as made:
         yield made
 
 
@@ -63,9 +63,7 @@ def test_cluster_starts_engine_commands(cluster: Cluster) -> None:
     node = cluster.start("primary", *PRIMARY)
     assert node.running
     assert node is cluster.node("primary")
-    with Locks(
-        [cluster.address("primary")], timeout=scaled_timeout(20), via=cluster.via("clerk")
-    ) as locks:
+    with Locks([cluster.address("primary")], timeout=WATCHDOG, via=cluster.via("clerk")) as locks:
         assert locks.acquire("a")
     # The traffic used the proxy link of these two.
     assert cluster.proxy.total("clerk", "primary").requests_delivered > 0
@@ -77,7 +75,7 @@ def test_servers_reach_each_other_through_the_proxy(cluster: Cluster) -> None:
     cluster.start("backup", "lock", "serve", "--backup")
     cluster.start("primary", *PRIMARY, "--peer", backup)
     servers = [cluster.address("primary"), backup]
-    with Locks(servers, timeout=scaled_timeout(20), via=cluster.via("clerk")) as locks:
+    with Locks(servers, timeout=WATCHDOG, via=cluster.via("clerk")) as locks:
         assert locks.acquire("a")
     assert cluster.proxy.total("primary", "backup").requests_delivered > 0
 
@@ -105,7 +103,7 @@ def test_addresses_and_names_convert(cluster: Cluster) -> None:
 def test_named_server_is_reachable_before_start(cluster: Cluster) -> None:
     via = cluster.via("clerk", ["late"])
     cluster.start("late", *PRIMARY)
-    with Locks([cluster.address("late")], timeout=scaled_timeout(20), via=via) as locks:
+    with Locks([cluster.address("late")], timeout=WATCHDOG, via=via) as locks:
         assert locks.acquire("a")
 
 
@@ -169,7 +167,7 @@ def test_killed_process_is_reaped(cluster: Cluster, program: Path) -> None:
 
 def test_failpoint_kills_server(cluster: Cluster) -> None:
     node = cluster.start("s1", *PRIMARY, kill_at=["turned:2"])
-    assert node.process.wait(scaled_timeout(20)) == -signal.SIGKILL
+    assert node.process.wait() == -signal.SIGKILL
     assert not node.running
     cluster.kill("s1")
     cluster.pause("s1")
@@ -215,7 +213,7 @@ def test_name_can_be_started_again(cluster: Cluster) -> None:
     assert cluster.node("s1") is second
     assert second.process.pid != first.process.pid
     assert second.log != first.log
-    with Locks([address], timeout=scaled_timeout(20), via=cluster.via("clerk")) as locks:
+    with Locks([address], timeout=WATCHDOG, via=cluster.via("clerk")) as locks:
         assert locks.acquire("a")
 
 
@@ -233,7 +231,7 @@ def test_name_can_be_started_after_failed_start(cluster: Cluster, program: Path)
 def test_close_removes_processes_and_sockets(tmp_path: Path, program: Path) -> None:
     """Processes may be in any state: running, paused, exited, killed, never started."""
     before = folders()
-    with Cluster(tmp_path, factor=TIME_FACTOR) as cluster:
+    with Cluster(tmp_path) as cluster:
         names = ["running", "stopped", "ended", "killed"]
         nodes = [cluster.start(name, program=str(program)) for name in names]
         cluster.start("serves", *PRIMARY)
@@ -281,7 +279,7 @@ def test_interrupted_start_leaves_no_process(
 
 def test_dead_proxy_is_reported(tmp_path: Path, program: Path) -> None:
     before = folders()
-    with Cluster(tmp_path, factor=TIME_FACTOR) as cluster:
+    with Cluster(tmp_path) as cluster:
         node = cluster.start("s1", program=str(program))
         os.kill(cluster.proxy.pid, signal.SIGKILL)
     assert all_exited(node.process.pid, cluster.proxy.pid)

@@ -23,11 +23,11 @@ from typing import Any
 import psutil
 import pytest
 import zmq
-from support import check_speed, eventually, is_running, scaled_timeout
+from support import WATCHDOG, check_speed, eventually, is_running
 
 from engine.errors import EngineError, UsageError
 from engine.mapreduce.messages import Scanned
-from engine.sansio import SECOND, Received
+from engine.sansio import Received
 from engine.testing.chaos.proxy.client import Proxy
 from engine.testing.chaos.proxy.connection import BUFFERED_BYTES_MAX
 from engine.testing.chaos.proxy.links import REPLY, REQUEST, Counts, direction_rng
@@ -67,7 +67,7 @@ class RawConnection:
         self.sock = sock
         self.items: list[Item] = []
         self._splitter = Splitter()
-        sock.settimeout(scaled_timeout(10))
+        sock.settimeout(WATCHDOG)
 
     def send(self, *texts: str, kind: int = KIND) -> None:
         self.sock.sendall(encode_messages(*texts, kind=kind))
@@ -96,7 +96,7 @@ class RawConnection:
         except BlockingIOError:
             return True
         finally:
-            self.sock.settimeout(scaled_timeout(10))
+            self.sock.settimeout(WATCHDOG)
         return False
 
     def receive_until(self, last: str) -> list[str]:
@@ -134,7 +134,7 @@ class RawServer:
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(str(path))
         self._listener.listen()
-        self._listener.settimeout(scaled_timeout(10))
+        self._listener.settimeout(WATCHDOG)
         self.ends: list[RawConnection] = []
 
     def accept(self) -> RawConnection:
@@ -149,7 +149,7 @@ class RawServer:
         except BlockingIOError:
             return True
         finally:
-            self._listener.settimeout(scaled_timeout(10))
+            self._listener.settimeout(WATCHDOG)
         return False
 
     def dial(self, address: str) -> RawConnection:
@@ -198,7 +198,7 @@ def zeromq() -> Iterator[Callable[..., zmq.Socket[bytes]]]:
     def make(kind: int) -> zmq.Socket[bytes]:
         made = context.socket(kind)
         made.setsockopt(zmq.LINGER, 0)
-        made.setsockopt(zmq.RCVTIMEO, int(scaled_timeout(10) * 1000))
+        made.setsockopt(zmq.RCVTIMEO, int(WATCHDOG * 1000))
         return made
 
     yield make
@@ -353,7 +353,7 @@ def test_messages_are_delayed_at_least_as_configured(proxy: Proxy, place: RawSer
         far.receive_until(text)
         took = monotonic_ns() - sent
         (delay,) = faults.request_delays(rng)
-        assert delay <= took < delay + scaled_timeout(20) * SECOND
+        assert took >= delay
 
 
 def test_long_reordering_delays_replies(proxy: Proxy, place: RawServer) -> None:
@@ -386,7 +386,7 @@ def test_handshake_is_exempt_from_message_faults(proxy: Proxy) -> None:
 
 def connect(dialer: Dialer, listener: Listener) -> None:
     """Connect while the listener is served."""
-    joining = threading.Thread(target=dialer.connect, args=(scaled_timeout(10),))
+    joining = threading.Thread(target=dialer.connect, args=(WATCHDOG,))
     joining.start()
     while joining.is_alive():
         for event in listener.poll(100, 1 << 20):
@@ -530,7 +530,7 @@ def connect_through_a_cut(proxy: Proxy, dialer: Dialer, listener: Listener) -> N
         return [(e.kind, len(e.delays)) for e in proxy.log() if e.kind == "handshake"]
 
     before = len(handshakes())
-    joining = threading.Thread(target=dialer.connect, args=(scaled_timeout(10),))
+    joining = threading.Thread(target=dialer.connect, args=(WATCHDOG,))
     joining.start()
     eventually(lambda: len(handshakes()) > before)
     proxy.cut("a", "b", "reply")
@@ -575,7 +575,7 @@ def test_delay_postpones_without_loss(proxy: Proxy, place: RawServer) -> None:
     far.send("reply")
     near.receive_until("reply")
     assert far.receive_until("2") == ["0", "1", "2"]
-    assert 0.15 <= monotonic() - sent < scaled_timeout(20)
+    assert monotonic() - sent >= 0.15
     near.send("held")
     eventually(lambda: proxy.total().requests == 4)
     proxy.delay("*", "b", "request", 0)
@@ -668,7 +668,7 @@ def test_buffers_are_bounded(proxy: Proxy, place: RawServer) -> None:
             vain += 1
     assert BUFFERED_BYTES_MAX < sent < BUFFERED_BYTES_MAX + (4 << 20)
     assert psutil.Process(proxy.pid).memory_info().rss < 3 * BUFFERED_BYTES_MAX
-    near.sock.settimeout(scaled_timeout(10))
+    near.sock.settimeout(WATCHDOG)
     writer = threading.Thread(
         target=near.sock.sendall, args=(bytes(left) + encode_messages("end"),)
     )
@@ -737,7 +737,7 @@ class MonitoredDealer:
         self.monitor = dealer.get_monitor_socket(
             zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED
         )
-        self.monitor.setsockopt(zmq.RCVTIMEO, int(scaled_timeout(10) * 1000))
+        self.monitor.setsockopt(zmq.RCVTIMEO, int(WATCHDOG * 1000))
         dealer.connect(address)
         self.await_event(zmq.EVENT_HANDSHAKE_SUCCEEDED)
 
@@ -789,7 +789,7 @@ def test_dropped_reply_hides_destination_exit(
         proxy.await_dropped_reply(0)
     proxy.drop_reply("a", "b", hide_exit_seconds=0.2)
     caller.dealer.send(b"executed")
-    assert proxy.await_dropped_reply(scaled_timeout(10)) == ("a", "b")
+    assert proxy.await_dropped_reply(WATCHDOG) == ("a", "b")
     assert destination.executed() == b"before;executed;"
     proxy.set_message_faults("*", "*", NO_FAULTS)
     caller.dealer.send(b"into the silence")
@@ -797,7 +797,7 @@ def test_dropped_reply_hides_destination_exit(
     began = monotonic()
     destination.kill()
     caller.await_event(zmq.EVENT_DISCONNECTED)
-    assert 0.2 <= monotonic() - began < scaled_timeout(20)
+    assert monotonic() - began >= 0.2
     assert not caller.dealer.poll(0)
     assert destination.executed() == b"before;executed;"
     c = proxy.total()
@@ -821,7 +821,7 @@ def test_drop_reply_waits_for_answered_request(proxy: Proxy, place: RawServer) -
     near.send("answered")
     assert far.receive_until("answered")
     far.send("swallowed")
-    assert proxy.await_dropped_reply(scaled_timeout(10)) == ("a", "b")
+    assert proxy.await_dropped_reply(WATCHDOG) == ("a", "b")
     near.send("into the silence")
     far.send("into the silence")
     await_losses(proxy, 1, 1)
@@ -855,7 +855,7 @@ def test_dead_proxy_gives_clear_error(place: RawServer) -> None:
         with pytest.raises(EngineError, match=r"The fault proxy .* \(exit code -9\)\."):
             eventually(proxy.counts)
         with pytest.raises(EngineError, match="The fault proxy"):
-            proxy.await_dropped_reply(scaled_timeout(10))
+            proxy.await_dropped_reply(WATCHDOG)
     assert not os.path.exists(proxy.directory)
 
 
@@ -890,9 +890,7 @@ def test_commands_work_from_several_threads(proxy: Proxy, place: RawServer) -> N
     near, far = place.connect_pair(proxy.link("a", "b", place.address))
     proxy.drop_reply("a", "b")
     found: list[Any] = []
-    waiting = threading.Thread(
-        target=lambda: found.append(proxy.await_dropped_reply(scaled_timeout(10)))
-    )
+    waiting = threading.Thread(target=lambda: found.append(proxy.await_dropped_reply(WATCHDOG)))
     waiting.start()
     near.send("x")
     far.receive_until("x")
