@@ -228,11 +228,13 @@ class WorkerPool:
     def on_loop_stalled(self, delay: Nanos) -> None:
         """Extend all timeouts, because the coordinator itself did not run for this long."""
         margin = self._config.lease // 4
-        if delay > margin:
-            for worker in self.workers.values():
+        record_margin = min(margin, (self._config.record_timeout or self._config.lease) // 4)
+        for worker in self.workers.values():
+            if delay > margin:
                 worker.last_progress_at += delay + margin
-                worker.record_started_at += delay + margin
                 worker.started_at += delay + margin
+            if delay > record_margin:
+                worker.record_started_at += delay + record_margin
 
     def _deadline_of(self, worker: WorkerState, none_healthy: bool) -> Nanos | None:
         if worker.unreachable and none_healthy and worker.unreachable_since is not None:

@@ -20,6 +20,7 @@ from engine.sansio import (
     SECOND,
     JobFinished,
     Link,
+    LoopStalled,
     ProcessExited,
     ProgressChanged,
     Received,
@@ -210,6 +211,18 @@ def test_time_in_which_a_worker_is_stopped_does_not_count_against_its_record():
     assert cluster.scheduler.outcome is None
     cluster.behavior[0] = ("R", 1.0)
     cluster.wait(1)
+    assert "record 7 of a.txt" in cluster.scheduler.outcome.text
+
+
+def test_time_in_which_the_whole_job_is_stopped_does_not_count_against_a_record():
+    """No probe finds the worker stopped, and the stall is short compared with the lease."""
+    cluster = Cluster(workers=1, splits=1, record_timeout=SECOND)
+    cluster.at_record(0, 7)
+    cluster.now += 2 * SECOND
+    cluster.step(LoopStalled(2 * SECOND))
+    cluster.wait(0.9)
+    assert cluster.scheduler.outcome is None
+    cluster.wait(0.4)
     assert "record 7 of a.txt" in cluster.scheduler.outcome.text
 
 
