@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import atexit
 import ctypes
+import faulthandler
 import gc
 import json
 import os
@@ -34,7 +35,8 @@ from engine_cmd.main import main
 STORE_VERBS = ("kv", "shards", "raft", "keys")
 READ_EARLY = ("PYTHON", "LD_", "LANG", "LC_", "TZ", "FSSPEC_", "ENGINE_")
 """Beginnings of the variables that the interpreter or an import reads, except for `HARMLESS`."""
-HARMLESS = ("ENGINE_CLUSTER", "ENGINE_KEYS", "ENGINE_SEGMENT_BYTES", "PYTHONPYCACHEPREFIX")
+HARMLESS = {"ENGINE_CLUSTER", "ENGINE_KEYS", "ENGINE_SEED", "ENGINE_SEGMENT_BYTES"}
+HARMLESS |= {"PYTHONFAULTHANDLER", "PYTHONPYCACHEPREFIX"}
 OPTIONS = {"stdin", "stdout", "stderr", "env", "cwd", "text", "bufsize", "start_new_session"}
 ARGUMENT_BYTES = 4096
 """Room for a command line, which overwrites that of the keeper."""
@@ -148,6 +150,8 @@ def become(command: list[str], environment: dict[str, str], folder: str, session
     signal.signal(signal.SIGINT, signal.default_int_handler)
     sys.stdin, sys.stdout = open(0, closefd=False), open(1, "w", closefd=False)
     sys.stderr = open(2, "w", buffering=1, errors="backslashreplace", closefd=False)
+    if environment.get("PYTHONFAULTHANDLER"):
+        faulthandler.enable()
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     first, end = int(fields[45]), int(fields[46])
     words = os.fsencode("\0".join(command)).ljust(end - first, b"\0")

@@ -1,21 +1,32 @@
-"""Test harness for the real command line: starts it, finds its processes, kills them."""
+"""Test harness for the real command line: starts it, finds its processes, kills them.
+
+A job recovers from the crash of a worker, so its result does not show one. Programs therefore run
+with `faulthandler`, whose reports fail the test. A planted crash calls `faulthandler.disable()`.
+"""
 
 from __future__ import annotations
 
 import json
+import os
 import random
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
 import psutil
+import pytest
 from support import WATCHDOG, engine_command, is_running
 from support import eventually as until
+
+from engine.mapreduce.environments import forked_environment
+from engine.mapreduce.scheduling.failure_tracker import is_crash
+from engine.runtime.workers import supervisor
+from engine.sansio import ProcessExited
 
 __all__ = ["until"]
 APPS = Path(__file__).parents[1] / "mapreduce/processes/apps"
@@ -43,7 +54,10 @@ class Program:
         with open(self.out, "wb") as out, open(self.err, "wb") as err:
             streams = {"stdin": subprocess.DEVNULL, "stdout": out, "stderr": err}
             command = engine_command(*arguments, code=code)
-            self.process = subprocess.Popen(command, start_new_session=True, **streams)
+            variables = os.environ | {"PYTHONFAULTHANDLER": "1"}
+            self.process = subprocess.Popen(
+                command, env=variables, start_new_session=True, **streams
+            )
 
     @property
     def pid(self) -> int:
@@ -87,6 +101,13 @@ class Program:
         except psutil.NoSuchProcess:
             return []
 
+    def has_crashed(self) -> bool:
+        """Return whether it or a descendant has died of a fatal signal, or a job has gone on after
+        an exception that ended one of its workers."""
+        errors = self.err.read_bytes()
+        has_gone_on = self.arguments[:1] == ["mr"] and self.process.poll() in (0, -signal.SIGKILL)
+        return b"Fatal Python error" in errors or (has_gone_on and b"Traceback (most" in errors)
+
     def kill(self) -> None:
         self.process.kill()
         self.process.wait()
@@ -98,7 +119,7 @@ class Program:
 @contextmanager
 def programs(folder: Path) -> Iterator[Callable[..., Program]]:
     """Return a function that starts programs; all of them, and their children, end with the
-    block."""
+    block. A crash fails the block, whatever it has raised."""
     started: list[Program] = []
 
     def start(*arguments: object, code: str | None = None) -> Program:
@@ -113,11 +134,34 @@ def programs(folder: Path) -> Iterator[Callable[..., Program]]:
         for program in started:
             if program.running:
                 program.kill()
-        _, left = psutil.wait_procs(families, timeout=WATCHDOG)
-        alive = list(filter(is_running, left))
+        with suppress(pytest.fail.Exception):
+            until(lambda: not any(map(is_running, families)))
+        alive = list(filter(is_running, families))
         for process in alive:
             process.kill()
-        assert not alive, f"left behind: {alive}"
+        problems = [f"left behind: {process}" for process in alive]
+        for program in filter(Program.has_crashed, started):
+            problems.append(f"a process of {program.arguments} has crashed:\n{program.stderr()}")
+        assert not problems, "\n".join(problems)
+
+
+@contextmanager
+def checked_workers() -> Iterator[list[ProcessExited]]:
+    """Fail the block if a worker of a job that this process coordinates dies of a fatal signal."""
+    crashes: list[ProcessExited] = []
+
+    def note(node: int, code: int) -> ProcessExited:
+        if is_crash(code):
+            crashes.append(ProcessExited(node, code))
+        return ProcessExited(node, code)
+
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (forked_environment, supervisor):
+            patch.setattr(module, "ProcessExited", note)
+        try:
+            yield crashes
+        finally:
+            assert not crashes, f"workers have crashed: {crashes}"
 
 
 def write_books(folder: Path, size: int = 60_000, seed: int = 1) -> list[Path]:

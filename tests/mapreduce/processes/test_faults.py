@@ -6,6 +6,7 @@ method by one that injects the fault there, once; the processes, sockets and fil
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
 from collections import Counter
@@ -15,9 +16,19 @@ import pytest
 from harness import APPS, digest, programs, until, write_books
 from support import ci_or_full, is_running
 
+from engine.mapreduce import progress
+from engine.runtime.workers.progress_pages import ProgressPages
+
 pytestmark = [pytest.mark.processes, pytest.mark.forked_programs]
 
 RUN = "\nimport sys\nfrom engine_cmd.main import main\nsys.exit(main(sys.argv[1:]))"
+GATED = f"{APPS}/slow.py:Gated"
+PATIENT = """
+from engine.mapreduce import runners
+from engine.mapreduce.scheduling import dispatcher
+runners.LEASE_SECONDS, dispatcher.COPIES_MAX = 3600, 0
+"""
+"""Without leases and copies, the job waits for each worker, and counts exactly the killed ones."""
 
 STRIKE_ONCE = """
 import os, signal
@@ -66,6 +77,38 @@ def world(tmp_path):
         yield World
 
 
+class Gate:
+    """Lock at which the jobs with `slow.pass_gate` wait in one book, from `close` until `open`."""
+
+    def __init__(self, path):
+        self.path, self._file = path, None
+
+    def close(self):
+        for trace in self.path.parent.glob("gate *"):
+            trace.unlink()
+        self._file = self.path.open("w")
+        fcntl.flock(self._file, fcntl.LOCK_EX)
+
+    def open(self):
+        if self._file:
+            self._file.close()
+
+    def mappers(self, document="*"):
+        """Return the pids of the workers that have begun this book since `close`."""
+        return {int(one.name.split()[-1]) for one in self.path.parent.glob(f"gate {document} *")}
+
+    def wait_for_worker(self):
+        return psutil.Process(min(until(lambda: self.mappers("pg-grimm.txt"), "the gated book")))
+
+
+@pytest.fixture
+def gate(tmp_path, monkeypatch):
+    made = Gate(tmp_path / "gate")
+    monkeypatch.setenv("GATE", str(made.path))
+    yield made
+    made.open()
+
+
 def check_nothing_left(world, *programs_run):
     """Check that no process and no hidden file is left, only outputs and manifest."""
     assert all(not program.running for program in programs_run)
@@ -104,7 +147,7 @@ def kill_during(world, module, cls, method, when, name="SIGKILL"):
 @pytest.mark.parametrize("phase", PHASES)
 def test_worker_killed_in_every_phase(world, app, phase):
     expected = world.clean(app, "--reducers", 3)
-    code = kill_during(world, *PHASES[phase])
+    code = PATIENT + kill_during(world, *PHASES[phase])
     run = world.run(app, "--workers", 2, "--reducers", 3, code=code).succeed()
     assert world.marker.exists(), "no worker was killed: the test proved nothing"
     assert run.json()["deaths"] == 1
@@ -112,41 +155,30 @@ def test_worker_killed_in_every_phase(world, app, phase):
     check_nothing_left(world, run)
 
 
-def test_killed_mapper_is_replaced(world):
-    app = f"{APPS}/slow.py:Slow"
-    expected = world.clean(app, "--set", "seconds=0")
-    run = world.run(app, "--workers", 3, "--set", "seconds=0.0005")
-    victims = until(
-        lambda: len(world_workers := run.workers()) == 3 and world_workers, description="3"
-    )
-    victims[1].kill()
-    run.succeed()
-    assert run.json()["deaths"] == 1
-    produced = digest(world.out)
-    produced.pop("manifest.json"), expected.pop("manifest.json")
-    assert produced == expected
+def test_killed_mapper_is_replaced(world, gate):
+    expected = world.clean(GATED)
+    gate.close()
+    run = world.run(GATED, "--workers", 3, code=PATIENT + RUN)
+    victim = gate.wait_for_worker()
+    victim.kill()
+    until(lambda: len(set(run.workers()) - {victim}) == 3, "its replacement")
+    gate.open()
+    assert run.succeed().json()["deaths"] == 1
+    assert digest(world.out) == expected
 
 
-def test_repeatedly_killed_workers_finish_job(world):
-    app = f"{APPS}/slow.py:Slow"
-    expected = world.clean(app, "--set", "seconds=0")
-    run = world.run(app, "--workers", 2)
-    killed: set[int] = set()
+def test_repeatedly_killed_workers_finish_job(world, gate):
+    expected = world.clean(GATED)
+    gate.close()
+    run = world.run(GATED, "--workers", 2)
+    killed = set()
     while len(killed) < 6:
-        fresh = until(
-            lambda: [w for w in run.workers() if w.pid not in killed] or not run.running,
-            description="new workers",
-        )
-        if fresh is True:
-            break
-        for worker in fresh:
+        for worker in until(lambda: set(run.workers()) - killed, "new workers"):
             worker.kill()
-            killed.add(worker.pid)
+            killed.add(worker)
+    gate.open()
     run.succeed()
-    assert len(killed) >= 6, "the job was over before it was attacked enough"
-    produced = digest(world.out)
-    produced.pop("manifest.json"), expected.pop("manifest.json")
-    assert produced == expected
+    assert digest(world.out) == expected
 
 
 def test_killed_workers_keep_value_order(world):
@@ -198,25 +230,21 @@ def test_coordinator_killed_at_every_journal_transition(world):
     assert transitions > 8
 
 
-def expected_points(world):
-    """Return whether the journal has the plan: before that there is nothing to resume."""
-    journal = world.out / ".job" / "journal"
-    return journal.exists() and b"slow.py" in journal.read_bytes()
-
-
-def test_killed_coordinator_ends_workers_and_resumes(world, monkeypatch):
-    app = f"{APPS}/slow.py:Slow"
+def test_killed_coordinator_ends_workers_and_resumes(world, gate, monkeypatch):
+    app = GATED
     expected = world.clean(app)
+    gate.close()
     with monkeypatch.context() as patch:
         patch.setenv("PYTHONHASHSEED", "random")  # the zygote is a new interpreter
         first = world.run(app, "--workers", 2)
-    until(lambda: expected_points(world), description="the plan in the journal")
+    gate.wait_for_worker()
     family = until(lambda: len(first.workers()) == 2 and first.family(), description="workers")
     first.kill()
     until(
         lambda: not any(is_running(process) for process in family),
         description="all of them to be gone",
     )
+    gate.open()
     refused = world.run(app, "--workers", 2)
     assert refused.wait() == 6
     assert "--resume" in refused.json()["error"]
@@ -238,37 +266,40 @@ def record_counts(out):
     return found
 
 
-def test_workers_agree_on_hash_seed(world, monkeypatch):
+def test_workers_agree_on_hash_seed(world, gate, monkeypatch):
     """Each word is counted once, after a resume and by workers that were started by hand."""
+
+    def kill_after_a_run(program):
+        journal = world.out / ".job" / "journal"
+        until(lambda: journal.exists() and b"/run-" in journal.read_bytes(), "a committed run")
+        program.kill()
+        gate.open()
+
     monkeypatch.setenv("PYTHONHASHSEED", "random")
     app = f"{APPS}/hashed.py:Hashed"
     expected = Counter(w for path in world.texts.iterdir() for w in path.read_text().split())
-    slow = ("--set", "seconds=0.0005")
-    first = world.run(app, "--workers", 2, *slow)
-    journal = world.out / ".job" / "journal"
-    until(
-        lambda: journal.exists() and b"/run-" in journal.read_bytes(), description="a committed run"
-    )
-    first.kill()
-    world.run(app, "--workers", 2, *slow, "--resume").succeed()
+    gate.close()
+    kill_after_a_run(world.run(app, "--workers", 2))
+    world.run(app, "--workers", 2, "--resume").succeed()
     assert record_counts(world.out) == expected
+    gate.close()
     address = f"ipc://{world.folder}/join"
     coordinator = world.start(
-        "mr", "coordinator", app, world.texts, "--out", world.out, "--listen", address, "--force",
-        *slow,
-    )  # fmt: skip
-    joined = [world.start("mr", "worker", "--join", address) for _ in range(2)]
+        "mr", "coordinator", app, world.texts, "--out", world.out, "--listen", address, "--force"
+    )
+    kill_after_a_run(world.start("mr", "worker", "--join", address))
+    world.start("mr", "worker", "--join", address).succeed()
     coordinator.succeed()
-    for worker in joined:
-        worker.wait()  # a worker that starts after the job's end finds no coordinator
     assert record_counts(world.out) == expected
 
 
-def test_resume_rejects_changed_inputs(world):
-    app = f"{APPS}/slow.py:Slow"
+def test_resume_rejects_changed_inputs(world, gate):
+    app = GATED
+    gate.close()
     first = world.run(app, "--workers", 2)
-    until(lambda: first.workers() and expected_points(world), description="the plan in the journal")
+    gate.wait_for_worker()
     first.kill()
+    gate.open()
     book = world.texts / "pg-grimm.txt"
     book.write_text(book.read_text() + "more\n")
     refused = world.run(app, "--workers", 2, "--resume")
@@ -292,13 +323,17 @@ def test_suspended_worker_is_replaced(world):
     check_nothing_left(world, run)
 
 
-def test_slow_record_outlives_lease(world):
-    """A worker in the job's own code sends no messages, but it is alive."""
-    run = world.run(
-        f"{APPS}/slow.py:Slow", "--workers", 2, "--set", "seconds=0",
-        "--set", "long=1.5", code=SHORT_LEASE + RUN,
-    ).succeed()  # fmt: skip
-    assert run.json()["deaths"] == 0
+def test_worker_in_a_slow_record_has_a_heartbeat(world, gate):
+    """A worker in the job's own code sends no messages; its heartbeat renews the lease."""
+    gate.close()
+    run = world.run(GATED, "--workers", 1, code=PATIENT + RUN)
+    gate.wait_for_worker()
+    pages = ProgressPages.attach(str(world.out / ".job" / "pages"))
+    before = pages.read(0)[progress.HEARTBEAT]
+    until(lambda: pages.read(0)[progress.HEARTBEAT] > before + 1, "two heartbeats")
+    pages.close()
+    gate.open()
+    assert run.succeed().json()["deaths"] == 0
 
 
 def test_resumed_stale_worker_changes_nothing(world):
@@ -315,23 +350,24 @@ def test_resumed_stale_worker_changes_nothing(world):
     other = world.start("mr", "worker", "--join", address)
     coordinator.succeed()
     before = digest(world.out)
-    zombie.process.send_signal(signal.SIGCONT)
+    until(lambda: zombie.process.send_signal(signal.SIGCONT) or not zombie.running, "its end")
     other.succeed()
-    zombie.wait()
     assert digest(world.out) == before == expected
     assert coordinator.json()["workers"] == 2, "the summary counts workers that joined"
     check_nothing_left(world, coordinator)
 
 
-def test_late_worker_gets_tasks(world):
-    app = f"{APPS}/slow.py:Slow"
+def test_late_worker_gets_tasks(world, gate):
+    gate.close()
     address = f"ipc://{world.folder}/join"
     coordinator = world.start(
-        "mr", "coordinator", app, world.texts, "--out", world.out, "--listen", address,
+        "mr", "coordinator", GATED, world.texts, "--out", world.out, "--listen", address,
         "--workers", 1, "--json",
     )  # fmt: skip
-    until(lambda: coordinator.workers(), description="the first worker")
+    gate.wait_for_worker()
     late = world.start("mr", "worker", "--join", address)
+    until(lambda: len(gate.mappers()) == 2, "a task of the late worker")
+    gate.open()
     coordinator.succeed()
     late.succeed()
     assert coordinator.json()["distinct"] > 1000
@@ -442,12 +478,13 @@ def test_missing_and_unreadable_inputs_are_reported(world):
     assert not world.out.exists()
 
 
-def test_changed_input_fails_job(world):
-    app = f"{APPS}/slow.py:Slow"
-    run = world.run(app, "--workers", 2, "--set", "seconds=0.002")
-    until(lambda: expected_points(world), description="the plan in the journal")
+def test_changed_input_fails_job(world, gate):
+    gate.close()
+    run = world.run(GATED, "--workers", 1)
+    gate.wait_for_worker()
     for book in world.texts.iterdir():
         os.utime(book, ns=(0, 0))
+    gate.open()
     assert run.wait() == 1
     assert "changed while the job ran" in run.json()["error"]
     assert not world.out.exists()
@@ -513,10 +550,10 @@ def test_full_disk_gives_clear_error(world):
     assert not world.out.exists()
 
 
-def test_interrupt_leaves_no_files(world, monkeypatch):
+def test_interrupt_leaves_no_files(world, gate, monkeypatch):
     monkeypatch.setenv("PYTHONHASHSEED", "random")  # the zygote is a new interpreter
-    app = f"{APPS}/slow.py:Slow"
-    run = world.run(app, "--workers", 2)
+    gate.close()
+    run = world.run(GATED, "--workers", 2)
     family = until(lambda: len(run.workers()) == 2 and run.family(), description="workers")
     run.interrupt()
     assert run.wait() == -signal.SIGINT
@@ -537,8 +574,10 @@ def test_small_memory_limit_spills_to_disk(world, memory):
         assert run.json()["rss_max_bytes"] < (memory + 64) << 20
 
 
-def test_workers_have_process_titles(world):
-    run = world.run(f"{APPS}/slow.py:Slow", "--workers", 2)
+def test_workers_have_process_titles(world, gate):
+    gate.close()
+    run = world.run(GATED, "--workers", 2)
     workers = until(lambda: len(found := run.workers()) == 2 and found, description="two workers")
     assert all("worker" in worker.name() or "worker" in worker.cmdline()[0] for worker in workers)
+    gate.open()
     run.succeed()

@@ -338,17 +338,19 @@ def test_error_in_map_is_the_local_sentence_and_is_not_retried(cluster, project)
     assert Path("log").read_text() == "called\n"
 
 
-def test_record_that_crashes_its_task_is_skipped(cluster, project):
+def test_record_that_crashes_its_task_is_skipped(cluster, project, worker_crashes):
     summary = compare(
         cluster, job("Bad"), "few", options=(("how", "crash"),), skip_bad=1, reducers=1
     )
+    worker_crashes.clear()
     assert (summary.skipped, summary.distinct) == (1, 3)
 
 
 @in_soak
 @pytest.mark.parametrize(("how", "timeout"), [("crash", None), ("hang", 2.0)])
-def test_record_that_crashes_or_hangs_is_named(cluster, project, how, timeout):
+def test_record_that_crashes_or_hangs_is_named(cluster, project, how, timeout, worker_crashes):
     there, here = failures_of(cluster, "few", options=(("how", how),), record_timeout=timeout)
+    worker_crashes.clear()
     assert there == here
     assert there[0].startswith("record 2 of ")
 

@@ -5,6 +5,7 @@ The fault is set by the environment, so that the job and its manifest are the sa
 """
 
 import ctypes
+import faulthandler
 import fcntl
 import os
 import resource
@@ -83,6 +84,12 @@ def spin():
         loop()
 
 
+def escape():
+    """Raise an exception that no handler of the worker catches."""
+    if is_first():
+        raise GeneratorExit
+
+
 def lose_core():
     """Spin at the lowest priority, on a core that a child process uses until the job's end."""
     if is_first():
@@ -114,6 +121,7 @@ def loop():
 
 def crash():
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    faulthandler.disable()
     ctypes.string_at(0)
 
 

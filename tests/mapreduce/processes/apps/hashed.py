@@ -1,19 +1,21 @@
 """Counts words under their hash, as people do with Spark or Dask: all workers must agree on it."""
 
-import time
 from collections import Counter
 
+from slow import pass_gate
+
 from engine.mapreduce import Job
+from engine.mapreduce.execution import executor
+
+executor.COMMIT_COST_FACTOR = 0  # one run per split
 
 
 class Hashed(Job):
     keys = "integer"
     split_bytes = 64 << 10
-    options = {"seconds": 0.0}
 
     def map(self, document, line):
-        # The slowness is the subject: it keeps the job alive long enough to be killed.
-        time.sleep(self.settings["seconds"])
+        pass_gate(document)
         for word in line.split():
             yield hash(word), word
 

@@ -1,25 +1,33 @@
-"""Jobs that misbehave on demand: dawdle, hang, crash hard, raise. Their records are lines."""
+"""Jobs that misbehave on demand: wait, hang, crash hard, raise. Their records are lines."""
 
 import ctypes
+import faulthandler
+import fcntl
 import os
 import signal
-import time
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
 
 from engine.mapreduce import Job
 
 
-class Slow(Job):
-    """Counts words, taking its time over each line so that there is time to kill it."""
+@cache
+def pass_gate(document):
+    """If the file `$GATE` exists, leave a trace beside it, and wait for its lock in one book."""
+    with suppress(FileNotFoundError), open(os.environ["GATE"]) as gate:
+        Path(f"{gate.name} {document} {os.getpid()}").touch()
+        if document == "pg-grimm.txt":
+            fcntl.flock(gate, fcntl.LOCK_SH)
+
+
+class Gated(Job):
+    """Counts words, and cannot end while the gate is closed."""
 
     split_bytes = 64 << 10
-    options = {"seconds": "0.0005", "long": "0"}
 
     def map(self, document, record):
-        # The slowness is the subject: it keeps the job alive long enough to be attacked.
-        time.sleep(float(self.settings["seconds"]))
-        if self.settings["long"] != "0" and document == "pg-grimm.txt":
-            time.sleep(float(self.settings["long"]))
-            self.settings["long"] = "0"
+        pass_gate(document)
         for word in record.split():
             yield word, 1
 
@@ -44,6 +52,7 @@ class Poison(Job):
         if what == "raise":
             raise ValueError("this line is poison")
         if what == "segfault":
+            faulthandler.disable()
             ctypes.string_at(0)
         if what == "hang":
             signal.pause()

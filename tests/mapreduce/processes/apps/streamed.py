@@ -5,6 +5,7 @@ The faults exist if `STREAM_FOLDER` is set, into whose file `log` workers write 
 damage that every second chunk file gets.
 """
 
+import faulthandler
 import json
 import os
 import resource
@@ -31,6 +32,7 @@ class Places(Job):
         self.increment("lines")
         if line == POISON:
             resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+            faulthandler.disable()
             os.kill(os.getpid(), signal.SIGSEGV)
         yield line.partition(" ")[0], f"{document} {line}"
 
@@ -53,6 +55,8 @@ class Hooks:
         job.NATIVE_SPLIT_BYTES = SPLIT_BYTES
         runners.LEASE_SECONDS = float(os.environ["STREAM_LEASE"])
         dispatcher.WAITS_PER_LEASE = int(10 * runners.LEASE_SECONDS)  # 0.1 s, whatever the lease
+        if not self.target:
+            dispatcher.COPIES_MAX = 0  # a stalled decoder would get a copy
         if self.target == "coordinator":
             executor.COMMIT_COST_FACTOR = 0  # one run per split
 
