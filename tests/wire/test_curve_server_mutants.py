@@ -144,6 +144,7 @@ def test_mutant_is_detected(
     body = getattr(tests, test)
     run_checks(body, tmp_path / "unchanged", arguments)
     mutant(monkeypatch)
+    monkeypatch.setattr(tests, "SILENCE_SECONDS", support.WATCHDOG)
     if mutant in SILENT:
         for module in (support, tests):
             monkeypatch.setattr(module, "WATCHDOG", 0.5)
