@@ -112,6 +112,7 @@ def test_interrupted_socket_calls_are_retried() -> None:
     signal.setitimer(signal.ITIMER_REAL, 1e-4, 1e-4)
     try:
         with zmq.Context() as context:
+            context.set(zmq.MAX_SOCKETS, 4000)  # a thread frees closed ones, and may lag behind
             for _ in range(1000):
                 MonitoredSocket(zmq.DEALER, (), context).close()
     finally:
