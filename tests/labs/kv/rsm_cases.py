@@ -4,7 +4,7 @@ The state is the log itself: a command becomes the n-th one, and its client gets
 every command counts like the labs' Inc, even Null, which does nothing there; Dec must never be in
 any log. Beyond the lab, each number that a client received is checked against the logs.
 
-A lab is `raft_process_lab.ProcessLab`, or any other with its `submit`.
+A lab is `raft_process_lab.ProcessLab`, `rsm_lab.RsmLab`, or any other with their `submit`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from labs.raft.raft_common import RETURN_SECONDS, SETTLE_SECONDS
-from unplanned_elections import require_same_leader
 
 Make = Callable[..., Any]
 
@@ -23,12 +22,27 @@ PROMPT_SECONDS = 1.0
 """Time limit for clients to learn that all servers have stopped. The lab allows eleven seconds."""
 
 
-def submit_one(lab: Any) -> int:
-    """Submit a command that must succeed, and return the number that its client gets."""
-    request = lab.submit(lab.command())
-    assert lab.until(lambda: request.is_done, RETURN_SECONDS), f"no answer: {lab.picture()}"
-    assert request.place, f"not done: {request.error}"
-    return int(request.place)
+def submit_one(lab: Any, last: int = 0, unknown: int = 0) -> int:
+    """Submit a command and return its number, which follows `last` and at most `unknown` other
+    commands. If a late server makes it fail, the client submits another one, as in the lab."""
+    deadline = lab.now() + lab.patience(RETURN_SECONDS)
+    while True:
+        request = lab.submit(lab.command())
+        await_all(lab, [request])
+        if lab.undisturbed(request.place > 0, f"not done: {request.error}"):
+            assert last < request.place <= last + unknown + 1
+            return int(request.place)
+        assert lab.now() < deadline, f"not done: {request.error}"
+        unknown += 1
+
+
+def submit_many(lab: Any, count: int) -> int:
+    """Submit the first commands one after another, and return the number of the last one."""
+    last = 0
+    for _ in range(count):
+        last = submit_one(lab, last)
+        check_counter(lab, last, 3)
+    return last
 
 
 def submit_concurrently(lab: Any, kind: bytes, count: int, *among: int) -> list[Any]:
@@ -43,13 +57,19 @@ def submit_to_isolated_leader(lab: Any, kind: bytes) -> tuple[int, list[Any]]:
     last = lab.last(leader)
     lab.disconnect(*[at for at in range(3) if at != leader])
     requests = submit_concurrently(lab, kind, 100, leader)
-    accepted = lab.until(lambda: lab.last(leader) > last, SETTLE_SECONDS)
-    require_same_leader(accepted, "no command was accepted")
+    lab.expect(lambda: lab.last(leader) > last or all_done(requests), SETTLE_SECONDS, "an entry")
+    lab.undisturbed(lab.last(leader) > last, "no command was accepted")
     return leader, requests
 
 
 def all_done(requests: Iterable[Any]) -> bool:
     return all(one.is_done for one in requests)
+
+
+def await_all(lab: Any, requests: list[Any], seconds: float = RETURN_SECONDS) -> int:
+    """Wait until all requests have a result, and return the number of acknowledged ones."""
+    lab.expect(lambda: all_done(requests), seconds, "the results of all clients")
+    return sum(one.place > 0 for one in requests)
 
 
 def check_counter(lab: Any, value: int, servers: int) -> None:
@@ -58,7 +78,7 @@ def check_counter(lab: Any, value: int, servers: int) -> None:
     def hold() -> bool:
         return sum(len(lab.log(at)) == value for at in range(3) if lab.is_up(at)) >= servers
 
-    assert lab.until(hold, COUNTED_SECONDS), f"not {value} on {servers}: {lab.picture()}"
+    lab.expect(hold, COUNTED_SECONDS, f"{value} commands on {servers} servers")
 
 
 def check_results(lab: Any, requests: Iterable[Any]) -> None:
@@ -73,19 +93,16 @@ def check_results(lab: Any, requests: Iterable[Any]) -> None:
 
 def basic4a(make: Make) -> None:
     """Ten consecutive commands get the numbers 1 to 10."""
-    lab = make(3)
-    for turn in range(1, 11):
-        assert submit_one(lab) == turn
-    check_counter(lab, 10, 3)
+    submit_many(make(3), 10)
 
 
 def concurrent4a(make: Make) -> None:
     """Fifty concurrent commands are executed. Beyond the lab, each gets another number."""
     lab = make(3)
     requests = submit_concurrently(lab, b"Inc", 50)
-    assert lab.until(lambda: all_done(requests), RETURN_SECONDS)
-    assert sorted(one.place for one in requests) == list(range(1, 51))
-    check_counter(lab, 50, 3)
+    done = await_all(lab, requests)
+    lab.undisturbed(done == 50, f"only {done} commands were acknowledged")
+    check_counter(lab, submit_one(lab, done, 50 - done), 3)
     check_results(lab, requests)
 
 
@@ -93,13 +110,13 @@ def leader_failure4a(make: Make) -> None:
     """Two servers continue without their leader, which gets the missing commands when it
     returns."""
     lab = make(3)
-    assert submit_one(lab) == 1
+    last = submit_one(lab)
     leader = lab.check_one_leader()
     lab.disconnect(leader)
-    assert submit_one(lab) == 2
-    check_counter(lab, 2, 2)
+    last = submit_one(lab, last)
+    check_counter(lab, last, 2)
     lab.connect(leader)
-    check_counter(lab, 2, 3)
+    check_counter(lab, last, 3)
 
 
 def leader_partition4a(make: Make) -> None:
@@ -108,17 +125,15 @@ def leader_partition4a(make: Make) -> None:
     here the isolated leader notices. The leader must have accepted the commands, and no log may
     contain them."""
     lab = make(3)
-    assert submit_one(lab) == 1
+    last = submit_one(lab)
     leader, uncommitted = submit_to_isolated_leader(lab, b"Dec")
     lab.disconnect(leader)
     lab.connect(*[at for at in range(3) if at != leader])
     lab.run_for(0.01)
-    assert submit_one(lab) == 2
-    assert lab.until(lambda: all_done(uncommitted), SETTLE_SECONDS), "some clients got no result"
+    last = submit_one(lab, last)
+    assert await_all(lab, uncommitted, SETTLE_SECONDS) == 0
     lab.connect(leader)
-    assert not any(one.place for one in uncommitted)
-    assert submit_one(lab) == 3
-    check_counter(lab, 3, 3)
+    check_counter(lab, submit_one(lab, last), 3)
     for at in range(3):
         assert not any(command.startswith(b"Dec") for command in lab.log(at))
 
@@ -127,14 +142,11 @@ def restart_replay4a(make: Make, commands: int = 100) -> None:
     """After a hundred commands all servers are stopped for a second, and then continue with the
     next number."""
     lab = make(3)
-    for turn in range(1, commands + 1):
-        assert submit_one(lab) == turn
-        check_counter(lab, turn, 3)
+    last = submit_many(lab, commands)
     lab.crash(0, 1, 2)
     lab.run_for(1.0)
     lab.restart(0, 1, 2)
-    assert submit_one(lab) == commands + 1
-    check_counter(lab, commands + 1, 3)
+    check_counter(lab, submit_one(lab, last), 3)
 
 
 def shutdown4a(make: Make) -> None:
@@ -142,20 +154,18 @@ def shutdown4a(make: Make) -> None:
     is repeated with an isolated leader, so that all clients really wait: one second must be enough,
     and no client may get a success."""
     lab = make(3)
-    submit_one(lab)
+    last = submit_one(lab)
     requests = submit_concurrently(lab, b"Null", 100)
     lab.run_for(0.02)
     lab.crash(0, 1, 2)
-    assert lab.until(lambda: all_done(requests), RETURN_SECONDS)
+    done = await_all(lab, requests)
     lab.restart(0, 1, 2)
-    submit_one(lab)
+    last = submit_one(lab, last + done, 100 - done)
     _, uncommitted = submit_to_isolated_leader(lab, b"Null")
     lab.crash(0, 1, 2)
-    assert lab.until(lambda: all_done(uncommitted), PROMPT_SECONDS)
-    assert not any(one.place for one in uncommitted)
+    assert await_all(lab, uncommitted, PROMPT_SECONDS) == 0
     lab.restart(0, 1, 2)
-    value = submit_one(lab)
-    check_counter(lab, value, 3)
+    check_counter(lab, submit_one(lab, last, 100), 3)
     check_results(lab, requests)
 
 
@@ -163,34 +173,24 @@ def restart_submit4a(make: Make, commands: int = 100) -> None:
     """Requests from before a restart, and from before another one amid a hundred requests, are not
     mixed up with later ones."""
     lab = make(3)
-    requests = []
-    for turn in range(1, commands + 1):
-        assert submit_one(lab) == turn
-    check_counter(lab, commands, 3)
+    last = submit_many(lab, commands)
     lab.restart(0, 1, 2)
-    assert submit_one(lab) == commands + 1
+    last = submit_one(lab, last)
     lab.run_for(1.0)
     requests = submit_concurrently(lab, b"Null", 100)
     lab.run_for(0.02)
     lab.crash(0, 1, 2)
-    assert lab.until(lambda: all_done(requests), RETURN_SECONDS)
+    done = await_all(lab, requests)
     lab.restart(0, 1, 2)
-    value = submit_one(lab)
-    done = sum(bool(one.place) for one in requests)
-    assert commands + 1 + done < value <= commands + 102
-    check_counter(lab, value, 3)
+    check_counter(lab, submit_one(lab, last + done, 100 - done), 3)
     check_results(lab, requests)
 
 
 def snapshot4c(make: Make, commands: int = 100) -> None:
     """Logs stay under twice their limit of a thousand bytes, and restart from snapshots."""
     lab = make(3, snapshots=True)
-    for turn in range(1, commands + 1):
-        assert submit_one(lab) == turn
-    check_counter(lab, commands, 3)
-    size = lab.log_bytes()
-    assert size <= 2 * 1000, f"{size} bytes of log"
+    last = submit_many(lab, commands)
+    lab.check_soon(lambda: lab.log_bytes() <= 2 * 1000, "short logs")
     lab.restart(0, 1, 2)
-    assert submit_one(lab) == commands + 1
-    check_counter(lab, commands + 1, 3)
+    check_counter(lab, submit_one(lab, last), 3)
     assert lab.loads() >= 3, "a server restarted without a snapshot"

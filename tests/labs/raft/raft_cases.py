@@ -6,6 +6,9 @@ simulator, over many seeds; `test_raft_processes` with real processes. Each docs
 requirements beyond the lab. A leader begins its term with an entry of its own (a no-op), so numbers
 are those of commands, not log indexes.
 
+An `assert` holds under any schedule. What needs servers that are never late goes through
+`lab.undisturbed`, `lab.check_soon` and `lab.expect`, which the simulator checks strictly.
+
 `rounds` is the number of repetitions; the default is the lab's number.
 """
 
@@ -23,9 +26,7 @@ from labs.raft.raft_common import (
     Steps,
     Tester,
 )
-from unplanned_elections import require_same_leader
 
-from engine.sansio import Nanos
 from engine.testing.simulator.event_queue import MILLISECOND
 
 Make = Callable[..., Tester]
@@ -39,8 +40,11 @@ HEARTBEATS = 10
 
 
 def check_only_leader(lab: Tester, leader: int) -> None:
-    leading = [at for at in range(lab.servers) if lab.state(at)[1]]
-    require_same_leader(leading == [leader], f"{leading} believe to lead, not just {leader}")
+    def leading() -> list[int]:
+        return [at for at in range(lab.servers) if lab.state(at)[1]]
+
+    if not lab.undisturbed(leading() == [leader], f"{leader} is not the only leader"):
+        lab.expect(lambda: len(leading()) == 1, SETTLE_SECONDS, "a single leader")
 
 
 def initial_election(make: Make) -> None:
@@ -53,7 +57,7 @@ def initial_election(make: Make) -> None:
     assert term >= 1
     lab.run_for(2 * ELECTION)
     now = lab.check_one_leader(), lab.check_terms()
-    require_same_leader(now == (leader, term), f"leader and term {now}, not {leader, term}")
+    lab.undisturbed(now == (leader, term), f"leader and term {now}, not {leader, term}")
 
 
 def re_election(make: Make) -> None:
@@ -67,12 +71,14 @@ def re_election(make: Make) -> None:
     second = lab.check_one_leader()
     lab.run_for(ELECTION)
     term = lab.check_terms()
-    other = (second + 1) % 3
+    other, remaining = (second + 1) % 3, (second + 2) % 3
     lab.disconnect(second, other)
-    require_same_leader(not lab.state((second + 2) % 3)[1], "the server that remains leads")
+    last_term, led = lab.state(remaining)
     lab.run_for(2 * ELECTION)
-    lab.check_no_leader()
-    lab.check_steps_down(second, other)
+    term_alone, leads = lab.state(remaining)
+    assert not leads or term_alone == last_term, "a server was elected without a majority"
+    lab.undisturbed(not led and not leads, "the server that remains leads")
+    lab.check_steps_down(0, 1, 2)
     lab.connect(other)
     lab.check_one_leader()
     lab.connect(second)
@@ -103,24 +109,26 @@ def basic_agree(make: Make) -> None:
     """Three commands get the numbers 1, 2 and 3, and nothing is committed before it is submitted.
     Here each is committed at the first attempt."""
     lab = make(3)
-    for number in range(1, 4):
-        assert lab.n_committed(number) == (0, None)
-        body = lab.command()
+    last, bodies = 0, [lab.command() for _ in range(3)]
+    for number, body in enumerate(bodies, 1):
+        assert lab.n_committed(last + 1) == (0, None)
         lab.check_one_leader()
-        assert lab.one(3, retry=False, body=body) == number
-        assert lab.n_committed(number) == (3, body)
+        last = lab.one(3, retry=False, body=body)
+        lab.undisturbed(last == number, f"command {number} has the number {last}")
+        assert lab.n_committed(last) == (3, body)
+    assert list(dict.fromkeys(lab.log(0))) == bodies
 
 
 def rpc_bytes(make: Make) -> None:
     """Ten commands of 5000 bytes are sent to each peer once."""
     lab = make(3)
     lab.check_one_leader()
-    lab.one(3, retry=False)
-    before, sent = lab.bytes, 0
-    for number in range(2, 12):
-        assert lab.one(3, retry=False, body=lab.command(5000)) == number
-        sent += 5000
-    used = lab.bytes - before
+    first = last = lab.one(3, retry=False)
+    before = lab.bytes
+    for _ in range(10):
+        last = lab.one(3, retry=False, body=lab.command(5000))
+    lab.undisturbed(last == 11, f"command 11 has the number {last}")
+    used, sent = lab.bytes - before, 5000 * (last - first)
     assert used <= 3 * sent + 50_000, f"{used} bytes for {sent}"
     assert used >= 2 * sent, "the bytes are not counted"
 
@@ -138,8 +146,8 @@ def follower_failure(make: Make) -> None:
     last = lab.one(2)
     leader = lab.check_one_leader()
     lab.disconnect((leader + 1) % 3, (leader + 2) % 3)
-    (start,) = lab.start_at_leader(leader, [lab.command()])
-    assert start.number == last + 1
+    for start in lab.start_at_leader(leader, [lab.command()]):
+        assert start.number == last + 1
     lab.run_for(2 * ELECTION)
     lab.check_steps_down(leader)
     assert lab.n_committed(last + 1) == (0, None)
@@ -181,7 +189,7 @@ def fail_agree(make: Make) -> None:
     lab.run_for(ELECTION)
     lab.one(3)
     assert len(set(lab.log(away))) == 7
-    require_same_leader(lab.check_terms() == term, f"term {term} has ended")
+    lab.undisturbed(lab.check_terms() == term, f"term {term} has ended")
 
 
 def fail_no_agree(make: Make) -> None:
@@ -192,35 +200,25 @@ def fail_no_agree(make: Make) -> None:
     leader = lab.check_one_leader()
     away = [(leader + ahead) % 5 for ahead in (1, 2, 3)]
     lab.disconnect(*away)
-    (start,) = lab.start_at_leader(leader, [lab.command()])
-    assert start.number == last + 1
+    for start in lab.start_at_leader(leader, [lab.command()]):
+        assert start.number == last + 1
     lab.run_for(2 * ELECTION)
     assert lab.n_committed(last + 1)[0] == 0
     lab.connect(*away)
-    (again,) = lab.start_at_leader(lab.check_one_leader(), [lab.command()])
-    assert again.number in (last + 1, last + 2)
+    for again in lab.start_at_leader(lab.check_one_leader(), [lab.command()]):
+        assert again.number in (last + 1, last + 2)
     lab.one(5)
 
 
 def concurrent_starts(make: Make) -> None:
     """Five concurrent commands get five numbers, and all are committed."""
     lab = make(3)
-    for attempt in range(5):
-        if attempt:
-            lab.run_for(3.0)
-        leader = lab.check_one_leader()
-        first = lab.start_command(leader, lab.command())
-        bodies = [lab.command() for _ in range(5)]
-        starts = lab.start_commands(leader, bodies)
-        if not first.leads or any(start.term != first.term for start in starts):
-            continue
-        assert len({start.number for start in starts}) == 5
-        found = [lab.wait(start.number, 3, first.term) for start in starts]
-        if None in found:
-            continue
-        assert found == bodies
-        return
-    raise AssertionError("the term changed five times on a reliable network")
+    leader = lab.check_one_leader()
+    bodies = [lab.command() for _ in range(6)]
+    starts = [lab.start_command(leader, bodies[0]), *lab.start_commands(leader, bodies[1:])]
+    accepted = [start for start in starts if start.leads]
+    assert len(set(accepted)) == len(accepted), f"two commands have one number: {accepted}"
+    lab.check_committed(starts, bodies)
 
 
 def rejoin(make: Make) -> None:
@@ -296,38 +294,21 @@ def count(make: Make) -> None:
     leader = lab.check_one_leader()
     used = lab.rpcs()
     assert 1 <= used <= limit(30 * lab.state(leader)[0]), f"{used} calls for an election"
-    for attempt in range(5):
-        if attempt:
-            lab.run_for(3.0)
-        leader = lab.check_one_leader()
-        since, before = lab.now(), lab.rpcs()
-        first = lab.start_command(leader, lab.command())
-        bodies = [lab.command() for _ in range(11)]
-        starts = [lab.start_command(leader, body) for body in bodies]
-        if not first.leads or any(start.term != first.term for start in starts):
-            continue
-        assert [s.number - first.number for s in starts] == list(range(1, 12))
-        found = [lab.wait(start.number, 3, first.term) for start in starts]
-        if None in found:
-            continue
-        assert found == bodies
+    since, before = lab.now(), lab.rpcs()
+    bodies = [lab.command() for _ in range(12)]
+    starts = [lab.start_command(leader, body) for body in bodies]
+    if lab.check_committed(starts, bodies):
+        assert [start.number for start in starts] == list(range(1, 13))
         used = lab.rpcs() - before
         assert used <= limit((10 + 1 + 3) * 3), f"{used} calls for twelve commands"
-        break
-    else:
-        raise AssertionError("the term changed five times on a reliable network")
-    for _ in range(5):
-        leader = lab.check_one_leader()
-        since = lab.now()
-        term, before = lab.state(leader)[0], [lab.rpc_count(at) for at in range(3)]
-        lab.run_for(ELECTION)
-        sent = [lab.rpc_count(at) - before[at] for at in range(3)]
-        if lab.state(leader) == (term, True):  # otherwise an election took place in that second
-            break
-    else:
-        raise AssertionError("five leaders in five idle seconds")
-    assert sum(sent) <= limit(3 * 20), f"{sent} calls in an idle second"
-    assert sent[leader] == max(sent), f"{sent}: server {leader} leads, and sends most"
+    leader = lab.check_one_leader()
+    since = lab.now()
+    term, before = lab.state(leader)[0], [lab.rpc_count(at) for at in range(3)]
+    lab.run_for(ELECTION)
+    sent = [lab.rpc_count(at) - before[at] for at in range(3)]
+    if lab.undisturbed(lab.state(leader) == (term, True), "an idle leader was deposed"):
+        assert sum(sent) <= limit(3 * 20), f"{sent} calls in an idle second"
+        lab.undisturbed(sent[leader] == max(sent), f"{sent}: the leader {leader} sends less")
 
 
 def paused_leader(make: Make) -> None:
@@ -337,13 +318,15 @@ def paused_leader(make: Make) -> None:
     lab = make(3)
     lab.one(3)
     leader = lab.check_one_leader()
+    term, others = lab.state(leader)[0], [(leader + 1) % 3, (leader + 2) % 3]
     lab.pause(leader, lab.patience(SETTLE_SECONDS))
     uncommitted = lab.command()
     lab.offer(leader, uncommitted)
-    assert lab.until(lambda: sum(lab.state(at)[1] for at in range(3)) == 2, SETTLE_SECONDS)
+    lab.expect(lambda: any(lab.state(at)[1] for at in others), SETTLE_SECONDS, "a new leader")
     for _ in range(3):
         lab.one(2)
-    assert lab.until(lambda: not lab.state(leader)[1], 2 * SETTLE_SECONDS)
+    lab.resume(leader)
+    lab.expect(lambda: lab.state(leader) != (term, True), 2 * SETTLE_SECONDS, "it to step down")
     lab.one(3)
     for at in range(3):
         assert len(set(lab.log(at))) == 5
@@ -366,7 +349,7 @@ def persist1(make: Make) -> None:
     lab.crash(leader)
     lab.one(2)
     lab.restart(leader)
-    assert lab.until(lambda: lab.n_committed(4)[0] == 3, 31.0)
+    lab.expect(lambda: lab.n_committed(4)[0] == 3, 31.0, "the restarted leader to catch up")
     away = (lab.check_one_leader() + 1) % 3
     lab.crash(away)
     lab.one(2)
@@ -447,19 +430,21 @@ def figure8(make: Make, rounds: int = 1000) -> None:
     assert len({tuple(lab.log(at)) for at in range(5)}) == 1
 
 
-def play_figure8(lab: Tester) -> bool:
-    """Play figure 8 of the Raft paper. Returns False if the servers were faster than a step."""
+def figure8_step_by_step(make: Callable[..., Any]) -> None:
+    """Exactly figure 8 of the Raft paper, which occurs in the lab only by chance. An entry of an
+    earlier term reaches a majority, but none of the current term does: it must not be committed,
+    because another leader replaces it. It acts between two messages, so it needs the simulator."""
+    lab = make(5, entries_max=1, delay=5 * MILLISECOND)
+    lab.one(5)
     before = set(lab.log(0))
     one = lab.check_one_leader()
     two, three, four, five = [(one + ahead) % 5 for ahead in (1, 2, 3, 4)]
     # (a) 1 is leader, and only 2 receives the entry.
     lab.disconnect(three, four, five)
     uncommitted = lab.command()
-    if not lab.start_command(one, uncommitted).leads:
-        return False
+    assert lab.start_command(one, uncommitted).leads
     index = lab.last(one)
-    if not lab.until(lambda: lab.durable(two) == index, 2.0):
-        return False
+    assert lab.until(lambda: lab.durable(two) == index, 2.0)
     # (b) 1 and 2 are away. Another server, here called 5, is elected and appends its first entry.
     lab.crash(one)
     lab.disconnect(two)
@@ -469,43 +454,25 @@ def play_figure8(lab: Tester) -> bool:
     five = max((three, four, five), key=lambda at: lab.state(at)[1])
     three, four = [at for at in range(5) if at not in (one, two, five)]
     lab.disconnect(five)
-    if not lab.until(lambda: lab.durable(five) == index, 2.0):
-        return False
+    assert lab.until(lambda: lab.durable(five) == index, 2.0)
     lab.crash(five)
     # (c) 1 or 2 is elected, by each other and 3, and sends the old entry to 3, but not yet its own.
     lab.disconnect(four)
     lab.restart(one)
     lab.connect(two)
-    if not lab.until(lambda: lab.gave(three, index), 10.0) or lab.last(three) != index:
-        return False
-    # (d) 5 replaces the entry, unless 3 has received the next one meanwhile and is elected.
+    assert lab.until(lambda: lab.gave(three, index), 10.0)
+    assert lab.last(three) == index
+    # (d) 5 replaces the entry.
     lab.disconnect(one, two)
     lab.restart(five)
     lab.connect(four)
     later = lab.command(), lab.command()
     lab.one(3, body=later[0])
-    if uncommitted in lab.log(three):
-        return False
+    assert uncommitted not in lab.log(three)
     lab.connect_all()
     lab.one(5, body=later[1])
     for at in range(5):  # as sets, because `one` submits a command again if agreement is slow
         assert set(lab.log(at)) == {*before, *later}
-    return True
-
-
-def figure8_step_by_step(make: Make, delay: Nanos = 5 * MILLISECOND, tries: int = 1) -> None:
-    """Exactly figure 8 of the Raft paper, which occurs in the lab only by chance. An entry of an
-    earlier term reaches a majority, but none of the current term does: it must not be committed,
-    because another leader replaces it."""
-    lab = make(5, entries_max=1, delay=delay)
-    lab.one(5)
-    for _ in range(tries):
-        if play_figure8(lab):
-            return
-        lab.restart(*[at for at in range(5) if not lab.is_up(at)])
-        lab.connect_all()
-        lab.one(5)
-    raise AssertionError("it did not come about")
 
 
 def unreliable_agree(make: Make, rounds: int = 49) -> None:
@@ -517,7 +484,7 @@ def unreliable_agree(make: Make, rounds: int = 49) -> None:
         going += [lab.together(lab.agreeing(body, 1, True)) for body in bodies[1:]]
         lab.one(1, body=bodies[0])
     lab.set_unreliable(False)
-    assert lab.until(lambda: all(ended() for ended in going), 20.0)
+    lab.expect(lambda: all(ended() for ended in going), 20.0, "all agreements")
     lab.one(5)
     assert all(len(set(lab.log(at))) == 5 * rounds + 1 for at in range(5))
 
@@ -596,7 +563,7 @@ def churn(lab: Tester, rounds: int, *, unreliable: bool) -> None:
             lab.restart(at)
     lab.connect_all()
     load.over = True
-    assert lab.until(ended, RETURN_SECONDS)
+    lab.expect(ended, RETURN_SECONDS, "the clients to end")
     lab.run_for(ELECTION)
     last = lab.one(5)
     assert all(len(lab.log(at)) >= last for at in range(5))
@@ -644,6 +611,7 @@ def snapshots(lab: Tester, rounds: int, *, off: str = "") -> None:
     the last round has 30 more commands: the failed server then needs a snapshot.
     """
     all_servers, present = lab.servers, lab.servers - bool(off)
+    disk_max = lab.crashed_disk_max if off == "crash" else lab.disk_max
     lab.one(all_servers)
     leader = lab.check_one_leader()
     for turn in range(rounds):
@@ -661,8 +629,7 @@ def snapshots(lab: Tester, rounds: int, *, off: str = "") -> None:
         for _ in range(3 * SNAPSHOT_EVERY if off and turn == rounds - 1 else 0):
             lab.one(present)
         lab.one(present)
-        size = lab.log_bytes()
-        assert size < LOG_BYTES_MAX, f"{size} bytes of log in round {turn}"
+        lab.check_soon(lambda: lab.log_bytes() < LOG_BYTES_MAX, f"short logs in round {turn}")
         if off == "cut":
             lab.connect(victim)
         elif off == "crash":
@@ -670,18 +637,17 @@ def snapshots(lab: Tester, rounds: int, *, off: str = "") -> None:
         if off:
             lab.one(all_servers)
             leader = lab.check_one_leader()
-        disk, most = lab.disk_bytes(), lab.disk_max if off != "crash" else lab.crashed_disk_max
-        assert disk < most, f"{disk} bytes on a disk in round {turn}"
+        lab.check_soon(lambda: lab.disk_bytes() < disk_max, f"little disk use in round {turn}")
     logs = {tuple(lab.log(at)) for at in range(3)}
     assert len(logs) == 1
-    assert len(logs.pop()) > rounds * SNAPSHOT_EVERY // 2
+    lab.undisturbed(len(logs.pop()) > rounds * SNAPSHOT_EVERY // 2, "few commands were accepted")
 
 
 def snapshot_basic(make: Make, rounds: int = 30) -> None:
     """No server is missing, so no snapshot has to be sent."""
     lab = make(3, snapshots=True)
     snapshots(lab, rounds)
-    assert not lab.installs()
+    lab.undisturbed(not lab.installs(), "a snapshot was sent")
 
 
 def snapshot_install(make: Make, rounds: int = 30) -> None:
@@ -725,8 +691,7 @@ def snapshot_all_crash(make: Make, *, unreliable: bool) -> None:
         lab.restart(0, 1, 2)
         after = lab.one(3)
         assert after > before
-        if not unreliable:
-            assert after == before + 1
+        lab.undisturbed(unreliable or after == before + 1, f"command {after} follows {before}")
     assert len({tuple(lab.log(at)) for at in range(3)}) == 1
 
 
@@ -744,6 +709,3 @@ def snapshot_init(make: Make, *, unreliable: bool, before: int) -> None:
         lab.one(3, body=body)
     for at in range(3):
         assert list(dict.fromkeys(lab.log(at))) == given
-
-
-# --- mutants that these tests must detect ---------------------------------------------------------

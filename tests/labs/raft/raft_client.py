@@ -1,20 +1,16 @@
-"""Clients of a lab's Raft group: many concurrent calls of the client library in one thread."""
+"""Clients of a lab's Raft group: many concurrent calls of the client library in one core."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from time import monotonic, monotonic_ns
-from typing import Any
+from collections.abc import Callable, Sequence
 
-from support import scaled_timeout
-
-from engine.errors import OutcomeUnknown, RefusedError
+from engine.errors import RefusedError
 from engine.replica.client import LeaderCache, LeaderCall
 from engine.replica.client_messages import Rejected, Submit
-from engine.runtime.environment import SocketEnvironment
-from engine.sansio import SECOND, LinkChanged
+from engine.sansio import SECOND, Event, LinkChanged, Nanos, Ready
 
-SUBMIT_SECONDS = 10.0
+SUBMIT_TIMEOUT = 10 * SECOND
+"""Timeout of a call, which expires in the cases that stop all servers."""
 
 
 class OnceCall(LeaderCall):
@@ -34,7 +30,6 @@ class Submitted:
 
     def __init__(self, body: bytes, call: LeaderCall) -> None:
         self.body, self.call = body, call
-        self.begun, self.ended = monotonic(), 0.0
 
     @property
     def is_done(self) -> bool:
@@ -50,18 +45,12 @@ class Submitted:
     def error(self) -> Exception | None:
         return self.call.outcome.error if self.call.outcome is not None else None
 
-    @property
-    def unknown(self) -> bool:
-        """Return whether the command may have been executed, or may still be."""
-        return isinstance(self.error, OutcomeUnknown)
-
 
 class Clerk:
-    """Clients of a group. `servers` are the endpoints for clients."""
+    """Clients of a group, as an `engine.sansio.Core`. `servers` are the endpoints for clients."""
 
     def __init__(self, servers: Sequence[str]) -> None:
         self.servers = list(servers)
-        self._environment = SocketEnvironment()
         self._up: set[str] = set()
         self._number = 0
         self._going: list[Submitted] = []
@@ -70,17 +59,15 @@ class Clerk:
         """Acknowledged commands."""
 
     def submit(self, body: bytes, among: Sequence[int]) -> Submitted:
-        """Submit a command to these servers only; `turn` advances the call. A single server gets it
-        once."""
+        """Submit a command to these servers only. A single server gets it once."""
         key = tuple(among)
         if key not in self._known:
             self._known[key] = LeaderCache([self.servers[at] for at in among])
             self._known[key].connected = self._up
         known = self._known[key]
         self._number += 1
-        seconds = scaled_timeout(SUBMIT_SECONDS)
         kind = LeaderCall if len(among) > 1 else OnceCall
-        call = kind(known, Submit(self._number, body), int(seconds * SECOND))
+        call = kind(known, Submit(self._number, body), SUBMIT_TIMEOUT)
         submitted = Submitted(body, call)
         self._going.append(submitted)
         return submitted
@@ -88,22 +75,25 @@ class Clerk:
     def busy(self) -> bool:
         return bool(self._going)
 
-    def turn(self) -> None:
-        """Pass received events to all calls and send their messages."""
-        environment: Any = self._environment
-        events = environment.poll(4096, 1 << 24)
+    def step(self, now: Nanos, events: Sequence[Event]) -> None:
         for event in events:
             if type(event) is LinkChanged:
                 (self._up.add if event.up else self._up.discard)(event.link.principal)
-        now = monotonic_ns()
         for submitted in self._going:
-            call = submitted.call
-            call.step(now, events)
-            environment.send(call.ready().sends)
-            if call.outcome is not None:
-                submitted.ended = monotonic()
-                self.done += [submitted] if submitted.place else []
-        self._going = [one for one in self._going if not one.is_done]
+            submitted.call.step(now, events)
 
-    def close(self) -> None:
-        self._environment.close()
+    def ready(self) -> Ready:
+        parts = [submitted.call.ready() for submitted in self._going]
+        self.done += [one for one in self._going if one.place]
+        self._going = [one for one in self._going if not one.is_done]
+        wake_at = min((part.wake_at for part in parts if part.wake_at is not None), default=None)
+        return Ready(sends=tuple(send for part in parts for send in part.sends), wake_at=wake_at)
+
+    def check(self) -> None:
+        """Do nothing: calls have no invariants."""
+
+    def check_acknowledged(self, command_at: Callable[[int], bytes | None]) -> None:
+        """Check that the log has each acknowledged command under the number that its client got."""
+        for one in self.done:
+            found = command_at(one.place)
+            assert found == one.body, f"{one.body!r} was acknowledged as {one.place}: {found!r}"

@@ -13,8 +13,6 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from random import Random
 from typing import Any
 
-from unplanned_elections import require_same_leader
-
 from engine.record import Record
 
 Steps = Generator[float, None, Any]
@@ -53,6 +51,9 @@ class Tester:
     servers: int
     connected: list[bool]
     rng: Random
+    punctual = True
+    """True if no server is ever late by an election timeout, so that a leader must stay until the
+    case deposes it. With False, cases accept an election at any moment."""
     poll = POLL
     """Seconds between two checks for agreement."""
     disk_max: int
@@ -81,6 +82,21 @@ class Tester:
         """Let the time pass until a condition holds, or until the timeout. Returns whether it
         holds."""
         raise NotImplementedError
+
+    def expect(self, condition: Callable[[], bool], seconds: float, description: str) -> None:
+        """Let the time pass until a condition holds, for which the labs allow so many seconds."""
+        holds = self.until(condition, self.patience(seconds))
+        assert holds, f"timed out, waiting for {description}: {self.picture()}"
+
+    def undisturbed(self, holds: bool, otherwise: str) -> bool:
+        """Check a claim that only a late server may break. Returns whether it holds."""
+        assert holds or not self.punctual, f"{otherwise}: {self.picture()}"
+        return holds
+
+    def check_soon(self, condition: Callable[[], bool], description: str) -> None:
+        """Check that a condition holds now, or after late servers have caught up."""
+        if not self.undisturbed(condition(), f"expected {description}"):
+            self.expect(condition, SETTLE_SECONDS, description)
 
     def together(self, *all_steps: Steps) -> Callable[[], bool]:
         """Start concurrent activities. Returns a function that reports whether all have ended."""
@@ -120,6 +136,9 @@ class Tester:
         """Stop a server and continue it after so many seconds."""
         raise NotImplementedError
 
+    def resume(self, at: int) -> None:
+        """Continue a paused server early. A lab may also leave it to the end of the pause."""
+
     def connect(self, *servers: int) -> None:
         for at in servers:
             self.connected[at] = True
@@ -133,10 +152,6 @@ class Tester:
 
     def connect_all(self) -> None:
         self.connect(*range(self.servers))
-
-    def bridge(self, at: int) -> None:
-        """Let all servers reach this one and no other, until the next change."""
-        raise NotImplementedError
 
     def _cut(self) -> None:
         """Apply the connections: exactly the connected servers reach each other."""
@@ -174,14 +189,6 @@ class Tester:
         """Return the last index of a server's log, synced or not."""
         raise NotImplementedError
 
-    def durable(self, at: int) -> int:
-        """Return the last synced index."""
-        raise NotImplementedError
-
-    def gave(self, at: int, index: int) -> bool:
-        """Return whether a leader knows that this server has all entries up to this index."""
-        raise NotImplementedError
-
     # --- commands --------------------------------------------------------------------------------
 
     def command(self, size: int = 9) -> bytes:
@@ -212,10 +219,11 @@ class Tester:
         return [self.placed(context) for context in contexts]
 
     def start_at_leader(self, leader: int, bodies: Iterable[bytes]) -> list[Start]:
-        """Submit commands concurrently to a server that has just been seen to lead."""
+        """Submit commands concurrently to a server that has just been seen to lead. Returns the
+        results of those that it accepted."""
         starts = self.start_commands(leader, bodies)
-        require_same_leader(all(one.leads for one in starts), f"{leader} no longer leads")
-        return starts
+        self.undisturbed(all(one.leads for one in starts), f"{leader} no longer leads")
+        return [one for one in starts if one.leads]
 
     def n_committed(self, number: int) -> tuple[int, bytes | None]:
         """Return (number of live servers that applied a command with this number, the command)."""
@@ -230,7 +238,7 @@ class Tester:
     def agreeing(self, body: bytes, servers: int, retry: bool) -> Steps:
         """Submit a command to one server after another until one accepts it, and wait until so many
         servers have applied it. Returns its number. The limit is ten seconds in total and two for
-        each attempt; without `retry` there is only one."""
+        each attempt; without `retry` only a late server excuses a second one."""
         deadline, at = self.now() + self.patience(AGREE_SECONDS), 0
         while self.now() < deadline:
             start = NOT_TAKEN
@@ -243,13 +251,13 @@ class Tester:
             if not start.leads:
                 yield 0.05
                 continue
-            until = self.now() + self.patience(OFFER_SECONDS)
+            until = self.now() + OFFER_SECONDS
             while self.now() < until:
                 count, found = self.n_committed(start.number)
                 if count >= servers and found == body:
                     return start.number
                 yield self.poll
-            require_same_leader(retry, f"no agreement on {body!r} in {OFFER_SECONDS} s")
+            self.undisturbed(retry, f"no agreement on {body!r} in {OFFER_SECONDS} s")
         raise AssertionError(f"no agreement on {body!r} in {AGREE_SECONDS} s: {self.picture()}")
 
     def one(self, servers: int, *, retry: bool = True, body: bytes = b"") -> int:
@@ -258,24 +266,28 @@ class Tester:
         assert isinstance(number, int)
         return number
 
-    def wait(self, number: int, servers: int, term: int) -> bytes | None:
-        """Return the command with this number once so many servers have applied it, or None if a
-        server has reached a later term; at most 31 s."""
-        pause = 0.01
-        for _ in range(30):
-            if self.n_committed(number)[0] >= servers:
-                break
-            self.run_for(pause)
-            pause = min(1.28, pause * 2)
-            if any(self.state(at)[0] > term for at in range(self.servers) if self.is_up(at)):
-                return None
-        count, found = self.n_committed(number)
-        assert count >= servers, f"only {count} of {servers} have command {number}"
-        return found
+    def check_committed(self, starts: Sequence[Start], bodies: Sequence[bytes]) -> bool:
+        """Check that all servers apply these commands under their numbers, within the labs' 31 s,
+        unless the leader has changed. Returns whether it has stayed."""
+
+        def same_term() -> bool:
+            terms = {self.state(at)[0] for at in range(self.servers)}
+            return all(start.leads and start.term == max(terms) for start in starts)
+
+        def found() -> list[tuple[int, bytes | None]]:
+            return [self.n_committed(start.number) for start in starts]
+
+        def ended() -> bool:
+            return not same_term() or all(count == self.servers for count, _ in found())
+
+        self.expect(ended, 31.0, f"the commit of {starts}")
+        if stayed := self.undisturbed(same_term(), "the leader has changed"):
+            assert found() == [(self.servers, body) for body in bodies]
+        return stayed
 
     def check_one_leader(self) -> int:
         """Return the leader of the latest term among the connected servers, once there is one. No
-        term may have two. Makes ten checks, 450 to 549 ms apart."""
+        term may have two. The labs allow ten checks, 450 to 549 ms apart."""
         for _ in range(round(self.patience(10))):
             self.run_for(0.45 + self.rng.randrange(100) / 1000)
             leaders: dict[int, list[int]] = {}
@@ -291,19 +303,20 @@ class Tester:
 
     def check_terms(self) -> int:
         """Return the term, on which all connected servers must agree."""
-        terms = {self.state(at)[0] for at in self.reachable()}
-        assert len(terms) == 1, f"terms {terms}: {self.picture()}"
-        return terms.pop()
 
-    def check_no_leader(self) -> None:
-        """Check that no connected server believes to be leader."""
-        leading = [at for at in self.reachable() if self.state(at)[1]]
-        assert not leading, f"{leading} believe to lead"
+        def terms() -> set[int]:
+            return {self.state(at)[0] for at in self.reachable()}
+
+        self.check_soon(lambda: len(terms()) == 1, "equal terms")
+        return max(terms())
 
     def check_steps_down(self, *servers: int) -> None:
         """Check that soon none of these servers, which are cut off, believes to be leader."""
-        noticed = self.until(lambda: not any(self.state(at)[1] for at in servers), SETTLE_SECONDS)
-        assert noticed, f"a server that is cut off believes to lead: {self.picture()}"
+        self.expect(
+            lambda: not any(self.state(at)[1] for at in servers),
+            SETTLE_SECONDS,
+            "an isolated leader to step down",
+        )
 
     def reachable(self) -> Sequence[int]:
         return [at for at in range(self.servers) if self.connected[at] and self.is_up(at)]
@@ -326,9 +339,5 @@ class Tester:
     # --- final checks -----------------------------------------------------------------------------
 
     def finish(self) -> None:
-        """Run the final checks, including the labs' time limit."""
-        self.check_time()
-
-    def check_time(self) -> None:
-        """Check the labs' time limit."""
-        assert self.now() < TEST_SECONDS_MAX, f"the test took {self.now():.0f} s"
+        """Run the final checks, including the labs' time limit; also after a failed case."""
+        assert self.now() < self.patience(TEST_SECONDS_MAX), f"the test took {self.now():.0f} s"

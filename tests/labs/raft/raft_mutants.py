@@ -1,7 +1,7 @@
 """Mutants for the Raft labs' tests: those of the simulation, and more that only the labs detect.
 
 `CORE_BUGS` are bugs of the core and its log, in the simulator and in processes. `PROCESS_BUGS` are
-bugs of parts that only a process has: its responses to clients, and the state machine.
+bugs of a replica beyond them: its responses to clients, and the state machine.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from engine.raft.messages import AppendEntries
 from engine.raft.node import Raft
 from engine.raft.progress import Progress
 from engine.raft.snapshots import SnapshotTracker
+from engine.raft.vote_requests import VoteRequestHandler
 from engine.replica import command_log
 from engine.replica.command_log import CommandLogHandler
 from engine.replica.request_handler import RequestHandler
@@ -143,6 +144,7 @@ def _true(_: Any) -> Any:
 
 CORE_BUGS: dict[str, tuple[Patch, ...]] = MUTANTS | {
     "no_heartbeats": (Patch(Leader, "_send_heartbeat", _without_heartbeats),),
+    "no_votes": (Patch(VoteRequestHandler, "handle", _nothing),),
     "no_check_quorum": (Patch(Leader, "has_live_leader", _true),),
     "deposed_leader_stays": (
         Patch(Leader, "has_live_leader", _true),

@@ -8,12 +8,14 @@ and compared immediately (`raft_applied_log`).
 After half of the crashes the other servers notice at once, because connections break; after the
 others they do not, since the links were cut before. Data that the kernel already has is not lost
 with its process.
+
+A process can be late at any moment, so an election is never a failure here, and only the soak
+checks the labs' time limits. The simulator checks both.
 """
 
 from __future__ import annotations
 
 import random
-import signal
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from heapq import heappop, heappush
@@ -23,28 +25,19 @@ from typing import Any, Self
 
 from labs.raft.raft_applied_log import AppliedLog
 from labs.raft.raft_client import Clerk, Submitted
-from labs.raft.raft_common import (
-    NOT_TAKEN,
-    SETTLE_SECONDS,
-    SNAPSHOT_EVERY,
-    TEST_SECONDS_MAX,
-    Start,
-    Steps,
-    Tester,
-)
+from labs.raft.raft_common import NOT_TAKEN, SNAPSHOT_EVERY, Start, Steps, Tester
 from raft_group import RaftGroup
-from support import TIME_FACTOR, check_speed, scaled_timeout
+from support import WATCHDOG, ci_or_full
 
 from engine.raft.messages import VoteReply, VoteRequest
 from engine.replica.client_messages import AppliedEntries, GetStatus, ReadApplied, Started, Status
 from engine.replica.client_messages import Start as Ask
 from engine.runtime.environment import SocketEnvironment
 from engine.sansio import SECOND, LinkChanged, Nanos, Received, Send, peer
+from engine.sansio_server import Server
 from engine.testing.simulator.message_faults import LABRPC_REORDERING, LABRPC_UNRELIABLE, NO_FAULTS
 from engine.wire.endpoint import Dialer
 
-ANSWER_SECONDS = 5.0
-"""A running server without a response for this long is broken."""
 POLL_SECONDS = 0.002
 """Seconds between two checks of a condition if no message arrives."""
 ENTRY_BYTES = 24
@@ -72,6 +65,7 @@ class Replica:
 class ProcessLab(Tester):
     """A group of server processes, as a context manager. AssertionError for every violation."""
 
+    punctual = False
     poll = 0.004
     disk_max, crashed_disk_max = 36 << 10, 48 << 10
     """Maximum disk use in blocks of 4 KiB: the log's files, two snapshots, and one being written.
@@ -89,10 +83,12 @@ class ProcessLab(Tester):
         disk: Nanos = 0,
         flags: Sequence[str] = (),
         program: str = "engine_cmd.main",
+        time_limits: bool = ci_or_full(False, True),
         over: threading.Event | None = None,
     ) -> None:
         """`delay` is the duration of a message. `disk` is only for simulators. `program` runs
-        instead of `engine`, with the additional `flags`. `over` cancels the run."""
+        instead of `engine`, with the additional `flags`. Without `time_limits` the watchdog
+        replaces the labs' limits. `over` cancels the run."""
         every = str(SNAPSHOT_EVERY if snapshots else 0)
         segment = str(4096 if snapshots else 1 << 16)
         shape = ("--timing", "labs", "--snapshot-every", every, "--segment-bytes", segment)
@@ -103,7 +99,7 @@ class ProcessLab(Tester):
         self.leaders: dict[int, int] = {}
         """Term -> leader."""
         self.over = over or threading.Event()
-        self._program, self._delay = program, delay
+        self._program, self._delay, self._time_limits = program, delay, time_limits
         self._cuts: set[tuple[str, str]] = set()
         self._began = monotonic()
         self._due: list[tuple[float, int, Callable[[], None]]] = []
@@ -112,9 +108,7 @@ class ProcessLab(Tester):
         self._asked: dict[int, tuple[Replica, int]] = {}
         """Request number -> server and its incarnation."""
         self._loads = self._installs = 0
-        self.group = RaftGroup(
-            folder, servers, seed=seed, flags=(*shape, *flags), factor=TIME_FACTOR
-        )
+        self.group = RaftGroup(folder, servers, seed=seed, flags=(*shape, *flags))
         self.proxy = self.group.proxy
         self.replicas = [
             Replica(at, name, f"{self.group.cluster.address(name)}.a")
@@ -123,6 +117,7 @@ class ProcessLab(Tester):
         self._by_address = {replica.address: replica for replica in self.replicas}
         self.environment = SocketEnvironment(role="admin")
         self.clerk = Clerk([self.group.client_address(name) for name in self.group.names])
+        self._clients = Server(self.clerk, SocketEnvironment())
         self._unreliable = unreliable
 
     def __enter__(self) -> Self:
@@ -131,26 +126,15 @@ class ProcessLab(Tester):
             self.restart(*range(self.servers))
             self.environment.keep_connected([replica.address for replica in self.replicas])
         except BaseException:
-            self.close()
+            self.__exit__()
             raise
         return self
 
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if error is not None:
-            for replica in self.replicas:
-                if replica.running and not self._is_running(replica):
-                    stderr = self.group.cluster.node(replica.name).stderr_text()
-                    error.add_note(f"{replica.name} exited unexpectedly: {stderr.strip()}")
-            self.close()
-            return
-        self.clerk.close()
+    def __exit__(self, *error: object) -> None:
+        """End all processes. Raises EngineError if one has crashed, also after another error."""
+        self._clients.environment.close()
         self.environment.close()
-        self.group.__exit__(None, None, None)  # raises if a server has crashed by itself
-
-    def close(self) -> None:
-        self.clerk.close()
-        self.environment.close()
-        self.group.close()
+        self.group.__exit__(None, None, None)
 
     # --- time ------------------------------------------------------------------------------------
 
@@ -158,10 +142,7 @@ class ProcessLab(Tester):
         return monotonic() - self._began
 
     def patience(self, seconds: float) -> float:
-        return scaled_timeout(seconds)
-
-    def check_time(self) -> None:
-        check_speed(self.now(), TEST_SECONDS_MAX, "the test")
+        return seconds if self._time_limits else max(seconds, WATCHDOG)
 
     def run_for(self, seconds: float) -> None:
         deadline = monotonic() + seconds
@@ -172,7 +153,7 @@ class ProcessLab(Tester):
     def until(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Let the time pass until a condition holds, or until the timeout. Returns whether it
         holds. The condition is checked after every message, and every few milliseconds."""
-        deadline = monotonic() + scaled_timeout(seconds)
+        deadline = monotonic() + seconds
         self.turn(0)
         while not condition():
             if monotonic() > deadline:
@@ -202,6 +183,9 @@ class ProcessLab(Tester):
         """Receive messages and run due actions, waiting for at most so many seconds."""
         if self.over.is_set():
             raise RunEnded("the run was ended")
+        for replica in self.replicas:
+            exited = replica.running and not replica.linked and not self._is_running(replica)
+            assert not exited, self.picture()
         now = monotonic()
         if self._due:
             seconds = max(0.0, min(seconds, self._due[0][0] - now))
@@ -211,7 +195,7 @@ class ProcessLab(Tester):
         self.environment.wait(monotonic_ns() + int(seconds * SECOND))
         self._receive()
         if busy:
-            self.clerk.turn()
+            self._clients.run_once()
         while self._due and self._due[0][0] <= monotonic():
             heappop(self._due)[2]()
 
@@ -232,7 +216,7 @@ class ProcessLab(Tester):
         if replica is None:
             return
         if type(message) is AppliedEntries:
-            if replica.incarnation == incarnation:
+            if replica.following == message.number:
                 self._applied(replica, message)
                 self._follow(replica)
             return
@@ -283,8 +267,7 @@ class ProcessLab(Tester):
 
         for replica in there:
             assert replica.running, f"server {replica.at} is dead"
-        if not self.until(answered, ANSWER_SECONDS):
-            raise AssertionError(f"servers say nothing: {self.picture()}")
+        assert self.until(answered, WATCHDOG), f"no status: {self.picture()}"
         for number in sent_at.values():
             del self._answers[number]
         found = {at: self.replicas[at].status for at in servers}
@@ -317,30 +300,16 @@ class ProcessLab(Tester):
             replica = self.replicas[at]
             if replica.running:
                 self.crash(at)
+            assert self.until(lambda replica=replica: not replica.linked, WATCHDOG)  # type: ignore[misc]
             replica.incarnation += 1
             replica.reached = replica.following = 0
             self.connect(at)
             self.group.start(replica.name, program=self._program)
             replica.running = True
-            if replica.linked:  # its connection's end may still be unreported
-                self.until(lambda replica=replica: not replica.linked, ANSWER_SECONDS)  # type: ignore[misc]
 
     def state(self, at: int) -> tuple[int, bool]:
         status = self.status(at)
         return status.term, status.role == "leader"
-
-    def check_terms(self) -> int:
-        """Return the term, on which all connected servers must soon agree: on a busy computer,
-        restarted or reconnected servers are late."""
-        terms: set[int] = set()
-
-        def agree() -> bool:
-            nonlocal terms
-            terms = {status.term for status in self._statuses(self.reachable()).values()}
-            return len(terms) == 1
-
-        assert self.until(agree, SETTLE_SECONDS), f"terms {terms}: {self.picture()}"
-        return terms.pop()
 
     def role(self, at: int) -> tuple[str, int]:
         """Return (`follower`, `candidate` or `leader`, term)."""
@@ -354,9 +323,9 @@ class ProcessLab(Tester):
         request = VoteRequest(term, ids[candidate], ids[at], term - 1, self.last(at), False, True)
         address = self.group.cluster.address(self.replicas[at].name)
         with Dialer(address, role="replica", incarnation=monotonic_ns()) as dialer:
-            dialer.connect(scaled_timeout(ANSWER_SECONDS))
+            dialer.connect(WATCHDOG)
             dialer.send(request)
-            reply = dialer.receive(scaled_timeout(ANSWER_SECONDS))
+            reply = dialer.receive(WATCHDOG)
         assert type(reply) is VoteReply, reply
         assert reply.term == term
         return reply.granted
@@ -367,13 +336,13 @@ class ProcessLab(Tester):
         self.status(at)
         replica.paused = True
         self.group.cluster.pause(replica.name)
+        self.after(seconds, lambda: self.resume(at))
 
-        def resume() -> None:
-            if replica.paused:
-                replica.paused = False
-                self.group.cluster.node(replica.name).process.send_signal(signal.SIGCONT)
-
-        self.after(seconds, resume)
+    def resume(self, at: int) -> None:
+        replica = self.replicas[at]
+        if replica.paused:
+            replica.paused = False
+            self.group.cluster.resume(replica.name)
 
     def picture(self) -> str:
         return "; ".join(map(self._describe, self.replicas))
@@ -413,17 +382,6 @@ class ProcessLab(Tester):
     def last(self, at: int) -> int:
         return self.status(at).last
 
-    def durable(self, at: int) -> int:
-        return self.status(at).durable
-
-    def gave(self, at: int, index: int) -> bool:
-        member = self.group.ids[self.replicas[at].name]
-        leading = [s for s in self._statuses(self.reachable()).values() if s.role == "leader"]
-        newest = max(leading, key=lambda status: status.term, default=None)
-        return newest is not None and any(
-            seat.id == member and seat.match >= index for seat in newest.seats
-        )
-
     # --- network ---------------------------------------------------------------------------------
 
     def _cut(self) -> None:
@@ -461,9 +419,10 @@ class ProcessLab(Tester):
     def settled(self, contexts: Iterable[int]) -> Steps:
         """Wait until all these submissions have a result, except for those whose server has crashed
         or is stopped."""
-        deadline = self.now() + scaled_timeout(ANSWER_SECONDS)
+        deadline = self.now() + WATCHDOG
         waiting = set(contexts)
-        while waiting and self.now() < deadline:
+        while waiting:
+            assert self.now() < deadline, f"no response to a command: {self.picture()}"
             waiting = {number for number in waiting if self._response_expected(number)}
             if waiting:
                 yield POLL_SECONDS / 2
@@ -508,10 +467,23 @@ class ProcessLab(Tester):
     # --- final checks -----------------------------------------------------------------------------
 
     def finish(self) -> None:
-        """Run the final checks, including the results that clients received."""
-        super().finish()
-        for one in self.clerk.done:
-            found = self.book.command(one.place)
-            assert found == one.body, (
-                f"{one.body!r} was acknowledged at {one.place}, which holds {found!r}"
-            )
+        """Check the time limit. Then end all faults, and check that all servers apply one log,
+        which has every acknowledged command."""
+        try:
+            super().finish()
+        finally:
+            self._heal()
+            self.one(self.servers)
+            self.clerk.check_acknowledged(self.book.command)
+
+    def _heal(self) -> None:
+        """End the activities and faults of a case, which may have failed at any point."""
+        self._due.clear()
+        self.set_unreliable(False)
+        self.crash(*[r.at for r in self.replicas if r.running and not self._is_running(r)])
+        for replica in self.replicas:
+            self.resume(replica.at)
+            if replica.running:
+                self._follow(replica)
+        self.restart(*[replica.at for replica in self.replicas if not replica.running])
+        self.connect_all()

@@ -1,7 +1,8 @@
-"""Tests of the Raft labs (2A to 2D), by name, in the simulator.
+"""Tests of the Raft labs (2A to 2D, and rsm), by name, in the simulator.
 
-`raft_cases` has the test cases. Time is virtual, so a test of a minute takes a second, and a seed
-determines all events; see `raft_lab`.
+`raft_cases` and `rsm_cases` have the test cases. Time is virtual, so a test of a minute takes a
+second, and a seed determines all events; see `raft_lab`. No server is late here, so a leader must
+stay until a case deposes it, and all time limits of the labs are checked.
 
 `MUTANTS` lists a bug for every test that it must detect, which is verified.
 """
@@ -9,272 +10,126 @@ determines all events; see `raft_lab`.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
 import pytest
-from labs.raft import raft_cases as scenes
-from labs.raft.raft_cases import Make
+from lab_runner import marked
+from labs.kv import rsm_cases
+from labs.raft import raft_cases
 from labs.raft.raft_lab import RaftLab
-from labs.raft.raft_mutants import CORE_BUGS
+from labs.raft.raft_mutants import CORE_BUGS, PROCESS_BUGS
+from labs.raft.rsm_lab import RsmLab
 from support import ci_or_full
 
 from engine.record import Record
 from engine.testing.simulator.mutation import apply_patches
 
-lab_2a: pytest.MarkDecorator = getattr(pytest.mark, "2A")
-lab_2b: pytest.MarkDecorator = getattr(pytest.mark, "2B")
-lab_2c: pytest.MarkDecorator = getattr(pytest.mark, "2C")
-lab_2d: pytest.MarkDecorator = getattr(pytest.mark, "2D")
+
+class LabCase(Record):
+    """A test case with its arguments, and its number of seeds."""
+
+    name: str
+    lab: str
+    run_case: partial[None]
+    seeds: int
+    entries_max: int = 1024
+    """Entries per message."""
+
+    def run(self, number: int, **checks: bool) -> None:
+        """Run the seed with this number and, whatever it raises, the final checks."""
+        seed = zlib.crc32(f"test_{self.run_case.func.__name__} {number}".encode())
+        with ExitStack() as stack:
+
+            def make(servers: int, **how: Any) -> RaftLab:
+                how = {"entries_max": self.entries_max, **how, **checks}
+                lab = (RsmLab if self.lab == "rsm" else RaftLab)(seed, servers, **how)
+                stack.callback(lab.finish)
+                return lab
+
+            self.run_case(make)
+
+
+def case(
+    lab: str, run_case: Callable[..., None], ci: int, full: int, suffix: str = "", **about: Any
+) -> LabCase:
+    name = run_case.__name__ + suffix
+    return LabCase(name, lab, partial(run_case, **about), ci_or_full(ci, full))
+
+
+def with_single(one: LabCase) -> list[LabCase]:
+    """Return a case, and the same with one entry per message, so that more events come between."""
+    return [one, one._replace(name=f"{one.name}_single", entries_max=1)]
+
+
+S, R = raft_cases, rsm_cases
 SNAPSHOT_ROUNDS = ci_or_full(12, 30)
+CASES = [
+    case("2A", S.initial_election, 10, 300),
+    case("2A", S.re_election, 10, 300),
+    case("2A", S.many_elections, 5, 200),
+    case("2B", S.basic_agree, 10, 300),
+    case("2B", S.rpc_bytes, 10, 100),
+    case("2B", S.follower_failure, 10, 200),
+    case("2B", S.leader_failure, 10, 200),
+    case("2B", S.fail_agree, 10, 200),
+    case("2B", S.fail_no_agree, 10, 200),
+    case("2B", S.concurrent_starts, 10, 200),
+    *with_single(case("2B", S.rejoin, 10, 150)),
+    *with_single(case("2B", S.backup, 2, 50)),
+    case("2B", S.count, 10, 200),
+    case("2B", S.paused_leader, 10, 200),
+    case("2C", S.persist1, 10, 300),
+    case("2C", S.persist2, 5, 200),
+    case("2C", S.persist3, 10, 300),
+    *with_single(case("2C", S.figure8, 2, 30)),
+    case("2C", S.figure8_step_by_step, 10, 500),
+    *with_single(case("2C", S.unreliable_agree, 2, 30)),
+    case("2C", S.figure8_unreliable, 2, 60),
+    case("2C", S.reliable_churn, 1, 60, rounds=ci_or_full(5, 20)),
+    *with_single(case("2C", S.unreliable_churn, 1, 30)),
+    case("2D", S.snapshot_basic, 2, 60),
+    *with_single(case("2D", S.snapshot_install, 2, 30, rounds=SNAPSHOT_ROUNDS)),
+    *with_single(case("2D", S.snapshot_install_unreliable, 2, 30, rounds=SNAPSHOT_ROUNDS)),
+    *with_single(case("2D", S.snapshot_install_crash, 2, 30, rounds=SNAPSHOT_ROUNDS)),
+    *with_single(case("2D", S.snapshot_install_un_crash, 2, 30, rounds=SNAPSHOT_ROUNDS)),
+    case("2D", S.snapshot_all_crash, 2, 60, unreliable=False),
+    case("2D", S.snapshot_all_crash, 2, 60, "_unreliable", unreliable=True),
+    case("2D", S.snapshot_init, 2, 100, "_12", before=12, unreliable=False),
+    case("2D", S.snapshot_init, 2, 100, "_32", before=32, unreliable=False),
+    case("2D", S.snapshot_init, 2, 100, "_12_unreliable", before=12, unreliable=True),
+    case("2D", S.snapshot_init, 2, 100, "_32_unreliable", before=32, unreliable=True),
+    case("rsm", R.basic4a, 10, 200),
+    case("rsm", R.concurrent4a, 3, 100),
+    case("rsm", R.leader_failure4a, 10, 200),
+    case("rsm", R.leader_partition4a, 10, 100),
+    case("rsm", R.restart_replay4a, 1, 50),
+    case("rsm", R.shutdown4a, 10, 100),
+    case("rsm", R.restart_submit4a, 1, 50),
+    case("rsm", R.snapshot4c, 1, 50),
+]
+BY_NAME = {one.name: one for one in CASES}
 
 
-def seeds(ci: int, full: int) -> pytest.MarkDecorator:
-    """Run a test with so many seeds of its own."""
-    return pytest.mark.parametrize("number", range(ci_or_full(ci, full)))
-
-
-batches = pytest.mark.parametrize("entries_max", [1, 1024], ids=["single", "batched"])
-"""Entries per message: single, so that more events come between them, and the default."""
-
-
-def sized(make: Make, entries_max: int) -> Make:
-    """Return a `make` with this number of entries per message."""
-    return partial(make, entries_max=entries_max)
-
-
-def seed_of(name: str, number: int) -> int:
-    return zlib.crc32(f"{name} {number}".encode())
-
-
-@pytest.fixture
-def make(request: pytest.FixtureRequest, number: int) -> Iterator[Make]:
-    """Create the group of this test and seed, and run the final checks afterwards."""
+@pytest.mark.parametrize("case", [marked(one) for one in CASES])
+def test_lab(case: LabCase, request: pytest.FixtureRequest) -> None:
     if request.config.getoption("--impl"):
         pytest.skip("this is our simulator: --impl is for test_raft_processes")
-    made: list[RaftLab] = []
-
-    def build(servers: int, **how: Any) -> RaftLab:
-        made.append(RaftLab(seed_of(request.function.__name__, number), servers, **how))
-        return made[-1]
-
-    yield build
-    for lab in made:
-        lab.finish()
-
-
-# --- 2A: elections -------------------------------------------------------------------------------
-
-
-@lab_2a
-@seeds(3, 300)
-def test_initial_election(make: Make) -> None:
-    scenes.initial_election(make)
-
-
-@lab_2a
-@seeds(3, 300)
-def test_re_election(make: Make) -> None:
-    scenes.re_election(make)
-
-
-@lab_2a
-@seeds(2, 200)
-def test_many_elections(make: Make) -> None:
-    scenes.many_elections(make)
-
-
-# --- 2B: agreement -------------------------------------------------------------------------------
-
-
-@lab_2b
-@seeds(3, 300)
-def test_basic_agree(make: Make) -> None:
-    scenes.basic_agree(make)
-
-
-@lab_2b
-@seeds(3, 100)
-def test_rpc_bytes(make: Make) -> None:
-    scenes.rpc_bytes(make)
-
-
-@lab_2b
-@seeds(3, 200)
-def test_follower_failure(make: Make) -> None:
-    scenes.follower_failure(make)
-
-
-@lab_2b
-@seeds(3, 200)
-def test_leader_failure(make: Make) -> None:
-    scenes.leader_failure(make)
-
-
-@lab_2b
-@seeds(3, 200)
-def test_fail_agree(make: Make) -> None:
-    scenes.fail_agree(make)
-
-
-@lab_2b
-@seeds(3, 200)
-def test_fail_no_agree(make: Make) -> None:
-    scenes.fail_no_agree(make)
-
-
-@lab_2b
-@seeds(3, 200)
-def test_concurrent_starts(make: Make) -> None:
-    scenes.concurrent_starts(make)
-
-
-@lab_2b
-@batches
-@seeds(3, 150)
-def test_rejoin(make: Make, entries_max: int) -> None:
-    scenes.rejoin(sized(make, entries_max))
-
-
-@lab_2b
-@batches
-@seeds(1, 50)
-def test_backup(make: Make, entries_max: int) -> None:
-    scenes.backup(sized(make, entries_max))
-
-
-@lab_2b
-@seeds(3, 200)
-def test_count(make: Make) -> None:
-    scenes.count(make)
-
-
-@lab_2b
-@seeds(3, 200)
-def test_paused_leader(make: Make) -> None:
-    scenes.paused_leader(make)
-
-
-# --- 2C: persistence and unreliable networks ------------------------------------------------------
-
-
-@lab_2c
-@seeds(3, 300)
-def test_persist1(make: Make) -> None:
-    scenes.persist1(make)
-
-
-@lab_2c
-@seeds(2, 200)
-def test_persist2(make: Make) -> None:
-    scenes.persist2(make)
-
-
-@lab_2c
-@seeds(3, 300)
-def test_persist3(make: Make) -> None:
-    scenes.persist3(make)
-
-
-@lab_2c
-@batches
-@seeds(1, 30)
-def test_figure8(make: Make, entries_max: int) -> None:
-    scenes.figure8(sized(make, entries_max))
-
-
-@lab_2c
-@seeds(5, 500)
-def test_figure8_step_by_step(make: Make) -> None:
-    scenes.figure8_step_by_step(make)
-
-
-@lab_2c
-@batches
-@seeds(1, 30)
-def test_unreliable_agree(make: Make, entries_max: int) -> None:
-    scenes.unreliable_agree(sized(make, entries_max))
-
-
-@lab_2c
-@seeds(1, 60)
-def test_figure8_unreliable(make: Make) -> None:
-    scenes.figure8_unreliable(make)
-
-
-@lab_2c
-@seeds(1, 60)
-def test_reliable_churn(make: Make) -> None:
-    scenes.reliable_churn(make, rounds=ci_or_full(5, 20))
-
-
-@lab_2c
-@batches
-@seeds(1, 30)
-def test_unreliable_churn(make: Make, entries_max: int) -> None:
-    scenes.unreliable_churn(sized(make, entries_max))
-
-
-@lab_2d
-@seeds(1, 60)
-def test_snapshot_basic(make: Make) -> None:
-    scenes.snapshot_basic(make)
-
-
-@lab_2d
-@batches
-@seeds(1, 30)
-def test_snapshot_install(make: Make, entries_max: int) -> None:
-    scenes.snapshot_install(sized(make, entries_max), rounds=SNAPSHOT_ROUNDS)
-
-
-@lab_2d
-@batches
-@seeds(1, 30)
-def test_snapshot_install_unreliable(make: Make, entries_max: int) -> None:
-    scenes.snapshot_install_unreliable(sized(make, entries_max), rounds=SNAPSHOT_ROUNDS)
-
-
-@lab_2d
-@batches
-@seeds(1, 30)
-def test_snapshot_install_crash(make: Make, entries_max: int) -> None:
-    scenes.snapshot_install_crash(sized(make, entries_max), rounds=SNAPSHOT_ROUNDS)
-
-
-@lab_2d
-@batches
-@seeds(1, 30)
-def test_snapshot_install_un_crash(make: Make, entries_max: int) -> None:
-    scenes.snapshot_install_un_crash(sized(make, entries_max), rounds=SNAPSHOT_ROUNDS)
-
-
-@lab_2d
-@pytest.mark.parametrize("unreliable", [False, True], ids=["reliable", "unreliable"])
-@seeds(1, 60)
-def test_snapshot_all_crash(make: Make, unreliable: bool) -> None:
-    scenes.snapshot_all_crash(make, unreliable=unreliable)
-
-
-@lab_2d
-@pytest.mark.parametrize("unreliable", [False, True], ids=["reliable", "unreliable"])
-@pytest.mark.parametrize("before", [12, 32])
-@seeds(1, 100)
-def test_snapshot_init(make: Make, unreliable: bool, before: int) -> None:
-    scenes.snapshot_init(make, unreliable=unreliable, before=before)
+    for number in range(case.seeds):
+        print(f"seed number {number}")
+        case.run(number)
 
 
 # --- mutants that these tests must detect ---------------------------------------------------------
 
 
 class Mutant(Record):
-    """A bug that a test must detect within its first `SEEDS_MAX` seeds."""
+    """A bug that a case must detect within its first `SEEDS_MAX` seeds."""
 
     bug: str
-    test: Callable[..., None]
-    how: tuple[tuple[str, Any], ...] = ()
-    """Arguments of the test besides `make`."""
+    lab_case: str
     judging: bool = False
     """True if the simulation's invariants are needed, because the labs' checks do not cover disks.
     """
@@ -282,95 +137,86 @@ class Mutant(Record):
     """The seed that detected it; tried first."""
 
     def __str__(self) -> str:
-        return f"{self.bug}-{self.test.__name__.removeprefix('test_')}"
+        return f"{self.bug}-{self.lab_case}"
 
 
 SEEDS_MAX = 64
-SINGLE, BATCHED = (("entries_max", 1),), (("entries_max", 1024),)
-
 MUTANTS = [
-    Mutant("no_heartbeats", test_initial_election),
-    Mutant("term_persisted_after_reply", test_initial_election, judging=True),
-    Mutant("no_check_quorum", test_re_election),
-    Mutant("stale_leader_accepted", test_re_election),
-    Mutant("deposed_leader_stays", test_many_elections),
-    Mutant("commit_index_not_sent", test_basic_agree),
-    Mutant("acknowledged_before_fsync", test_basic_agree, judging=True),
-    Mutant("entries_sent_three_times", test_rpc_bytes),
-    Mutant("commit_with_one_server", test_follower_failure),
-    Mutant("commit_with_one_server", test_leader_failure),
-    Mutant("rejections_ignored", test_fail_agree),
-    Mutant("commit_with_two_servers", test_fail_no_agree),
-    Mutant("same_index_for_all", test_concurrent_starts),
-    Mutant("no_previous_term_check", test_rejoin, BATCHED),
-    Mutant("length_before_term", test_rejoin, BATCHED),
-    Mutant("backs_up_by_one", test_backup, BATCHED),
-    Mutant("frequent_heartbeats", test_count),
-    Mutant("deposed_leader_stays", test_paused_leader),
-    Mutant("last_entry_lost", test_persist1),
-    Mutant("no_up_to_date_check", test_persist2),
-    Mutant("no_up_to_date_check", test_persist3),
-    Mutant("no_up_to_date_check", test_figure8, BATCHED),
-    Mutant("length_before_term", test_figure8, SINGLE, known=3),
-    Mutant("no_previous_term_check", test_figure8, BATCHED),
-    Mutant("vote_not_persisted", test_figure8, BATCHED, judging=True),
-    Mutant("commit_old_term_by_counting", test_figure8_step_by_step),
-    Mutant("matching_tail_truncated", test_unreliable_agree, BATCHED),
-    Mutant("matching_tail_truncated", test_figure8_unreliable),
-    Mutant("rejections_ignored", test_reliable_churn),
-    *ci_or_full((), (Mutant("applied_before_commit", test_reliable_churn),)),
-    Mutant("applied_before_commit", test_unreliable_churn, BATCHED, known=4),
-    Mutant("matching_tail_truncated", test_unreliable_churn, SINGLE),
-    Mutant("log_never_compacted", test_snapshot_basic),
-    Mutant("segments_never_retired", test_snapshot_basic),
-    Mutant("snapshot_off_by_one", test_snapshot_install, BATCHED),
-    Mutant("log_kept_after_install", test_snapshot_install, BATCHED, known=3),
-    Mutant("log_kept_after_install", test_snapshot_install_unreliable, BATCHED, known=2),
-    Mutant("snapshot_not_loaded", test_snapshot_install_crash, BATCHED),
-    Mutant("suffix_discarded_at_install", test_snapshot_install_crash, BATCHED),
-    Mutant("snapshot_without_members", test_snapshot_install_un_crash, BATCHED),
-    Mutant("segments_never_retired", test_snapshot_install_un_crash, BATCHED),
-    Mutant("last_entry_lost", test_snapshot_all_crash, (("unreliable", True),)),
-    Mutant("snapshots_removed", test_snapshot_init, (("unreliable", True), ("before", 32))),
+    Mutant("no_heartbeats", "initial_election"),
+    Mutant("term_persisted_after_reply", "initial_election", judging=True),
+    Mutant("no_check_quorum", "re_election"),
+    Mutant("stale_leader_accepted", "re_election"),
+    Mutant("deposed_leader_stays", "many_elections"),
+    Mutant("commit_index_not_sent", "basic_agree"),
+    Mutant("acknowledged_before_fsync", "basic_agree", judging=True),
+    Mutant("entries_sent_three_times", "rpc_bytes"),
+    Mutant("commit_with_one_server", "follower_failure"),
+    Mutant("commit_with_one_server", "leader_failure"),
+    Mutant("rejections_ignored", "fail_agree"),
+    Mutant("commit_with_two_servers", "fail_no_agree"),
+    Mutant("same_index_for_all", "concurrent_starts"),
+    Mutant("no_previous_term_check", "rejoin"),
+    Mutant("length_before_term", "rejoin"),
+    Mutant("backs_up_by_one", "backup"),
+    Mutant("frequent_heartbeats", "count"),
+    Mutant("deposed_leader_stays", "paused_leader"),
+    Mutant("last_entry_lost", "persist1"),
+    Mutant("no_up_to_date_check", "persist2"),
+    Mutant("no_up_to_date_check", "persist3"),
+    Mutant("no_up_to_date_check", "figure8"),
+    Mutant("length_before_term", "figure8_single", known=3),
+    Mutant("no_previous_term_check", "figure8"),
+    Mutant("vote_not_persisted", "figure8", judging=True),
+    Mutant("commit_old_term_by_counting", "figure8_step_by_step"),
+    Mutant("matching_tail_truncated", "unreliable_agree"),
+    Mutant("matching_tail_truncated", "figure8_unreliable"),
+    Mutant("rejections_ignored", "reliable_churn"),
+    *ci_or_full((), (Mutant("applied_before_commit", "reliable_churn"),)),
+    Mutant("applied_before_commit", "unreliable_churn", known=4),
+    Mutant("matching_tail_truncated", "unreliable_churn_single"),
+    Mutant("log_never_compacted", "snapshot_basic"),
+    Mutant("segments_never_retired", "snapshot_basic"),
+    Mutant("snapshot_off_by_one", "snapshot_install"),
+    Mutant("log_kept_after_install", "snapshot_install", known=3),
+    Mutant("log_kept_after_install", "snapshot_install_unreliable", known=2),
+    Mutant("snapshot_not_loaded", "snapshot_install_crash"),
+    Mutant("suffix_discarded_at_install", "snapshot_install_crash"),
+    Mutant("snapshot_without_members", "snapshot_install_un_crash"),
+    Mutant("segments_never_retired", "snapshot_install_un_crash"),
+    Mutant("last_entry_lost", "snapshot_all_crash_unreliable"),
+    Mutant("snapshots_removed", "snapshot_init_32_unreliable"),
+    Mutant("commit_index_not_sent", "basic4a"),
+    Mutant("same_number_for_all", "concurrent4a"),
+    Mutant("commit_index_not_sent", "leader_failure4a"),
+    Mutant("waiters_not_woken", "leader_partition4a"),
+    Mutant("response_before_commit", "leader_partition4a"),
+    Mutant("log_lost", "restart_replay4a"),
+    Mutant("response_before_commit", "shutdown4a"),
+    Mutant("log_lost", "restart_submit4a"),
+    Mutant("state_not_loaded", "snapshot4c"),
+    Mutant("log_never_compacted", "snapshot4c"),
 ]
 
 
-def attempt(case: Mutant, number: int, **how: Any) -> str:
-    """Run one seed of a test. Returns what it detected, or ""."""
-    made: list[RaftLab] = []
-
-    def build(servers: int, **more: Any) -> RaftLab:
-        made.append(RaftLab(seed_of(case.test.__name__, number), servers, **how, **more))
-        return made[-1]
-
-    try:
-        case.test(build, **dict(case.how))
-        made[0].finish()
-    except Exception as error:  # any error that the bug causes
-        return f"{type(error).__name__}: {error}"
-    return ""
-
-
-@pytest.mark.parametrize("case", MUTANTS, ids=str)
-def test_planted_bug_is_caught(case: Mutant) -> None:
-    """The named test must detect the bug, without the members' own invariants, and by the labs' own
+@pytest.mark.parametrize("mutant", MUTANTS, ids=str)
+def test_planted_bug_is_caught(mutant: Mutant) -> None:
+    """The named case must detect the bug, without the members' own invariants, and by the labs' own
     checks unless stated otherwise. The same seed must pass without the bug."""
-    patches = CORE_BUGS[case.bug]
-    for number in (case.known, *range(SEEDS_MAX)):
-        with apply_patches(patches):
-            found = attempt(case, number, checked=False, judging=case.judging)
-        if found:
-            assert number == 0 or attempt(case, number) == ""  # the test itself runs seed 0
-            return
-    pytest.fail(f"{case} is not caught in {SEEDS_MAX} seeds")
+    lab_case = BY_NAME[mutant.lab_case]
+    for number in (mutant.known, *range(SEEDS_MAX)):
+        with apply_patches((CORE_BUGS | PROCESS_BUGS)[mutant.bug]):
+            try:
+                lab_case.run(number, checked=False, judging=mutant.judging)
+                continue
+            except Exception as error:  # any error that the bug causes
+                print(f"seed number {number}: {error!r}")
+        if number >= lab_case.seeds:  # `test_lab` runs the others
+            lab_case.run(number)
+        return
+    pytest.fail(f"{mutant} is not caught in {SEEDS_MAX} seeds")
 
 
-def test_every_lab_test_has_a_planted_bug() -> None:
-    marks = ("2A", "2B", "2C", "2D")
-    tests = {
-        name
-        for name, value in globals().items()
-        if any(mark.name in marks for mark in getattr(value, "pytestmark", []))
-    }
-    assert len(tests) == 30
-    assert tests == {case.test.__name__ for case in MUTANTS}
+def test_every_case_has_a_mutant() -> None:
+    caught = {BY_NAME[mutant.lab_case].run_case.func for mutant in MUTANTS}
+    assert caught == {one.run_case.func for one in CASES}
+    assert len(caught) == 30 + 8

@@ -7,7 +7,7 @@ servers, **how)` is a context manager with the interface of `Tester`.
 A test mostly waits, so the selected ones run concurrently, each lab in one thread, with its own
 folder, processes and proxy. Each test reports the result of its own case; `-v` shows how long each
 took. There are fewer repetitions than in the labs where their number does not matter: `make soak`
-has those of the labs. Limits are never changed.
+has those of the labs. `test_raft` runs the same cases in the simulator.
 
 `MUTANTS` lists bugs that certain cases must detect, which `make soak` verifies. A seed does not
 fix the timing of processes, so a case is paired with a bug that it meets in nearly every run.
@@ -15,6 +15,7 @@ fix the timing of processes, so a case is paired with a bug that it meets in nea
 
 from __future__ import annotations
 
+import signal
 import threading
 import zlib
 from collections.abc import Callable, Iterator
@@ -30,11 +31,10 @@ from lab_runner import SEEDS_MAX, Mutant, find_error, load_factory, marked, run_
 from labs.kv import rsm_cases
 from labs.raft import raft_cases
 from labs.raft.raft_process_lab import ProcessLab
-from support import REPORT_LINES, ci_or_full
-from unplanned_elections import play_undisturbed
+from support import REPORT_LINES, ci_or_full, eventually
 
+from engine.errors import EngineError
 from engine.record import Record
-from engine.testing.simulator.event_queue import MILLISECOND
 
 pytestmark = pytest.mark.processes
 
@@ -49,8 +49,6 @@ class LabCase(Record):
     run_case: Callable[..., None]
     about: tuple[tuple[str, Any], ...] = ()
     """Arguments of the case."""
-    how: tuple[tuple[str, Any], ...] = ()
-    """Arguments of its servers."""
 
     def __str__(self) -> str:
         return self.name
@@ -70,8 +68,6 @@ def both(lab: str, run_case: Callable[..., None], name: str = "", **about: Any) 
 
 
 S, R = raft_cases, rsm_cases
-SLOW = 150 * MILLISECOND
-"""Delay of a message that is longer than a test needs to observe a leader and cut it off."""
 
 # The longest first, so that none remains at the end.
 CASES = [
@@ -87,10 +83,7 @@ CASES = [
     lab_case("2A", S.re_election),
     lab_case("2C", S.reliable_churn, rounds=ci_or_full(10, 20)),
     lab_case("2C", S.unreliable_churn, rounds=ci_or_full(10, 20)),
-    lab_case("2C", S.vote_outlives_crash)._replace(how=(("program", PROGRAM),)),
-    lab_case("2C", S.figure8_step_by_step, delay=SLOW, tries=5)._replace(
-        how=(("program", PROGRAM), ("flags", ("--entries-max", "1")))
-    ),
+    lab_case("2C", S.vote_outlives_crash),
     lab_case("rsm", R.restart_replay4a),
     lab_case("rsm", R.restart_submit4a),
     lab_case("2B", S.rejoin),
@@ -128,7 +121,6 @@ MUTANTS = [
     Mutant("rejections_ignored", "reliable_churn"),
     Mutant("rejections_ignored", "figure8"),
     Mutant("rejections_ignored", "figure8_unreliable"),
-    Mutant("commit_old_term_by_counting", "figure8_step_by_step"),
     Mutant("snapshot_off_by_one", "snapshot_install_unreliable"),
     Mutant("commit_index_not_sent", "leader_failure4a"),
     Mutant("commit_index_not_sent", "basic4a"),
@@ -150,7 +142,7 @@ MUTANTS = [
     Mutant("last_entry_lost", "persist1"),
     Mutant("log_lost", "persist1"),
     Mutant("no_check_quorum", "re_election"),
-    Mutant("no_heartbeats", "initial_election"),
+    Mutant("no_votes", "initial_election"),
     Mutant("entries_sent_three_times", "rpc_bytes"),
     Mutant("commit_with_one_server", "follower_failure"),
     Mutant("commit_with_one_server", "leader_failure"),
@@ -176,36 +168,25 @@ CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, None)]
 def run_case(
     case: LabCase, seed: int, factory: Callable[..., Any], folder: Path, **more: Any
 ) -> float:
-    """Run a case and return its duration. Raises its first error."""
-    return play_undisturbed(partial(play, case, seed, factory, **more), folder)
-
-
-def play(case: LabCase, seed: int, factory: Callable[..., Any], folder: Path, **more: Any) -> float:
+    """Run a case and, whatever it raises, the final checks. Returns its duration."""
     began = monotonic()
-    labs: list[Any] = []
     with ExitStack() as stack:
 
         def make(servers: int, **how: Any) -> Any:
-            how.pop("entries_max", None)  # processes take a flag for that
             lab_seed = zlib.crc32(f"{case.name} {seed}".encode())
-            lab = factory(folder, lab_seed, servers, **how, **dict(case.how), **more)
-            labs.append(stack.enter_context(lab))
-            return labs[-1]
+            lab = stack.enter_context(factory(folder, lab_seed, servers, **how, **more))
+            stack.callback(lab.finish)
+            return lab
 
         case.run_case(make, **dict(case.about))
-        for lab in labs:
-            lab.finish()
     return monotonic() - began
 
 
 def check_mutant(mutant: Mutant, folder: Path, over: threading.Event) -> str:
     """Run a case with a mutant. Returns what it detected, or ""."""
     case = next(case for case in CASES if case.name == mutant.lab_case)
-    flags = (*dict(case.how).get("flags", ()), "--plant", mutant.bug)
-    case = case._replace(how=(("program", PROGRAM), ("flags", flags)))
-    return find_error(
-        folder, lambda seed, subfolder: run_case(case, seed, ProcessLab, subfolder, over=over)
-    )
+    how = {"program": PROGRAM, "flags": ("--plant", mutant.bug), "time_limits": True, "over": over}
+    return find_error(folder, lambda seed, into: run_case(case, seed, ProcessLab, into, **how))
 
 
 @pytest.fixture(scope="module")
@@ -213,9 +194,9 @@ def runs(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[dict[Any, Future[Any]]]:
     """Run all selected cases and mutants concurrently, but with servers of others only the cases
-    that need no program of ours."""
+    that send no messages of our protocol."""
     factory = load_factory(request.config, "labs.raft.raft_process_lab:ProcessLab")
-    cases = [case for case in CASES if factory is ProcessLab or not case.how]
+    cases = [case for case in CASES if factory is ProcessLab or case.name != "vote_outlives_crash"]
     jobs: dict[Any, Callable[..., Any]] = {
         **{case: partial(run_case, case, 0, factory) for case in cases},
         **{mutant: partial(check_mutant, mutant) for mutant in CHECKED_MUTANTS},
@@ -224,25 +205,45 @@ def runs(
         yield futures
 
 
+@pytest.mark.real_timeouts
 @pytest.mark.parametrize("case", [marked(case) for case in CASES])
 def test_lab(case: LabCase, runs: dict[Any, Future[float]], request: pytest.FixtureRequest) -> None:
     if case not in runs:
-        pytest.skip("it needs a program of our own")
+        pytest.skip("it sends messages of our own protocol")
     seconds = runs[case].result()
     if request.config.get_verbosity() > 0:
         request.config.stash.setdefault(REPORT_LINES, []).append(f"{seconds:6.1f} s  {case.name}")
 
 
+@pytest.mark.real_timeouts
 @pytest.mark.parametrize("case", CHECKED_MUTANTS, ids=str)
 def test_planted_bug_is_caught(case: Mutant, runs: dict[Any, Future[str]]) -> None:
     assert runs[case].result(), f"{case} is not caught with {SEEDS_MAX} seeds"
 
 
 def test_every_case_has_a_mutant() -> None:
-    """The labs have 28 tests of Raft and 8 of rsm. A paused leader, figure 8 step by step and the
-    second vote request are additional."""
+    """The labs have 28 tests of Raft and 8 of rsm. A paused leader and the second vote request
+    are additional."""
     names = {mutant.lab_case for mutant in MUTANTS}
     caught = {case.run_case for case in CASES if case.name in names}
     assert caught == {case.run_case for case in CASES}
     counts = [sum(lab == case.lab for case in CASES) for lab in ("2A", "2B", "2C", "2D", "rsm")]
-    assert counts == [3, 10 + 1, 8 + 2, 7 + 4, 8]  # some of 2D also on another network
+    assert counts == [3, 10 + 1, 8 + 1, 7 + 4, 8]  # some of 2D also on another network
+
+
+def test_failed_case_hides_no_crash_and_no_lost_write(tmp_path: Path) -> None:
+    def case(make: Callable[..., ProcessLab]) -> None:
+        lab = make(3)
+        rsm_cases.submit_one(lab)
+        lab.clerk.done[-1].body = b"never stored"
+        node = lab.group.cluster.node(lab.replicas[lab.check_one_leader()].name)
+        node.process.send_signal(signal.SIGSEGV)
+        eventually(lambda: not node.running, "the crash")
+        lab.disconnect(0, 1, 2)
+        raise ValueError("the case has failed")
+
+    with pytest.raises(EngineError, match="exited by itself") as raised:
+        run_case(lab_case("rsm", case), 0, ProcessLab, tmp_path)
+    lost = raised.value.__context__
+    assert "b'never stored' was acknowledged" in str(lost)
+    assert str(lost.__context__) == "the case has failed"
