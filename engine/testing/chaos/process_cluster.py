@@ -10,7 +10,8 @@
 A process has a name and listens at `address(name)`, but no client connects to that directly:
 `via(name)` returns the proxy's address for the link to each other process, also for processes that
 are not started yet. On exit, all processes are killed and reaped. A server that has crashed by
-itself makes the block fail, because other servers may have hidden the crash.
+itself makes the block fail with EngineError, whatever else it raised, because other servers may
+have hidden the crash.
 
 A process that is started with a `power` (`engine.testing.chaos.power_loss`) has a disk that can
 fail, and `kill(name, power=True)` discards what it had not synced.
@@ -308,8 +309,22 @@ class Cluster(Closeable):
 
     def __exit__(self, *error: object) -> None:
         self.close()
-        if not any(error) and self._crashes:
-            raise EngineError("; ".join(self._crashes))
+        report_crashes("; ".join(self.crashes()), *error)
+
+
+def report_crashes(crashes: str, *exit_arguments: object) -> None:
+    """Raise EngineError if there are crashes at the end of a `with` block, whatever it raised.
+
+    The block's own exception is chained: its handler would otherwise hide the crashes. Only one
+    that ends the program with a failure anyway, as Ctrl-C does, passes, with a note.
+    """
+    if not crashes:
+        return
+    for error in exit_arguments:
+        if isinstance(error, KeyboardInterrupt) or (isinstance(error, SystemExit) and error.code):
+            error.add_note(crashes)
+            return
+    raise EngineError(crashes)
 
 
 def _create_socket_folder() -> str:

@@ -67,6 +67,8 @@ class TemporaryStore(Closeable):
     numbers that it has hit. It lasts until it is undone. All methods raise EngineError.
     """
 
+    _replica_flags: tuple[str, ...] = ()
+
     def __init__(
         self,
         replicas: int = 3,
@@ -114,6 +116,7 @@ class TemporaryStore(Closeable):
         self._resources.callback(self._processes.close)
         self._create_folder(replicas, groups)
         flags = ["--parent", str(keeper.pid), *[f"--segment-bytes={SEGMENT_BYTES}"] * proxy]
+        flags += self._replica_flags
         for part in [*range(1, groups + 1), CONTROLLER] if groups else [1]:
             folder, first = part_folder(self.cluster, part), len(self.replicas()) + 1
             group = self.groups[part] = StoreGroup(folder, first, self._processes, flags)
@@ -148,11 +151,12 @@ class TemporaryStore(Closeable):
 
     def __exit__(self, *error: object) -> None:
         """Close the store. Raises EngineError if a replica has crashed, which the others may have
-        hidden."""
+        hidden, also if the block has raised another exception."""
         self.close()
-        is_checked = not any(error) and process_identity() == self._owner
-        if is_checked and (crashes := self._processes.crashes()):
-            raise EngineError(f"Replica {'; replica '.join(crashes)}")
+        if process_identity() == self._owner and (crashes := self._processes.crashes()):
+            from engine.testing.chaos.process_cluster import report_crashes
+
+            report_crashes(f"Replica {'; replica '.join(crashes)}", *error)
 
     @contextmanager
     def _in_use(self) -> Iterator[None]:
