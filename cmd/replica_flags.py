@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine_cmd import health_flags
-from engine_cmd.flags import Parser, ensure_token_file, non_negative_int
+from engine_cmd.flags import Old, Parser, ensure_token_file, non_negative_int
 
 if TYPE_CHECKING:
     from engine.replica.config import ReplicaConfig, ServerLimits
@@ -41,9 +41,11 @@ def add_replica_flags(parser: Parser) -> None:
     parser.option("--segment-bytes", "N", help_text, type=non_negative_int)
 
 
-def timing_flag(parser: Parser) -> None:
+def timing_flag(parser: Parser, *, for_tests: bool = True) -> None:
+    """Add `--timing`. The profile `fixed` is only for engine's own tests, so it is not shown."""
+    choices = ["lan", "labs", *[Old("fixed")] * for_tests]
     help_text = "timeout profile (default: lan)"
-    parser.add_argument("--timing", choices=("lan", "labs"), default="lan", help=help_text)
+    parser.add_argument("--timing", choices=choices, default="lan", help=help_text)
 
 
 def default_segment_bytes() -> int:
@@ -64,7 +66,7 @@ def replica_config(
 
     `cache_bytes` limits how much of the log's end stays in memory.
     """
-    from engine.raft.config import LAB_TIMEOUTS, LAN_TIMEOUTS
+    from engine.raft.config import TIMEOUT_PROFILES
     from engine.replica.config import ReplicaConfig, parse_members
     from engine.storage.segments import WalConfig
 
@@ -84,7 +86,7 @@ def replica_config(
         *endpoints,
         advertised=(flags.advertise, flags.advertise_clients, flags.advertise_admin),
         initial_members=parse_members(flags.initial.split(",") if flags.initial else ()),
-        timeouts={"lan": LAN_TIMEOUTS, "labs": LAB_TIMEOUTS}[flags.timing],
+        timeouts=TIMEOUT_PROFILES[flags.timing],
         limits=limits._replace(reserve=min(1 << 20, segment_bytes // 4)),
         log=log,
         token=ensure_token_file(tcp_endpoint, flags.token),

@@ -32,12 +32,12 @@ def serve(argv: list[str]) -> int:
     parser.option("--group", "N", "number of this group in a sharded store", type=non_negative_int)
     help_text = "client endpoints of the shard controllers, for --group"
     parser.option("--controllers", "ENDPOINT,…", help_text, default="")
-    timing_flag(parser)
+    timing_flag(parser, for_tests=False)
     parser.flag("--json", "print one JSON object when it serves")
     connection_flags(parser, "; created if missing")
     flags = parser.parse_args(argv)
     from engine.labs.disk_replica import DiskReplica, peers_endpoint, serve_disk_replica
-    from engine.raft.config import LAB_TIMEOUTS, LAN_TIMEOUTS
+    from engine.raft.config import TIMEOUT_PROFILES
     from engine.shards.group.request_handler import GroupIdentity
 
     if (flags.group is None) != (not flags.controllers):
@@ -52,7 +52,7 @@ def serve(argv: list[str]) -> int:
         flags.index,
         flags.restart,
         identity,
-        {"lan": LAN_TIMEOUTS, "labs": LAB_TIMEOUTS}[flags.timing],
+        TIMEOUT_PROFILES[flags.timing],
         flags.token,
         tuple(flags.via),
         flags.json,

@@ -60,6 +60,7 @@ def up(argv: list[str]) -> int:
     quota_flag(parser)
     health_flags.group_flag(parser)
     redis_flags.group_flags(parser)
+    parser.hidden_option("--timing")  # for tests
     flags = parser.parse_args(argv)
     from engine.kv.class_folder import refuse_class_folder
     from engine.shards.deployments.store_folders import has_cluster, locate_part
@@ -72,7 +73,8 @@ def up(argv: list[str]) -> int:
         raise UsageError(f"{folder} is a part of the store in {store}: name that folder.")
     if not store and has_cluster(folder) and not flags.yes:
         raise RefusedError(REFUSED_AFTERWARDS.format(folder=folder))
-    return _run_store(flags, flags.groups, flags.shards)
+    options = ["--timing", flags.timing] if flags.timing else []
+    return _run_store(flags, flags.groups, flags.shards, options)
 
 
 def _check_local(folder: str, advice: str) -> None:

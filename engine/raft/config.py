@@ -25,6 +25,11 @@ LAB_TIMEOUTS = Timeouts(100 * MILLISECOND, 500 * MILLISECOND, 1000 * MILLISECOND
 """Timeouts for the simulated network of MIT's labs, which loses, delays and reorders messages.
 There two elections of three succeed with this range, and one of eight with `LAN_TIMEOUTS`."""
 
+FIXED_TIMEOUTS = Timeouts(LAN_TIMEOUTS.heartbeat, 3600 * SECOND, 3600 * SECOND)
+"""Timeouts for tests that need a leader to stay: see `engine.replica.fixed_leader`."""
+
+TIMEOUT_PROFILES = {"lan": LAN_TIMEOUTS, "labs": LAB_TIMEOUTS, "fixed": FIXED_TIMEOUTS}
+
 
 class RaftConfig(Record):
     """Configuration of one member of one group."""

@@ -20,4 +20,5 @@ clients and status. Read the modules in this order:
   key/value store (`engine.kv`) is the other one.
 * `metrics` writes the status as Prometheus text, `event_trace` records every step of a member for
   offline verification (`engine.verify.trace_checker`).
+* `fixed_leader` is the node of tests in which a leader must stay on a busy computer.
 """

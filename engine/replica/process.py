@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from engine import __version__
 from engine.errors import EngineError
-from engine.raft.config import LAN_TIMEOUTS, MILLISECOND, RaftConfig
+from engine.raft.config import FIXED_TIMEOUTS, LAN_TIMEOUTS, MILLISECOND, RaftConfig
 from engine.raft.validation import ValidatingRaft
 from engine.replica.address_handler import AddressHandler
 from engine.replica.apply_loop import snapshot_chunks
@@ -52,6 +52,14 @@ class _TracedRaft(ValidatingRaft):
     """Node whose methods a trace can replace, unlike those of a compiled class."""
 
 
+def _node_class(config: ReplicaConfig) -> type[ValidatingRaft]:
+    if config.timeouts == FIXED_TIMEOUTS:
+        from engine.replica.fixed_leader import FixedLeaderRaft
+
+        return FixedLeaderRaft
+    return _TracedRaft if config.trace else ValidatingRaft
+
+
 def serve(
     config: ReplicaConfig,
     request_handler: RequestHandler | None = None,
@@ -82,7 +90,7 @@ def serve(
             idle_heartbeat=IDLE_HEARTBEAT if config.timeouts == LAN_TIMEOUTS else 0,
         )
         rng = random.Random(incarnation ^ member)
-        raft = (_TracedRaft if config.trace else ValidatingRaft)(settings, recovered, retained, rng)
+        raft = _node_class(config)(settings, recovered, retained, rng)
         request_handler = request_handler or CommandLogHandler()
         # Read a large snapshot, which takes seconds, before peers can connect.
         state = None

@@ -25,6 +25,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, Self
 
+from fixed_leader import fix_leader
 from forking import shared_keeper
 from support import eventually, scaled_timeout
 
@@ -81,6 +82,12 @@ class RaftGroup(ReplicaGroup):
             return name if name and settled else ""
 
         return eventually(result, "a leader")
+
+    def fix_leader(self, among: Sequence[str] = (), wanted: str = "") -> str:
+        """With `FIXED_TIMING`, return the leader of these, or of all running members, which then
+        stays. A leader that is not among them is replaced."""
+        names = {self.admin_address(name): name for name in among or self.running()}
+        return names[fix_leader([*names], wanted and self.admin_address(wanted))]
 
     def followers(self) -> list[str]:
         leader = self.await_leader()
