@@ -13,10 +13,10 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test test-all wheel docs lint newest lowest compat bench figures soak fuzz lab kernels clean help
+.PHONY: wordcount test test-setup test-all wheel docs lint newest lowest compat bench figures soak soak-status fuzz lab kernels clean help
 
 help:  ## list the targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 18
+	@{ sed -nE 's/^([a-z-]+):.*## /\1	/p' Makefile; $(PYTHON) tests/shared/suites.py; } | expand -t 18
 
 # What an installation is made of. When only kernels changed, only they are built again.
 $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/* $(shell cat ext/typed/modules.txt)
@@ -48,31 +48,22 @@ wordcount: $(VENV)/.ready  ## fetch the books and count their words on every cor
 	@$(PY) -m engine_cmd.main data fetch --out $(TEXTS) $(if $(MIRROR),--mirror $(MIRROR))
 	@$(PY) -m engine_cmd.main mr run wordcount $(TEXTS) --out $(OUT) --workers $(WORKERS) --top 10 $(if $(RESUME),--resume,--force)
 
-# Tests that start processes often wait, so there is one more worker than there are cores. A test
-# that takes longer than the timeout fails with the stacks of its threads.
+# Tests that start processes often wait, so there is one more worker than there are cores.
 TEST_WORKERS ?= $(shell expr $(WORKERS) + 1)
 PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope
-# tests/shared/suites.py has the files of each suite.
-SUITES := $(addprefix test-,processes clients exhaustive labs instruments extras packaging releases spark redis)
-.PHONY: $(SUITES)
 
 test: $(TOOLS)  ## the quick tests of every part: under five minutes on two cores
 	$(PYTEST) --suite quick $(PYTEST_ARGS)
 
-test-processes:  ## jobs, stores and the command line on real processes, under faults
-test-clients:  ## the compiled clients of the store, on plain and sharded stores
-test-exhaustive:  ## kernels, parsers and logs with every code point, cut or flipped bit
-test-labs:  ## the teaching services, and the tests of the labs by name
-test-instruments: $(VENV)/.extras  ## benchmarks, fault injection, simulations and the model checker
-test-extras: $(VENV)/.extras  ## Parquet, URLs, S3, pages in a browser, other processors
-test-packaging:  ## the sdist and the wheel, and the commands of the README and of the manual
-test-releases:  ## the API of the earlier releases, and upgrades from them; needs the history
-test-spark: $(VENV)/.extras $(OLD_SPARK)  ## jobs on a Spark cluster; needs Java
-test-redis:  ## Redis clients and libraries, beside a real Redis; needs Node.js
-test-clients test-redis test-releases: export ENGINE_TEST_COMPILED = 1
+# tests/shared/suites.py has the suites.
+test-extras test-instruments test-spark: $(VENV)/.extras
+test-spark: $(OLD_SPARK)
+SUITES := $(shell $(PYTHON) tests/shared/suites.py 2> /dev/null | cut -f 1)
+.PHONY: $(SUITES)
 $(SUITES): test-%: $(TOOLS)
 	$(PYTEST) --suite $* $(PYTEST_ARGS)
 
+test-setup: $(TOOLS) $(VENV)/.extras
 test-all: test $(SUITES)  ## all suites
 
 docs: $(TOOLS)  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
@@ -153,8 +144,11 @@ bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture
 figures: $(VENV)/.ready  ## draw the picture again from the saved results of `make bench`
 	$(PY) benchmarks/figures.py
 
-soak: $(TOOLS) $(VENV)/.extras $(OLD_SPARK)  ## all cases, and ENGINE_SOAK_FACTOR (9) times the seeds and repetitions
-	ENGINE_DOSE=full $(PYTEST) --timeout 7200 $(PYTEST_ARGS)
+soak: $(TOOLS)  ## make soak SLICE=next: fresh seeds, all planted bugs and stalls, ten minutes a slice
+	@MAKEFLAGS= $(PY) .ci/suite_runs.py soak $(SLICE)
+
+soak-status: $(TOOLS)  ## when each slice of the soak was last green on this machine
+	@$(PY) .ci/suite_runs.py status
 
 # atheris has wheels for few platforms, so only this target installs it.
 fuzz: $(TOOLS)  ## make fuzz TARGET=resp SECONDS=600: fuzz parsers with coverage guidance and sanitizers

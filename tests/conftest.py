@@ -40,9 +40,14 @@ EXIT_SECONDS = min(WATCHDOG, 10)
 LARGE_FILE_BYTES = SEGMENT_BYTES = 4 << 20
 
 # The two checks of Hypothesis that measure time would make verdicts depend on the load of the
-# computer. All other settings come from the active profile, which is another one in CI.
+# computer. Only a soak draws new examples, and prints those that fail.
 hypothesis.settings.register_profile(
-    "untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+    "untimed",
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+    derandomize=support_dose(ci=True, full=False),
+    database=None,
+    print_blob=True,
 )
 hypothesis.settings.load_profile("untimed")
 
@@ -54,6 +59,7 @@ if not hasattr(tarfile, "data_filter"):  # Python 3.11.2 of Debian 12; the archi
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add options, which pytest must know before it reads any folder."""
     parser.addoption("--suite", choices=SUITES, help="run only the files of this suite")
+    parser.addoption("--part", metavar="K/N", help="run every Nth test, from the Kth on")
     parser.addoption("--stalls", action="store_true", help="stop processes for 1.3 s at random")
     parser.addoption("--impl", metavar="MODULE:FACTORY", help="whose servers a lab's tests attack")
 
@@ -88,9 +94,12 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the tests that need a quiet computer from a suite, and from a run with stalls."""
-    if config.getoption("--suite") or config.getoption("--stalls"):
+    """Select the tests of `--part`. Those that need a quiet computer are in a suite only during a
+    soak, and in no run with stalls."""
+    if config.getoption("--stalls") or support_dose(ci=config.getoption("--suite"), full=False):
         items[:] = [item for item in items if not item.get_closest_marker("real_timeouts")]
+    first, step = map(int, (config.getoption("--part") or "1/1").split("/"))
+    items[:] = items[first - 1 :: step]
 
 
 @pytest.hookimpl(wrapper=True)
@@ -182,6 +191,12 @@ def nothing_left_behind() -> Iterator[None]:
     gc.collect()  # a `Result` in a cycle deletes its files only then
     files = [name for name in os.listdir(tempfile.gettempdir()) if "engine" in name]
     assert not files, f"temporary files were left behind: {', '.join(files)}"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def module_named(request: pytest.FixtureRequest) -> None:
+    """Give `.ci/reach_guard.py` the name of the running module, in every process."""
+    os.environ["SUITE_MODULE"] = request.node.nodeid
 
 
 @pytest.fixture(scope="module", autouse=True)

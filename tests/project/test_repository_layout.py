@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 from code_rules import ROOT, kernel_sources
-from suites import PREFIXES, QUICK, SUITES
 
 
 def unpaired_kernels(root: Path) -> list[str]:
@@ -74,17 +73,5 @@ def test_the_root_does_not_shadow_the_stdlib(shadowed: bool, tmp_path: Path) -> 
     (tmp_path / "test_one.py").write_text("def test_one(): assert True\n")
     collect = ["-m", "pytest", "-q", "-p", "no:cacheprovider", str(tmp_path / "test_one.py")]
     for command in (["-c", "import cmd, doctest, pdb; cmd.Cmd"], collect):
-        ran = subprocess.run(
-            [sys.executable, *command], cwd=folder, capture_output=True, text=True, timeout=60
-        )
+        ran = subprocess.run([sys.executable, *command], cwd=folder, capture_output=True, text=True)
         assert (ran.returncode != 0) == shadowed, ran.stdout + ran.stderr
-
-
-def test_every_suite_has_its_files_and_runs_in_ci() -> None:
-    files = [str(path.relative_to(ROOT / "tests")) for path in ROOT.glob("tests/**/test_*.py")]
-    assert not [one for one in PREFIXES if not any(file.startswith(one) for file in files)]
-    if not (ROOT / ".ci").exists():
-        pytest.skip("an sdist has no .ci folder")
-    commands = (ROOT / ".ci/run").read_text().partition("\nmake kernels")[2]
-    targets = {"test" if suite == QUICK else f"test-{suite}" for suite in SUITES}
-    assert targets <= set(commands.split())

@@ -39,12 +39,17 @@ engine.mapreduce.environments.coordinator engine.mapreduce.execution.native_exec
 engine.mapreduce.execution.python_executor engine.mapreduce.execution.worker
 engine.mapreduce.scheduling.scheduler engine.runtime.workers.zygote_process
 engine.wire.listening_socket multiprocessing.popen_fork"""
-SERVER_MODULES = f"""{COMMAND_MODULES} {" ".join([*REPLICA_MODULES, *REDIS_MODULES])}
+SERVER_MODULES = f"""{COMMAND_MODULES} {" ".join(REPLICA_MODULES)}
 engine.kv.admin.lifecycle engine.kv.class_data engine.kv.class_folder engine.kv.client.store
-engine.kv.hosts.replica engine.labs.disk_replica engine.labs.locks.process
-engine.labs.primary_backup.process engine.labs.views.process engine.shards.deployments.store_start
+engine.kv.hosts.replica engine.shards.deployments.store_start
 engine.testing.chaos.failpoint_hooks engine.testing.chaos.proxy.connection engine.wire.curve_server
 engine_cmd.raft msgpack psutil"""
+FOLDER_MODULES = {
+    "redis": " ".join(REDIS_MODULES),
+    "labs": """engine.labs.disk_replica engine.labs.locks.process engine.labs.views.process
+    engine.labs.primary_backup.process""",
+}
+"""Further imports for the servers of one folder of tests; other suites must not reach them."""
 
 _keeper: Callable[[str], Keeper] | None = None
 _lock = threading.Lock()
@@ -57,7 +62,8 @@ def _keeper_with(modules: str) -> Keeper | None:
 
 def shared_keeper() -> Keeper | None:
     """Return the module's keeper for servers, which the first call starts; None elsewhere."""
-    return _keeper_with(SERVER_MODULES)
+    folder = os.environ.get("SUITE_MODULE", "").removeprefix("tests/").partition("/")[0]
+    return _keeper_with(f"{SERVER_MODULES} {FOLDER_MODULES.get(folder, '')}")
 
 
 def _start_keeper(stack: ExitStack, temporary: str, modules: str) -> Keeper:
@@ -68,7 +74,7 @@ def _start_keeper(stack: ExitStack, temporary: str, modules: str) -> Keeper:
     variables = {"PYTHONHASHSEED": "0", "PYTHONPATH": path, "TMPDIR": temporary}
     keeper = stack.enter_context(Keeper([*installed, *room], **variables))
     children = psutil.Process(keeper.pid).children
-    stack.callback(eventually, lambda: not any(map(is_running, children())), 30, "leftovers")
+    stack.callback(eventually, lambda: not any(map(is_running, children())), "leftovers")
     return keeper
 
 

@@ -1,47 +1,105 @@
-"""The suite of each test file: `make test` runs `quick`, and `make test-NAME` another one."""
+"""The suites: their test files, the files that they can reach, and their slices of the soak.
+
+`make test` runs `quick`, and `make test-NAME` another one. `.ci/suite_runs.py` skips a suite that
+has passed with the same reachable files.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
+
+SUBJECTS = {
+    "jobs": """
+        engine/mapreduce/ engine/corpora/ cmd/mr/ cmd/data.py datasets/ tests/mapreduce/
+        tests/corpora/
+    """,
+    "spark": "engine/mapreduce/spark/ tests/mapreduce/spark/ docs/jobs/spark.md",
+    "redis": "engine/redis/ tests/redis/ docs/store/redis.md docs/store/queues.md",
+    "labs": "engine/labs/ cmd/labs/ tests/labs/",
+    "simulations": """
+        engine/testing/simulations/ engine/testing/model_checker/ tests/testing/simulations/
+    """,
+    "bench": "engine/bench/ cmd/instruments/bench benchmarks/ tests/bench/",
+    "job-pages": "docs/jobs/",
+    "store-pages": "docs/store/ docs/deploy/ docs/grafana.json",
+    "tool-pages": "docs/instruments/",
+    "other-pages": """
+        docs/ README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md mkdocs.yml benchmarks/README.md
+    """,
+}
+"""Beginnings of paths; the longest one that fits a file counts. Every suite reaches the files that
+no subject has: the store, the lower layers, the kernels, the build and the pinned versions."""
+ALL = " ".join(SUBJECTS)
+
+
+class Suite(NamedTuple):
+    about: str
+    tests: str
+    """Beginnings of paths below tests/. The longest one that fits a file counts."""
+    subjects: str
+    """What its processes can reach. A run that reaches more says so, and is not recorded."""
+    soak_slices: int = 1
+    has_processes: bool = True
+    """Whether the soak also runs it with random stalls."""
+
 
 QUICK = "quick"
 SUITES = {
-    # The suite that needs nothing but the extra `test`. It has every file that is not
-    # named below, and these of other suites' folders, so that it covers every part.
-    QUICK: """
+    # It needs nothing but the extra `test`, and has every file that is not named below.
+    QUICK: Suite(
+        "the quick tests of every part",
+        """
         bench/test_compare cli/test_cli cli/test_keys_cli cli/test_old_spellings
         cli/test_plain_flags cli/test_suggestions kv/client_suite/test_coordination
         kv/processes/test_up.py labs/locks/test_lock_server labs/primary_backup/test_store_server
         labs/views/test_view_service mapreduce/processes/test_faults playground/
         shards/admin/test_shard_map shards/test_shards_command
         testing/chaos/test_fault_plan testing/chaos/test_invariants
-        testing/simulations/test_mapreduce testing/simulations/test_raft
-    """,
-    "processes": """
-        cli/ kv/client_suite/test_threads kv/locks/test_locked_command kv/processes/
-        mapreduce/loading/test_programs mapreduce/monitoring/test_watching
-        mapreduce/outputs/test_store_sink mapreduce/processes/ project/test_minimal_python
-        replica/processes/ replicated/test_chaos replicated/test_service
-        runtime/test_supervisor shards/admin/
-        shards/deployments/ shards/group/test_copies shards/group/test_lease_time
+        """,
+        ALL,
+        soak_slices=3,
+    ),
+    # The longest come first, so that no core waits for the end of one.
+    "store": Suite(
+        "replicas, stores and their commands on real processes, under faults",
+        """
+        cli/test_kv cli/test_raft kv/locks/test_locked_command kv/processes/ replica/processes/
+        replicated/test_chaos replicated/test_service web/processes/
+        """,
+        "labs store-pages",
+        soak_slices=2,
+    ),
+    "redis": Suite(
+        "Redis clients and libraries, beside a real Redis; needs Node.js",
+        "redis/processes/ cli/test_keys_user kv/processes/test_readers",
+        "redis",
+        soak_slices=2,
+    ),
+    "spark": Suite(
+        "jobs on a Spark cluster; needs Java", "mapreduce/spark/", "jobs spark", soak_slices=2
+    ),
+    "packaging": Suite(
+        "the sdist and the wheel, and the commands of the README and of the manual",
+        """
+        project/test_documentation project/test_manual project/test_optional_library
+        project/test_packaging project/test_readme project/test_suite_runs
+        """,
+        ALL,
+    ),
+    "shards": Suite(
+        "sharded stores on real processes",
+        """
+        shards/admin/ shards/deployments/ shards/group/test_copies shards/group/test_lease_time
         shards/group/test_old_locks shards/group/test_target_down shards/test_maintenance_of_clients
-        shards/test_quota shards/test_store_in_use web/processes/
-    """,
-    "clients": "kv/client_suite/",
-    "exhaustive": """
-        fuzz/test_hostile kernels/shuffle/test_count_merge kernels/store/test_key_table
-        kernels/words/test_words kv/server/test_quiet_watches mapreduce/apps/test_count_options
-        mapreduce/apps/test_grep_filter mapreduce/inputs/test_archives mapreduce/test_job_model
-        replica/test_deferrable_acks replica/test_event_trace storage/test_log_corruption
-        wire/test_codec
-    """,
-    "labs": "labs/",
-    "instruments": """
-        bench/ benchmarks/ cli/test_chaos project/test_compiled_modules project/test_process_leaks
-        testing/
-    """,
-    # These need the extra `test-extras`, a browser, web servers, LibreOffice or cross compilers.
-    "extras": """
+        shards/test_quota shards/test_store_in_use
+        """,
+        "store-pages",
+        soak_slices=2,
+    ),
+    "extras": Suite(
+        "Parquet, URLs, S3, spreadsheets, other processors",
+        """
         fuzz/test_fields_sanitized kernels/words/test_instruction_sets
         mapreduce/apps/test_field_option mapreduce/inputs/test_codecs
         mapreduce/inputs/test_csv_settings mapreduce/inputs/test_http
@@ -52,23 +110,93 @@ SUITES = {
         mapreduce/outputs/test_outputs_page mapreduce/outputs/test_parquet
         mapreduce/outputs/test_remote_sink mapreduce/outputs/test_spreadsheet mapreduce/test_join
         mapreduce/test_batches
-        web/browser/
-    """,
-    "spark": "mapreduce/spark/",
-    "redis": "redis/processes/",
-    "packaging": """
-        project/test_documentation project/test_manual project/test_optional_library
-        project/test_packaging project/test_readme
-    """,
-    "releases": "releases/ test_public_api",
+        """,
+        "jobs job-pages",
+        soak_slices=2,
+    ),
+    "simulations": Suite(
+        "the simulations with their planted bugs, and the model checker",
+        "testing/simulations/ testing/test_model_checker",
+        "simulations jobs redis labs",
+        soak_slices=4,
+        has_processes=False,
+    ),
+    "faults": Suite(
+        "power loss, failpoints, and the kill test of the store",
+        "testing/ cli/test_chaos_cli",
+        "labs",
+        soak_slices=2,
+    ),
+    "labs": Suite(
+        "the teaching services, and the labs' tests in the simulator",
+        "labs/",
+        "labs simulations",
+        soak_slices=6,
+    ),
+    "instruments": Suite(
+        "benchmarks, kill tests of users' programs, pages in a browser, the command line",
+        """
+        bench/ benchmarks/ cli/ project/test_compiled_modules project/test_minimal_python
+        project/test_process_leaks testing/test_pytest_plugin testing/test_temporary_store
+        cli/test_kv_containers testing/chaos/test_proxy web/browser/
+        """,
+        "bench jobs redis labs simulations tool-pages",
+        soak_slices=2,
+    ),
+    "jobs": Suite(
+        "jobs on real processes, under faults",
+        """
+        labs/test_mr mapreduce/loading/test_programs mapreduce/monitoring/test_watching
+        mapreduce/outputs/test_store_sink mapreduce/processes/ runtime/test_supervisor
+        testing/test_job_chaos mapreduce/apps/test_count_options mapreduce/apps/test_grep_filter
+        mapreduce/inputs/test_archives mapreduce/test_job_model
+        """,
+        "jobs job-pages",
+        soak_slices=2,
+    ),
+    "releases": Suite(
+        "the API of the earlier releases, and upgrades from them; needs the history",
+        "releases/ test_public_api",
+        ALL,
+    ),
+    "exhaustive": Suite(
+        "kernels, parsers and logs with every code point, cut or flipped bit",
+        """
+        fuzz/test_hostile kernels/shuffle/test_count_merge kernels/store/test_key_table
+        kernels/words/test_words kv/server/test_quiet_watches replica/test_deferrable_acks
+        replica/test_event_trace storage/test_log_corruption wire/test_codec
+        """,
+        "jobs simulations",
+        has_processes=False,
+    ),
+    "clients": Suite(
+        "the clients of the store, on plain and sharded stores", "kv/client_suite/", ""
+    ),
 }
-"""Beginnings of paths below tests/. The longest one that fits a file counts."""
 
-PREFIXES: Mapping[str, str] = {
-    prefix: suite for suite, prefixes in SUITES.items() for prefix in prefixes.split()
-}
+PREFIXES = {prefix: name for name, suite in SUITES.items() for prefix in suite.tests.split()}
+_SUBJECT_PREFIXES = {prefix: name for name, paths in SUBJECTS.items() for prefix in paths.split()}
+
+
+def _longest_match(path: str, prefixes: Mapping[str, str]) -> str | None:
+    return prefixes.get(max(filter(path.startswith, prefixes), key=len, default=""))
 
 
 def suite_of(path: str) -> str:
-    """Return the suite of a file, given by its path below tests/."""
-    return PREFIXES.get(max(filter(path.startswith, PREFIXES), key=len, default=""), QUICK)
+    """Return the suite of a test file, given by its path below tests/."""
+    return _longest_match(path, PREFIXES) or QUICK
+
+
+def can_reach(name: str, path: str) -> bool:
+    """Return whether a suite depends on a file of the repository."""
+    subjects = SUITES[name].subjects
+    if subjects == ALL or (path.startswith("tests/") and path.endswith("/conftest.py")):
+        return True  # pytest imports all of these
+    if path.startswith("tests/") and path.rpartition("/")[2].startswith("test_"):
+        return suite_of(path.removeprefix("tests/")) == name
+    return _longest_match(path, _SUBJECT_PREFIXES) in (None, *subjects.split())
+
+
+if __name__ == "__main__":  # for the Makefile
+    for name, suite in list(SUITES.items())[1:]:
+        print(f"test-{name}\t{suite.about}")

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cache
-from hashlib import blake2b
 from itertools import chain
 from unittest.mock import patch
 
-from code_rules import ROOT
 from support import ci_or_full, run
 
 from engine.testing.simulator.cluster import Process
@@ -21,18 +17,6 @@ from engine.testing.simulator.runner import SeedReport, SimulationRunner
 
 SAMPLE_MIN = 15
 """Number of mutants whose searches have a meaningful median."""
-
-
-@cache
-def first_seed() -> int:
-    """Return a number that depends on the commit, or without git on the protocols' sources."""
-    source = subprocess.run(
-        ["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, check=False
-    ).stdout
-    if not source:
-        paths = [*ROOT.glob("engine/raft/*.py"), *ROOT.glob("engine/kv/**/*.py")]
-        source = b"".join(path.read_bytes() for path in sorted(paths))
-    return 1000 + int.from_bytes(blake2b(source, digest_size=4).digest(), "big")
 
 
 def check_seeds(simulation: SimulationRunner, seeds: Iterable[int]) -> list[SeedReport]:

@@ -1,13 +1,12 @@
 """Simulation of the key/value store: no seed violates an invariant, and every mutant is found.
 
-Most seeds are derived from the commit, so that each commit tests new ones; some are fixed. Replay a
-failed seed with `engine sim kv --seed N`.
+The soak uses fresh seeds. Replay a failed one with `engine sim kv --seed N`.
 """
 
 from __future__ import annotations
 
 import pytest
-from support import REPORT_LINES, ci_or_full
+from support import REPORT_LINES, ci_or_full, first_seed
 from testing.simulations.known_seeds import KV
 from testing.simulations.seed_checks import (
     check_equal_traces,
@@ -17,7 +16,6 @@ from testing.simulations.seed_checks import (
     check_mutant_is_removed,
     check_no_spinning,
     check_seeds,
-    first_seed,
     frequent_events,
 )
 

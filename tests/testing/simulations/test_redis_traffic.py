@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from support import ci_or_full
+from support import ci_or_full, first_seed
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
     check_no_spinning,
     check_seeds,
-    first_seed,
 )
 
 from engine.testing.simulations.kv.simulation import SIMULATION as KV

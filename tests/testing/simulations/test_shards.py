@@ -1,20 +1,18 @@
 """Simulation of the sharded store: no seed violates an invariant, and every mutant is found.
 
-Most seeds are derived from the commit, so that each commit tests new ones. Replay a failed seed
-with `engine sim shards --seed N`.
+The soak uses fresh seeds. Replay a failed one with `engine sim shards --seed N`.
 """
 
 from __future__ import annotations
 
 import pytest
-from support import ci_or_full
+from support import ci_or_full, first_seed
 from testing.simulations.known_seeds import SHARDS
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
     check_mutant_is_found,
     check_seeds,
-    first_seed,
 )
 
 from engine.testing.simulations.shards.simulation import SIMULATION
