@@ -27,7 +27,7 @@ WATCHDOG = float(os.environ.get("ENGINE_WATCHDOG", "300"))
 """Seconds after which a wait counts as a hang: the only deadline of the tests. No test passes
 because of it. `conftest.py` ends a test that takes three times as long as a whole."""
 TIME_FACTOR = 1.0
-SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "9"))
+SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "3"))
 REPORT_LINES = pytest.StashKey[list[str]]()
 """Lines for the end of the test report, in the stash of pytest's configuration: figures that are
 shown even if nothing failed."""

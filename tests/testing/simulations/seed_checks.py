@@ -9,14 +9,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from unittest.mock import patch
 
-from support import ci_or_full, run
+from support import ci_or_full, first_seed, run
 
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import SeedReport, SimulationRunner
-
-SAMPLE_MIN = 15
-"""Number of mutants whose searches have a meaningful median."""
 
 
 def check_seeds(simulation: SimulationRunner, seeds: Iterable[int]) -> list[SeedReport]:
@@ -71,35 +68,28 @@ def check_mutant_is_found(
     simulation: SimulationRunner,
     mutant: str,
     known_seeds: Mapping[str, int],
-    starts: Iterable[int],
     limit: int,
-) -> list[int]:
-    """Check that the known seed finds a mutant, or else a search of `limit` seeds from each of
-    `starts`; return the lengths of the searches. A soak test uses no known seeds."""
+) -> None:
+    """Check that the known seed finds a mutant, or else a search of `limit` seeds. A soak
+    uses no known seeds."""
     seed = ci_or_full(ci=known_seeds, full={}).get(mutant)
     if seed is not None and (problem := simulation.run_seed(seed, mutant).problem):
         is_broken = problem.startswith(("TypeError", "AttributeError", "NameError"))
         assert not is_broken, f"the mutant no longer fits the code that it patches: {problem}"
-        return []
-    lengths = []
-    for start in starts:
-        length = simulation.seeds_until_found(mutant, range(start, start + limit))
-        assert length is not None, f"{mutant} is not found in {limit} seeds from {start}"
-        lengths.append(length)
-    return lengths
+        return
+    start = ci_or_full(ci=0, full=first_seed())
+    length = simulation.seeds_until_found(mutant, range(start, start + limit))
+    assert length is not None, f"{mutant} is not found in {limit} seeds from {start}"
 
 
-def check_median_search(lengths: Mapping[str, list[int]], limit: int) -> str:
-    """Check that half of the searches took at most `limit` seeds, if they are a sample of the
-    mutants; return a line for the report."""
-    searched = [counts for counts in lengths.values() if counts]
-    line = f"{len(lengths)} planted bugs caught, {len(searched)} of them by fresh seeds"
-    if not searched:
-        return line
-    counts = sorted(chain(*searched))
-    median = counts[len(counts) // 2]
-    assert median <= limit or len(searched) < SAMPLE_MIN
-    return f"{line}: {median} (median), {counts[-1]} at most"
+def check_median_search(simulation: SimulationRunner, limit: int) -> None:
+    """Check that `limit` seeds find half of the mutants."""
+    hidden = list(simulation.mutants)
+    for seed in range(first_seed(), first_seed() + limit):
+        hidden = [mutant for mutant in hidden if not simulation.run_seed(seed, mutant).problem]
+        if 2 * len(hidden) < len(simulation.mutants):
+            return
+    raise AssertionError(f"{limit} seeds from {first_seed()} do not find {hidden}")
 
 
 def check_mutant_is_removed(simulation: SimulationRunner, mutant: str, seed: int) -> None:

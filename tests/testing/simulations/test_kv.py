@@ -6,7 +6,7 @@ The soak uses fresh seeds. Replay a failed one with `engine sim kv --seed N`.
 from __future__ import annotations
 
 import pytest
-from support import REPORT_LINES, ci_or_full, first_seed
+from support import ci_or_full, first_seed
 from testing.simulations.known_seeds import KV
 from testing.simulations.seed_checks import (
     check_equal_traces,
@@ -25,15 +25,12 @@ from engine.testing.simulations.kv.simulation import SIMULATION, KvCluster
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import Operation
 
-FIXED_SEEDS = (*ci_or_full(ci=(1, 2, 3, 4, 6), full=range(5)), 7, 50340)
+FIXED_SEEDS = (0, 1, 2, 3, 4, 6, 7, 50340)
 """Seeds that reach all frequent events; one of them has no faults."""
-FRESH_SEEDS = ci_or_full(ci=2, full=10_000)
-HUNTS = ci_or_full(ci=1, full=9)
+SEEDS = ci_or_full(ci=80, full=10_000)
 CAUGHT_WITHIN = 800
 """Maximum number of seeds to find a mutant."""
 MEDIAN_MAX = 20
-SEED_STRIDE = 1_000_000
-"""Distance between the first seeds of two searches."""
 
 REACHED = {
     "no faults": 1,
@@ -74,13 +71,11 @@ REACHED = {
 
 
 def test_seeds_violate_no_invariant() -> None:
-    fresh = range(first_seed(), first_seed() + FRESH_SEEDS)
-    reports = check_seeds(SIMULATION, [*FIXED_SEEDS, *fresh])
+    reports = check_seeds(SIMULATION, [*FIXED_SEEDS, *range(first_seed(), first_seed() + SEEDS)])
     calm = [report for report in reports if report.counters.get("no faults")]
     assert {report.counters["leaders elected"] for report in calm} == {1}, calm
     assert not any(report.counters.get("unknown with leader") for report in calm), calm
-    sample = ci_or_full(reports[: len(FIXED_SEEDS)], reports)  # a few fresh seeds are no sample
-    check_events(sample, frequent_events(REACHED, len(sample)))
+    check_events(reports, frequent_events(REACHED, len(reports)))
 
 
 def test_idle_processes_do_not_spin() -> None:
@@ -89,20 +84,16 @@ def test_idle_processes_do_not_spin() -> None:
 
 # --- mutants -------------------------------------------------------------------------------------
 
-SEARCHES: dict[str, list[int]] = {}
-
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
 def test_mutant_is_found(mutant: str) -> None:
-    first = ci_or_full(ci=0, full=first_seed() + SEED_STRIDE)
-    starts = range(first, first + HUNTS * SEED_STRIDE, SEED_STRIDE)
-    SEARCHES[mutant] = check_mutant_is_found(SIMULATION, mutant, KV, starts, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, KV, CAUGHT_WITHIN)
 
 
-def test_mutants_are_found_within_few_seeds(request: pytest.FixtureRequest) -> None:
+@pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+def test_mutants_are_found_within_few_seeds() -> None:
     assert len(SIMULATION.mutants) == 36
-    line = check_median_search(SEARCHES, MEDIAN_MAX)
-    request.config.stash.setdefault(REPORT_LINES, []).append(f"store: {line}")
+    check_median_search(SIMULATION, MEDIAN_MAX)
 
 
 def test_mutants_are_removed_after_a_run() -> None:

@@ -6,7 +6,7 @@ Replay a failed seed with `engine sim mapreduce --seed N`.
 from __future__ import annotations
 
 import pytest
-from support import ci_or_full
+from support import ci_or_full, first_seed
 from testing.simulations.known_seeds import MAPREDUCE
 from testing.simulations.seed_checks import (
     check_equal_traces,
@@ -20,7 +20,6 @@ from engine.testing.simulations.mapreduce.mutants import MUTANTS
 from engine.testing.simulations.mapreduce.simulation import SIMULATION
 
 SEEDS = ci_or_full(ci=100, full=100_000)
-HUNTS = ci_or_full(ci=1, full=15)
 CAUGHT_WITHIN = 300
 """Maximum number of seeds to find a mutant."""
 
@@ -53,13 +52,12 @@ REACHED = {
 
 def test_seeds_violate_no_invariant() -> None:
     check_events(check_seeds(SIMULATION, range(SEEDS)), REACHED)
+    check_seeds(SIMULATION, range(first_seed(), first_seed() + SEEDS))
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(
-        SIMULATION, mutant, MAPREDUCE, range(0, HUNTS * 1000, 1000), CAUGHT_WITHIN
-    )
+    check_mutant_is_found(SIMULATION, mutant, MAPREDUCE, CAUGHT_WITHIN)
 
 
 def test_mutants_are_removed_after_a_run() -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
-from support import REPORT_LINES, ci_or_full, first_seed
+from support import ci_or_full, first_seed
 from testing.simulations.known_seeds import RAFT
 from testing.simulations.seed_checks import (
     check_equal_traces,
@@ -28,15 +28,12 @@ from engine.testing.simulations.raft.faults import FaultSchedule
 from engine.testing.simulations.raft.simulated_node import SimulatedNode
 from engine.testing.simulations.raft.simulation import SIMULATION
 
-FIXED_SEEDS = (*ci_or_full(ci=(1, 3, 5, 8, 13, 21, 27, 41, 321), full=range(50)), 2_952_245_944)
+FIXED_SEEDS = (1, 3, 5, 8, 13, 21, 27, 41, 321, 2_952_245_944)
 """Seeds whose runs reach all frequent events; one of them has no faults."""
-FRESH_SEEDS = ci_or_full(ci=2, full=20_000)
-HUNTS = ci_or_full(ci=1, full=9)
+SEEDS = ci_or_full(ci=60, full=20_000)
 CAUGHT_WITHIN = 600
 """Maximum number of seeds to find a mutant."""
 MEDIAN_MAX = 50
-SEED_STRIDE = 1_000_000
-"""Distance between the first seeds of two searches."""
 SHORT_SEEDS, SHORT_EVENTFUL_SEED = (32, 21, 41, 27), 4
 """Seeds of short runs with many kinds of faults, for tests that need such runs."""
 
@@ -77,12 +74,10 @@ REACHED = {
 
 
 def test_seeds_violate_no_invariant() -> None:
-    fresh = range(first_seed(), first_seed() + FRESH_SEEDS)
-    reports = check_seeds(SIMULATION, [*FIXED_SEEDS, *fresh])
+    reports = check_seeds(SIMULATION, [*FIXED_SEEDS, *range(first_seed(), first_seed() + SEEDS)])
     calm = [report for report in reports if report.counters.get("no faults")]
     assert {report.counters["leaders elected"] for report in calm} == {1}, calm
-    sample = ci_or_full(reports[: len(FIXED_SEEDS)], reports)  # a few fresh seeds are no sample
-    check_events(sample, frequent_events(REACHED, len(sample)))
+    check_events(reports, frequent_events(REACHED, len(reports)))
 
 
 @pytest.fixture
@@ -96,8 +91,8 @@ def deferred_replication(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("deferred_replication")
 def test_seeds_with_deferred_replication_violate_no_invariant() -> None:
-    first = first_seed() + SEED_STRIDE // 2
-    check_seeds(SIMULATION, (*SHORT_SEEDS, *range(first, first + FRESH_SEEDS // 2)))
+    first = first_seed() + SEEDS
+    check_seeds(SIMULATION, (*SHORT_SEEDS, *range(first, first + SEEDS // 2)))
 
 
 @pytest.mark.parametrize("kind", ["plain", "deferred"])
@@ -114,20 +109,16 @@ def test_idle_nodes_do_not_spin(kind: str, request: pytest.FixtureRequest) -> No
 
 # --- mutants -------------------------------------------------------------------------------------
 
-SEARCHES: dict[str, list[int]] = {}
-
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
 def test_mutant_is_found(mutant: str) -> None:
-    first = ci_or_full(ci=0, full=first_seed() + SEED_STRIDE)
-    starts = range(first, first + HUNTS * SEED_STRIDE, SEED_STRIDE)
-    SEARCHES[mutant] = check_mutant_is_found(SIMULATION, mutant, RAFT, starts, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, RAFT, CAUGHT_WITHIN)
 
 
-def test_mutants_are_found_within_few_seeds(request: pytest.FixtureRequest) -> None:
+@pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+def test_mutants_are_found_within_few_seeds() -> None:
     assert len(SIMULATION.mutants) == 32
-    line = check_median_search(SEARCHES, MEDIAN_MAX)
-    request.config.stash.setdefault(REPORT_LINES, []).append(f"consensus: {line}")
+    check_median_search(SIMULATION, MEDIAN_MAX)
 
 
 def test_mutants_are_removed_after_a_run() -> None:

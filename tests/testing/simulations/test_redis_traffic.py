@@ -36,8 +36,8 @@ def test_fixed_seeds_reach_all_events():
 
 
 @pytest.mark.parametrize("simulation", [KV, SHARDS], ids=["kv", "shards"])
-def test_fresh_seed_violates_no_invariant(simulation):
-    seeds = filter(has_redis_traffic, range(first_seed(), first_seed() + REDIS_SEEDS))
+def test_seeds_violate_no_invariant(simulation):
+    seeds = filter(has_redis_traffic, range(first_seed(), first_seed() + 4 * REDIS_SEEDS))
     assert check_seeds(simulation, seeds)
 
 

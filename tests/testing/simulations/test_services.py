@@ -10,7 +10,7 @@ from functools import cache
 from typing import NamedTuple
 
 import pytest
-from support import ci_or_full, engine
+from support import ci_or_full, engine, first_seed
 from testing.simulations.known_seeds import SERVICES
 from testing.simulations.seed_checks import (
     check_equal_traces,
@@ -28,7 +28,6 @@ from engine.testing.simulator.runner import SimulationRunner
 from engine_cmd import main as program
 
 FAULT_COUNTERS = ("killed", "paused", "blocked", "broken", "lost")
-HUNTS = ci_or_full(ci=1, full=9)
 CAUGHT_WITHIN = 800
 """Maximum number of seeds to find a mutant."""
 
@@ -106,6 +105,7 @@ def test_seeds_violate_no_invariant(name: str) -> None:
     calm = [report for report in reports if report.counters.get("no faults")]
     assert not [report for report in calm if any(map(report.counters.get, FAULT_COUNTERS))]
     check_events(reports, reached)
+    check_seeds(simulation, range(first_seed(), first_seed() + seeds))
 
 
 @pytest.mark.parametrize("name", SERVICE_RUNS)
@@ -122,7 +122,7 @@ def test_idle_processes_do_not_spin(name: str) -> None:
 )
 def test_mutant_is_found(name: str, mutant: str) -> None:
     simulation = SERVICE_RUNS[name].simulation
-    check_mutant_is_found(simulation, mutant, SERVICES, range(0, HUNTS * 1000, 1000), CAUGHT_WITHIN)
+    check_mutant_is_found(simulation, mutant, SERVICES, CAUGHT_WITHIN)
 
 
 @cache

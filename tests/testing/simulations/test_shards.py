@@ -18,7 +18,7 @@ from testing.simulations.seed_checks import (
 from engine.testing.simulations.shards.simulation import SIMULATION
 
 FIXED_SEEDS = ci_or_full(ci=(0, 1, 3), full=range(8))
-FRESH_SEEDS = ci_or_full(ci=1, full=5_000)
+SEEDS = ci_or_full(ci=20, full=5_000)
 CAUGHT_WITHIN = 200
 """Maximum number of seeds to find a mutant."""
 REACHED = {
@@ -38,8 +38,8 @@ REACHED = {
 """Expected number of events in a thousand seeds: an event that never happens is not tested."""
 
 
-def test_fresh_seeds_violate_no_invariant() -> None:
-    assert check_seeds(SIMULATION, range(first_seed(), first_seed() + FRESH_SEEDS))
+def test_seeds_violate_no_invariant() -> None:
+    assert check_seeds(SIMULATION, range(first_seed(), first_seed() + SEEDS))
 
 
 def test_fixed_seeds_reach_all_events() -> None:
@@ -50,8 +50,7 @@ def test_fixed_seeds_reach_all_events() -> None:
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
 def test_mutant_is_found(mutant: str) -> None:
-    first = ci_or_full(ci=5000, full=first_seed())
-    check_mutant_is_found(SIMULATION, mutant, SHARDS, [first], CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, SHARDS, CAUGHT_WITHIN)
 
 
 def test_enough_mutants_are_planted() -> None:
