@@ -21,9 +21,11 @@ from typing import Any
 import psutil
 import pytest
 from curve_keys import LOOPBACK, KeyFolders
+from fixed_leader import FIXED_TIMING
 from harness import Program, programs
-from kv.running_cluster import Cluster, cluster
-from support import CommandResult, engine, eventually, is_running, scaled_timeout
+from kv.running_cluster import Cluster, cluster, complete_status
+from store_checks import stores_checked  # noqa: F401
+from support import WATCHDOG, CommandResult, engine, eventually, is_running
 
 from engine.kv.admin import backup as backups
 from engine.kv.admin.backup import get_hashes
@@ -50,7 +52,7 @@ CLUSTER_VERBS = {
 """Verbs that connect to a cluster, with the other arguments that they need."""
 ADMIN_VERBS = ("status", "member", "snapshot", "hash")
 """Verbs that take a folder or admin endpoints; the others take client endpoints."""
-SHORT_TIMEOUT = ("--timeout", str(scaled_timeout(0.4)))
+SHORT_TIMEOUT = ("--timeout", "0.4")
 ALL_BYTES = bytes(range(256)) * 2
 Start = Callable[..., Program]
 
@@ -63,7 +65,7 @@ def no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("k")) as made:
+    with cluster(tmp_path_factory.mktemp("k"), *FIXED_TIMING) as made:
         yield made
 
 
@@ -99,6 +101,19 @@ def assert_fails(capsys: pytest.CaptureFixture[str], code: int, word: str, *word
     assert word in output["error"]
 
 
+def assert_times_out(capsys: pytest.CaptureFixture[str], word: str, *words: str) -> None:
+    """Check that a read fails with exit code 4, and gives this reason once the replicas respond
+    within its timeout."""
+
+    def has_reason(*flags: str) -> bool:
+        ran = run_cli(capsys, *words, *SHORT_TIMEOUT, *flags)
+        assert ran.code == 4, ran
+        return word in (json.loads(ran.out)["error"] if flags else ran.err)
+
+    eventually(has_reason, word)
+    eventually(lambda: has_reason("--json"), word)
+
+
 def json_result(result: CommandResult) -> dict[str, Any]:
     """Return the JSON object of a command that succeeded."""
     assert (result.code, result.err) == (0, ""), result
@@ -111,7 +126,7 @@ def run_with_stdin(data: bytes, *words: str) -> tuple[int, bytes, bytes]:
     """Run a command with `data` as its stdin."""
     ended = subprocess.run(
         [sys.executable, "-m", "engine_cmd.main", "kv", *words],
-        input=data, capture_output=True, timeout=scaled_timeout(60), check=False,
+        input=data, capture_output=True, check=False,
     )  # fmt: skip
     return ended.returncode, ended.stdout, ended.stderr
 
@@ -291,7 +306,7 @@ def test_range(kv: Callable[..., CommandResult]) -> None:
 def test_range_of_several_pages(three: Cluster, kv: Callable[..., CommandResult]) -> None:
     """A response contains at most 1 MiB of keys and values."""
     keys = [f"pages/{number:02}" for number in range(25)]
-    with Store(three.dir, timeout=scaled_timeout(30)) as store:
+    with Store(three.dir, timeout=WATCHDOG) as store:
         for key in keys:
             store.put(key, "v" * 100_000)
         assert store.page("pages/", "pages0").more, "all keys fit into one page"
@@ -354,18 +369,17 @@ def test_txn_from_stdin(three: Cluster) -> None:
 
 
 def test_leases(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[str]) -> None:
-    number = kv("lease", "grant", "100").out.strip()
+    number = kv("lease", "grant", "5000").out.strip()
     assert kv("put", "leased", "v", "--lease", number).code == 0
     assert json_result(kv("get", "leased", "--json"))["lease"] == int(number)
-    assert re.fullmatch(r"9\d(\.\d+)? of 100 s, 1 keys\n|100 of 100 s, 1 keys\n",
-                        kv("lease", "show", number).out)  # fmt: skip
+    assert re.fullmatch(r"[45][\d.]+ of 5000 s, 1 keys\n", kv("lease", "show", number).out)
     shown = json_result(kv("lease", "show", number, "--json"))
-    assert 90 < shown.pop("remaining") <= 100
-    assert shown == {"lease": int(number), "ttl": 100, "keys": 1}
-    assert kv("lease", "alive", number) == (0, "100\n", "")
+    assert 4000 < shown.pop("remaining") <= 5000
+    assert shown == {"lease": int(number), "ttl": 5000, "keys": 1}
+    assert kv("lease", "alive", number) == (0, "5000\n", "")
     assert_fails(capsys, 2, "--once is only valid with", "lease", "revoke", number, "--once")
     assert json_result(kv("lease", "keep-alive", number, "--once", "--json")) == {
-        "lease": int(number), "remaining": 100,
+        "lease": int(number), "remaining": 5000,
     }  # fmt: skip
     assert kv("lease", "revoke", number) == (0, "", "")
     assert_fails(capsys, 3, "The key 'leased' does not exist", "get", "leased")
@@ -383,9 +397,12 @@ def test_leases(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[
 def test_a_lease_ends(kv: Callable[..., CommandResult]) -> None:
     made = json_result(kv("lease", "grant", "0.3", "--json"))
     assert made["ttl"] == 0.3
-    revision = int(kv("put", "brief", "v", "--lease", str(made["lease"])).out)
-    ran = kv("watch", "brief", "--after", str(revision), "--limit", "1")
-    assert ran == (0, f"{revision + 1}\tDELETE\tbrief\t\n", "")
+    put = kv("put", "brief", "v", "--lease", str(made["lease"]))
+    if put.code:
+        assert "The lease does not exist" in put.err  # it has ended before the put
+    else:
+        ran = kv("watch", "brief", "--after", put.out.strip(), "--limit", "1")
+        assert ran == (0, f"{int(put.out) + 1}\tDELETE\tbrief\t\n", "")
     assert kv("get", "brief").code == 3
 
 
@@ -424,7 +441,7 @@ def test_watch_from_now_on(
         lines = eventually(events, description="an event").splitlines()
         assert all(re.fullmatch(r"\d+\tPUT\tnow\tafter", line) for line in lines)
         watch.interrupt()
-        assert watch.wait(20) == -signal.SIGINT
+        assert watch.wait() == -signal.SIGINT
         assert re.fullmatch(r"engine: watching after revision \d+\n", watch.stderr())
 
 
@@ -432,7 +449,7 @@ def test_watch_of_compacted_revision_fails(
     three: Cluster, kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[str]
 ) -> None:
     revision = int(kv("put", "old", "v").out)
-    with Store(three.dir) as store:
+    with Store(three.dir, timeout=WATCHDOG) as store:
         store.compact(revision)
     word = f"events up to revision {revision} are compacted"
     words = ("watch", "old", "--after", "0", "--limit", "1")
@@ -445,7 +462,7 @@ def test_watch_of_compacted_revision_fails(
 def test_lock_runs_a_command(three: Cluster) -> None:
     """The exit code is that of the command, and its environment contains the token, which
     increases."""
-    lock = ("kv", "lock", "cmd", "--cluster", three.dir)
+    lock = ("kv", "lock", "cmd", "--ttl", "5000", "--cluster", three.dir)
     tokens = [int(engine(*lock, "--", "sh", "-c", "echo $ENGINE_LOCK_TOKEN").out) for _ in "ab"]
     assert 0 < tokens[0] < tokens[1]
     assert engine(*lock, "--", "sh", "-c", "exit 7") == (7, "", "")
@@ -456,13 +473,13 @@ def test_lock_runs_a_command(three: Cluster) -> None:
     ran = engine(*lock, "--", "no-such-program")
     assert (ran.code, ran.out) == (2, "")
     assert "'no-such-program' cannot be run" in ran.err
-    with Store(three.dir) as store:
+    with Store(three.dir, timeout=WATCHDOG) as store:
         assert store.count("cmd/", "cmd0") == 0, "nothing is held any more"
 
 
 def test_lock_excludes(three: Cluster, tmp_path: Path) -> None:
     """A waiting process gets the lock when the holder releases it; another one times out."""
-    lock = ("kv", "lock", "ex", "--cluster", three.dir)
+    lock = ("kv", "lock", "ex", "--ttl", "5000", "--cluster", three.dir)
     hold = [sys.executable, "-m", "engine_cmd.main", *lock]
     pipe = subprocess.PIPE
     with subprocess.Popen(hold, stdin=pipe, stdout=pipe, text=True) as holder:
@@ -474,22 +491,22 @@ def test_lock_excludes(three: Cluster, tmp_path: Path) -> None:
         assert ran.err.startswith("engine: The lock ex is held by 'host=")
         with programs(tmp_path) as start:
             waiting = start(*lock, "--wait=never", "--", "sh", "-c", "echo $ENGINE_LOCK_TOKEN")
-            with Store(three.dir) as store:
+            with Store(three.dir, timeout=WATCHDOG) as store:
                 eventually(
                     lambda: store.count("ex/", "ex0") == 2, description="the second process to wait"
                 )
             assert waiting.stdout() == ""
             holder.stdin.close()
-            assert holder.wait(scaled_timeout(20)) == 0
-            assert waiting.wait(20) == 0
+            assert holder.wait() == 0
+            assert waiting.wait() == 0
             assert int(waiting.stdout()) > first
 
 
 # --- endpoints ------------------------------------------------------------------------------------
 
 
-def test_status(three: Cluster, kv: Callable[..., CommandResult]) -> None:
-    ran = kv("status")
+def test_status(three: Cluster) -> None:
+    ran = complete_status(three.dir)
     line = (
         r"replica \d \(pid \d+\): (leader|follower) of term \d+, revision \d+, committed \d+, "
         r"applied \d+"
@@ -498,7 +515,7 @@ def test_status(three: Cluster, kv: Callable[..., CommandResult]) -> None:
     line += r", quota [\d.]+ \w+ of [\d.]+ \w+ \(0 %(, limited by memory)?\)"
     assert all(re.fullmatch(line, output) for output in ran.out.splitlines()), ran.out
     assert len(ran.out.splitlines()) == 3
-    output = json_result(kv("status", "--json"))
+    output = json_result(complete_status(three.dir, "--json"))
     assert output.keys() == {"leader", "term", "replicas"}
     assert [one["id"] for one in output["replicas"]] == [1, 2, 3]
     leads = next(one for one in output["replicas"] if one["role"] == "leader")
@@ -543,8 +560,8 @@ def test_named_by_endpoints(
     assert kv("get", "named", "--cluster", leader.client) == (0, "v\n", "")
     other = next(replica for replica in load_cluster(three.dir) if replica.id != leader.id)
     word = "1 of 1 replicas reachable; this member is not the leader"
-    brief = ("--cluster", other.client, "--timeout", f"{scaled_timeout(1)}")
-    assert_fails(capsys, 4, word, "get", "k", *brief)
+    assert_times_out(capsys, word, "get", "k", "--cluster", other.client)
+    brief = ("--cluster", other.client, *SHORT_TIMEOUT)
     ran = run_cli(capsys, "put", "k", "v", *brief)  # the last retry may have been received
     assert (ran.code, ran.out) in [(4, ""), (5, "")], ran
     for verb in ADMIN_VERBS:
@@ -562,7 +579,7 @@ def test_admin_verbs_accept_endpoints(
     replicas = load_cluster(three.dir)[::-1]
     ends = ("--cluster", ",".join(replica.admin for replica in replicas))
     revision = int(kv("put", "operated", "v").out)
-    output = json_result(kv("status", *ends, "--json"))
+    output = json_result(complete_status(ends[1], "--json"))
     assert [one["id"] for one in output["replicas"]] == [1, 2, 3]
     assert [one["client"] for one in output["replicas"]] == [replica.client for replica in replicas]
     assert replicas[output["leader"] - 1].id == three.leader()
@@ -599,12 +616,7 @@ def test_admin_verbs_report_unreachable_endpoints(
     three: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     replicas, gone = load_cluster(three.dir), f"ipc://{tmp_path}/x"
-    some = (
-        "--cluster",
-        ",".join([gone, *[replica.admin for replica in replicas]]),
-        "--timeout",
-        "0.4",
-    )
+    some = ("--cluster", ",".join([gone, *[replica.admin for replica in replicas]]))
     ran = run_cli(capsys, "status", *some)
     assert (ran.code, ran.out.count("\n")) == (0, 4), ran
     assert ran.out.startswith(f"replica 1: no answer at {gone}\n")
@@ -671,10 +683,9 @@ def test_hash_waits_for_a_replica_that_starts(
 ) -> None:
     """Two of three replicas are enough for a leader. The third is a running process that does not
     listen yet, so `hash` waits for it, but no longer after the process has exited."""
-    with cluster(tmp_path, "--no-restart") as made:
+    with cluster(tmp_path, "--no-restart", *FIXED_TIMING) as made:
         at = ("--cluster", made.dir)
         replica = next(one for one in load_cluster(made.dir) if one.id != made.leader())
-        eventually(lambda: len(made.pids()) == 3, description="all replicas")
         pid, away = made.pids()[replica.id], Event()
         away.set()
         monkeypatch.setattr(
@@ -683,18 +694,18 @@ def test_hash_waits_for_a_replica_that_starts(
             lambda one: is_listening(one) and not (one.id == replica.id and away.is_set()),
         )
         with ThreadPoolExecutor() as pool:
-            late = pool.submit(get_hashes, resolve_cluster(made.dir), timeout=scaled_timeout(20))
+            late = pool.submit(get_hashes, resolve_cluster(made.dir), timeout=WATCHDOG)
             with pytest.raises(TimeoutError):
                 late.result(0.3)
             away.clear()
-            assert all(late.result(scaled_timeout(20)).values())
+            assert all(late.result().values())
             away.set()
             assert get_hashes(resolve_cluster(made.dir), timeout=0.1)[replica.id] is None, (
                 "the timeout has passed"
             )
             late = pool.submit(get_hashes, resolve_cluster(made.dir), timeout=None)
             os.kill(pid, signal.SIGKILL)
-            assert late.result(scaled_timeout(20))[replica.id] is None
+            assert late.result()[replica.id] is None
         ran = run_cli(capsys, "hash", *at, "--timeout", "never")
         assert f"replica {replica.id}: no answer\n" in ran.out
 
@@ -808,11 +819,11 @@ def test_up_refuses_invalid_flags(tmp_path: Path, capsys: pytest.CaptureFixture[
 def test_killed_replica_is_restarted(tmp_path: Path) -> None:
     """The leader is killed while clients are connected: the next put succeeds, and the replica
     restarts."""
-    with cluster(tmp_path) as made, Store(made.dir, timeout=scaled_timeout(30)) as store:
+    with cluster(tmp_path) as made, Store(made.dir, timeout=WATCHDOG) as store:
         output = made.supervisor.json()
         assert output["dir"] == made.dir
         pids = {one["id"]: one["pid"] for one in output["replicas"]}
-        eventually(lambda: made.pids() == pids, description="all replicas to answer")
+        assert made.pids() == pids
         assert [one["client"] for one in output["replicas"]] == [
             s.client for s in load_cluster(made.dir)
         ]
@@ -832,19 +843,18 @@ def test_killed_replica_is_restarted(tmp_path: Path) -> None:
 def test_cluster_recovers_after_supervisor_is_killed(tmp_path: Path) -> None:
     """The replicas exit too, and the next `up` has all acknowledged writes."""
     with cluster(tmp_path) as made:
-        with Store(made.dir) as store:
+        with Store(made.dir, timeout=WATCHDOG) as store:
             revisions = [store.put(f"k{number}", str(number)) for number in range(20)]
             alive = [psutil.Process(pid) for pid in made.pids().values()]
             made.supervisor.kill()
-            _, left = psutil.wait_procs(alive, timeout=scaled_timeout(10))
-            assert not left
+            eventually(lambda: not any(map(is_running, alive)), "the replicas to end")
         ran = engine("kv", "status", "--cluster", made.dir, "--timeout", "0.2")
         assert (ran.code, ran.err) == (4, "engine: No leader: 0 of 3 replicas reachable.\n")
         assert ran.out.count("no answer at ipc://") == 3
         ran = engine("kv", "put", "k", "v", "--cluster", made.dir, "--timeout", "0.2")
         assert (ran.code, ran.err) == (4, "engine: 0 of 3 replicas reachable: nothing was done.\n")
         made.up()
-        with Store(made.dir) as store:
+        with Store(made.dir, timeout=WATCHDOG) as store:
             assert [one.modified for one in store.prefix("k")] == sorted(
                 revisions, key=lambda revision: str(revision - revisions[0])
             )
@@ -855,12 +865,13 @@ def test_no_restart_leaves_killed_replicas_down(
 ) -> None:
     """With --no-restart, one of three replicas may be down; without a majority the error gives
     their number."""
-    with cluster(tmp_path, "--no-restart") as made:
+    with cluster(tmp_path, "--no-restart", *FIXED_TIMING) as made:
         at = ("--cluster", made.dir)
         assert run_cli(capsys, "put", "k", "v", *at).code == 0
         dead = made.leader()
         made.kill(dead)
-        assert run_cli(capsys, "put", "k", "w", *at).code == 0
+        revision = int(run_cli(capsys, "put", "k", "w", *at).out)
+        eventually(lambda: {one.commands for one in made.statuses().values()} == {revision})
         output = json_result(run_cli(capsys, "status", *at, "--json"))
         assert output["leader"] not in (None, dead)
         (gone,) = [one for one in output["replicas"] if one["id"] == dead]
@@ -882,13 +893,13 @@ def test_no_restart_leaves_killed_replicas_down(
         ran = run_cli(capsys, "status", *at, "--json")
         output = json.loads(ran.out)
         assert (ran.code, output["leader"], output["error"]) == (4, None, f"No leader: {few}.")
-        assert_fails(capsys, 4, few, "get", "k", *at, *SHORT_TIMEOUT)
+        assert_times_out(capsys, few, "get", "k", *at)
         ran = run_cli(capsys, "put", "k", "x", *at, *SHORT_TIMEOUT)
         # The replica refuses every attempt, but the timeout may come before the last refusal.
         assert ran.code == (4 if "nothing was done" in ran.err else 5), ran
-        assert few in ran.err
-        assert_fails(capsys, 4, few, "snapshot", str(tmp_path / "f"), *at, *SHORT_TIMEOUT)
-        assert_fails(capsys, 4, f"No leader, so nothing was changed: {few}", "member", "add", *at)
+        assert re.search("[01] of 3 replicas reachable", ran.err)
+        assert_times_out(capsys, few, "snapshot", str(tmp_path / "f"), *at)
+        assert_times_out(capsys, f"No leader, so nothing was changed: {few}", "member", "add", *at)
         assert [replica.id for replica in load_cluster(made.dir)] == [1, 2, 3]
         assert run_cli(capsys, "get", "k", "--local", *at) == (0, "w\n", "")
 
@@ -928,7 +939,7 @@ def test_serve_needs_its_parent(tmp_path: Path) -> None:
 
 
 def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    with cluster(tmp_path) as made:
+    with cluster(tmp_path, *FIXED_TIMING) as made:
         at = ("--cluster", made.dir)
         run_cli(capsys, "put", "k", "v", *at)
 
@@ -981,13 +992,12 @@ def test_a_removal_that_would_lose_the_majority_is_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """With one of three replicas dead, removing another one would leave the leader without a
-    majority."""
+    majority. A timer ends the attempt, so the leader cannot be a fixed one."""
     with cluster(tmp_path, "--no-restart") as made:
-        at = ("--cluster", made.dir, "--timeout", str(scaled_timeout(30)))
-        eventually(lambda: len(made.pids()) == 3, description="all replicas")
+        at = ("--cluster", made.dir, "--timeout", str(WATCHDOG))
         leader = made.leader()
         dead, other = [number for number in made.pids() if number != leader]
-        os.kill(made.pids()[dead], signal.SIGKILL)
+        made.kill(dead)
         why = f"remove replica {dead}, which does not respond"
         assert_fails(capsys, 6, why, "member", "remove", str(other), *at)
         assert run_cli(capsys, "put", "a", "1", *at).code == 0
@@ -1026,9 +1036,8 @@ def test_snapshot_and_restore(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert not os.path.exists(sockets_of(folder))
     assert_fails(capsys, 6, "is not empty: name a new folder", "restore", backup, "--dir", folder)
     with programs(tmp_path) as start:
-        other = Cluster(start, Path(folder))
         at = ("--cluster", folder)
-        try:
+        with Cluster(start, Path(folder)):
             assert json_result(run_cli(capsys, "range", *at, "--json"))["keys"] == before
             rows = json_result(run_cli(capsys, "hash", *at, "--json"))["replicas"]
             assert {row["hash"] for row in rows} & hashes
@@ -1037,8 +1046,6 @@ def test_snapshot_and_restore(tmp_path: Path, capsys: pytest.CaptureFixture[str]
             assert_fails(
                 capsys, 1, "read the keys again", "watch", "b", "--after", str(revision), *at
             )
-        finally:
-            other.down()
 
 
 def damaged_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -1085,14 +1092,12 @@ def flip_bit(data: bytes, at: int) -> bytes:
 def test_a_rolling_restart_loses_nothing(tmp_path: Path) -> None:
     """The procedure of docs/store/maintenance.md: transfer leadership, stop the replica, wait for
     its restart."""
-    with cluster(tmp_path) as made, Store(made.dir, timeout=scaled_timeout(30)) as store:
+    with cluster(tmp_path, *FIXED_TIMING) as made, Store(made.dir, timeout=WATCHDOG) as store:
         for number in (1, 2, 3):
             store.append("k", str(number))
-            if made.leader() == number:
+            if made.settle() == number:
                 assert engine("kv", "member", "lead", "--cluster", made.dir).code == 0
-            before = made.pids()[number]
-            os.kill(before, signal.SIGTERM)
-            made.wait_until_restarted(number, before)
+            made.wait_until_restarted(number, made.kill(number, signal.SIGTERM))
         value = store.get("k")
         assert value is not None
         assert value.value == b"123"

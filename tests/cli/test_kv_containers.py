@@ -20,7 +20,8 @@ from cli.test_kv_transfer import (  # noqa: F401
     write_records,
 )
 from kv.effects import AS_PYTHON, SAMPLES, effects, import_records, sample, write_string
-from support import engine, scaled_timeout
+from store_checks import stopped_and_checked
+from support import WATCHDOG, engine
 
 from engine.errors import ConnectionFailed, JobFailed
 from engine.kv import commands
@@ -107,7 +108,7 @@ def test_containers_arrive_in_the_other_kind_of_store(
     assert kv("import", "in").out == "imported 8 keys; 1 more expired before they were written\n"
     assert kv("export", "out").out.startswith("exported 8 keys")
     other = folders["sharded" if kind == "plain" else "plain"]
-    with Store(other, timeout=scaled_timeout(30)) as target:
+    with Store(other, timeout=WATCHDOG) as target:
         target.delete_prefix("")
         for _ in range(2):
             assert kv("import", "out", "--cluster", other) == (0, "imported 8 keys\n", "")
@@ -197,8 +198,6 @@ def test_restored_store_has_containers_and_their_expiry(
     group, folder = "kv" if kind == "plain" else "shards", str(tmp_path / "r")
     assert engine(group, "backup", "file").code == 0
     assert engine(group, "restore", "file", "--dir", folder, "--replicas", "1").code == 0
-    try:
+    with stopped_and_checked(Path(folder)):
         assert engine(group, "up", "--dir", folder, "--detach").code == 0
         assert kv("export", "--cluster", folder).out == kv("export").out
-    finally:
-        engine(group, "down", "--dir", folder)

@@ -15,10 +15,11 @@ from pathlib import Path
 import pytest
 from code_rules import ROOT
 from documented_examples import run_page
+from fixed_leader import FIXED_TIMING
 from harness import Program, programs
 from kv.running_cluster import Cluster, cluster
 from shards.running_store import sharded_store
-from support import CommandResult, eventually, is_running, scaled_timeout, status_after
+from support import WATCHDOG, CommandResult, eventually, is_running, status_after
 
 from engine.kv import commands
 from engine.kv.client.store import Store
@@ -32,7 +33,7 @@ Kv = Callable[..., CommandResult]
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("e")) as made:
+    with cluster(tmp_path_factory.mktemp("e"), *FIXED_TIMING) as made:
         yield made
 
 
@@ -40,7 +41,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def store(three: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Store]:
     monkeypatch.setenv("ENGINE_CLUSTER", three.dir)
     monkeypatch.chdir(tmp_path)
-    with Store(three.dir, timeout=scaled_timeout(30)) as made:
+    with Store(three.dir, timeout=WATCHDOG) as made:
         yield made
 
 
@@ -84,7 +85,10 @@ def test_verbs_work_in_a_sharded_store(kv: Kv, tmp_path: Path, start: Start) -> 
         assert len(leases) == 3
         renewing = start("kv", "lease", "keep-alive", leases[0], *at)
         eventually(renewing.stdout, description="a renewal")
-        with Store(folder) as store, FencedLock(store, "job", ttl=3600, value="me"):
+        with (
+            Store(folder, timeout=WATCHDOG) as store,
+            FencedLock(store, "job", ttl=3600, value="me"),
+        ):
             assert kv("lock", "job", "--holder", *at).out == "me\n"
 
 
@@ -185,7 +189,7 @@ def test_announced_watch_misses_nothing_and_ends_with_its_pipe(store: Store) -> 
             revision = store.put("new", "first")
             assert json.loads(watch.stdout.readline())["revision"] == revision
             watch.stdout.close()
-            assert (watch.wait(scaled_timeout(30)), watch.stderr.read()) == (141, b"")
+            assert (watch.wait(), watch.stderr.read()) == (141, b"")
         finally:
             watch.kill()
 
@@ -238,19 +242,24 @@ def test_put_with_ttl_is_listed_and_expires(kv: Kv, store: Store) -> None:
     assert kv("lease", "list", lease).code == kv("lease", "keep-alive").code == 2
 
 
-def test_keep_alive_outlasts_the_ttl_and_a_leader_until_the_lease_is_revoked(
+def test_keep_alive_outlasts_a_leader_until_the_lease_is_revoked(
     three: Cluster, kv: Kv, store: Store, start: Start
 ) -> None:
-    ttl = scaled_timeout(6)
-    lease = store.lease(ttl)
+    lease = store.lease(5000)
     keeper = start("kv", "lease", "keep-alive", lease.id)
-    eventually(lambda: lease.keep_alive() and keeper.stdout(), description="the first renewal")
-    store.put("witness", "v", ttl=ttl + 0.1)
+    eventually(keeper.stdout, description="the first renewal")
     three.kill(three.leader())
-    eventually(lambda: store.get("witness") is None, description="more than the ttl to pass")
+    # Only a renewal makes the remaining time grow.
+    seen = [5000.0]
+
+    def is_renewed() -> bool:
+        seen.extend(one.remaining for one in store.leases() if one.id == lease.id)
+        return seen[-1] > seen[-2] or not keeper.running
+
+    eventually(is_renewed, description="a renewal by the next leader")
     assert keeper.running, keeper.stderr()
     lease.revoke()
-    assert (keeper.wait(), keeper.stdout()) == (3, f"{ttl:g}\n")
+    assert (keeper.wait(), keeper.stdout()) == (3, "5000\n")
     assert keeper.stderr().endswith(f"The lease {lease.id} has ended: it expired or was revoked.\n")
     missing = f"engine: The lease {lease.id} does not exist: `engine kv lease list` prints all.\n"
     assert kv("lease", "keep-alive", lease.id) == (3, "", missing)

@@ -7,13 +7,14 @@ import asyncio
 import json
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
 from kv.running_cluster import cluster
 from project.test_documentation import code_blocks
 from shards.running_store import sharded_store
-from support import CommandResult, eventually, scaled_timeout
+from support import WATCHDOG, CommandResult, eventually
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.aio import AsyncStore
@@ -43,7 +44,7 @@ def folder(
 @pytest.fixture
 def store(folder: str) -> Iterator[Store]:
     """Return a client of the store, which has no keys."""
-    with Store(folder, timeout=scaled_timeout(30)) as client:
+    with Store(folder, timeout=WATCHDOG) as client:
         client.delete_prefix("")
         yield client
 
@@ -74,7 +75,8 @@ def test_put_with_ttl_has_one_lease_and_a_refused_one_has_none(store: Store) -> 
     (lease,) = store.leases()
     assert (lease.id, lease.ttl, lease.keys) == (store.get("kept").lease, 1000, 1)
     eventually(lambda: next(store.leases()).remaining < lease.remaining, description="less time")
-    store.put("brief", "v", ttl=scaled_timeout(1))
+    with suppress(RefusedError):  # the lease has ended before the put
+        store.put("brief", "v", ttl=0.2)
     eventually(lambda: store.get("brief") is None, description="the key to expire")
 
 
@@ -202,7 +204,7 @@ def test_documented_reads_work(
 
 def test_asynchronous_client_has_the_same_reads(store: Store, folder: str) -> None:
     async def scenario() -> None:
-        async with AsyncStore(folder, timeout=scaled_timeout(30)) as client:
+        async with AsyncStore(folder, timeout=WATCHDOG) as client:
             leases = len([lease async for lease in client.leases()])
             revision = await client.put("a", "1", ttl=1000)
             with pytest.raises(RefusedError):

@@ -17,7 +17,7 @@ from types import SimpleNamespace
 import pytest
 from kv.running_cluster import cluster
 from shards.running_store import sharded_store
-from support import CommandResult, eventually, run, scaled_timeout
+from support import WATCHDOG, CommandResult, eventually, run
 
 from engine.errors import ConnectionFailed
 from engine.kv.client import key_import, operations
@@ -59,7 +59,7 @@ def store(
 ) -> Iterator[Store]:
     monkeypatch.setenv("ENGINE_CLUSTER", folders[kind])
     monkeypatch.chdir(tmp_path)
-    with Store(folders[kind], timeout=scaled_timeout(30)) as made:
+    with Store(folders[kind], timeout=WATCHDOG) as made:
         made.delete_prefix("")
         for lease in list(made.leases()):
             made.run(operations.lease_revoke(lease.id))
@@ -102,7 +102,7 @@ def test_keys_and_leases_arrive_in_the_other_kind_of_store(
     FencedLock(store, "job", ttl=1000).acquire()
     assert kv("export", "all.gz").out.startswith("exported 21 keys of revision ")
     other = folders["sharded" if kind == "plain" else "plain"]
-    with Store(other, timeout=scaled_timeout(30)) as target:
+    with Store(other, timeout=WATCHDOG) as target:
         target.delete_prefix("")
         assert kv("import", "all.gz", "--cluster", other) == (0, "imported 21 keys\n", "")
         assert values(target) == values(store)
@@ -330,5 +330,5 @@ def test_output_of_range_is_imported_through_a_pipe_in_an_ascii_locale(
     environment = {**os.environ, "PYTHONIOENCODING": "ascii"}
     ran = run(["sh", "-c", script, sys.executable, folders["sharded"]], env=environment)
     assert ran == (0, "imported 1 key\n", "")
-    with Store(folders["sharded"], timeout=scaled_timeout(30)) as target:
+    with Store(folders["sharded"], timeout=WATCHDOG) as target:
         assert target.get("pipe/é").value == b"\xff"

@@ -14,11 +14,14 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from harness import Program, programs
-from support import CommandResult, engine, eventually, scaled_timeout
+from store_checks import check_digests
+from support import WATCHDOG, CommandResult, engine, eventually
 
 from engine_cmd import main as program
 
@@ -46,14 +49,21 @@ class ThreeMembers:
         self.servers: dict[str, Program] = {}
         for path in self.paths:
             words = ("raft", "serve", "--dir", path, "--initial", self.initial, "--json")
-            self.servers[path] = start(*words)
+            self.servers[path] = start(*words, *FIXED_TIMING)
         for server in self.servers.values():
             eventually(lambda server=server: server.stdout().endswith("\n"), description="a member")
         assert engine("raft", "submit", "first", "--cluster", self.cluster) == (0, "1\n", "")
+        eventually(lambda: [one["commands"] for one in self.status()] == [1] * 3)
 
     def status(self) -> list[dict[str, Any]]:
-        found = json.loads(engine("raft", "status", "--cluster", self.cluster, "--json").out)
-        replicas: list[dict[str, Any]] = found["replicas"]
+        """Return the statuses once all members answer in time, and compare their digests."""
+
+        def complete() -> list[dict[str, Any]]:
+            found = json.loads(engine("raft", "status", "--cluster", self.cluster, "--json").out)
+            return found["replicas"] if all(one["reachable"] for one in found["replicas"]) else []
+
+        replicas = eventually(complete, "all members")
+        check_digests([SimpleNamespace(**one) for one in replicas])
         return replicas
 
 
@@ -61,7 +71,8 @@ class ThreeMembers:
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThreeMembers]:
     folder = tmp_path_factory.mktemp("r")
     with programs(folder) as start:
-        yield ThreeMembers(folder, start)
+        yield (three := ThreeMembers(folder, start))
+        three.status()
 
 
 def run_in_process(capsys: pytest.CaptureFixture[str], *arguments: str) -> CommandResult:
@@ -178,7 +189,7 @@ def test_submit_from_stdin(three: ThreeMembers) -> None:
     words = [sys.executable, "-m", "engine_cmd.main", "raft", "submit", "-"]
     ended = subprocess.run(
         [*words, "--cluster", three.cluster], input=b"\xff\0\n", capture_output=True,
-        timeout=scaled_timeout(30), check=False,
+        check=False,
     )  # fmt: skip
     assert (ended.returncode, ended.stdout) == (0, b"%d\n" % (before + 1))
     assert engine("raft", "submit", "\udcff", "--cluster", three.cluster).out == f"{before + 2}\n"
@@ -188,7 +199,7 @@ def test_oversized_command_is_refused(three: ThreeMembers) -> None:
     words = [sys.executable, "-m", "engine_cmd.main", "raft", "submit", "-"]
     ended = subprocess.run(
         [*words, "--cluster", three.cluster], input=bytes((1 << 20) + 1), capture_output=True,
-        timeout=scaled_timeout(30), check=False,
+        check=False,
     )  # fmt: skip
     assert ended.returncode == 2
     assert b"stdin has more than 1,048,576 bytes, which is the limit." in ended.stderr
@@ -210,7 +221,13 @@ def test_leader_alone_is_a_sufficient_endpoint(
         assert run_in_process(capsys, "raft", "look", "--cluster", cluster).code == 0
     follower = next(one for one in three.status() if one["role"] != "leader")["clients"]
     word = "this member is not the leader"
-    fails(capsys, 4, word, "raft", "look", "--cluster", follower, *SHORTLY)
+
+    def names_reason() -> bool:  # once the follower responds within the timeout
+        ran = run_in_process(capsys, "raft", "look", "--cluster", follower, *SHORTLY)
+        assert (ran.code, ran.out) == (4, "")
+        return word in ran.err
+
+    eventually(names_reason)
 
 
 @pytest.mark.parametrize("verb", ["look", "status", "lead", "metrics", "submit", "members"])
@@ -263,8 +280,7 @@ def test_status_reports_unreachable_replicas(
     """Status succeeds if any replica answers, and fails with their number if none does."""
     missing = str(tmp_path / "gone")
     some = ("raft", "status", "--cluster", f"{three.paths[0]},{missing}", *SHORTLY)
-    ran = run_in_process(capsys, *some)
-    assert ran.code == 0
+    ran = eventually(lambda: (ran := run_in_process(capsys, *some)).code == 0 and ran)
     assert f"ipc://{missing}/admin: no answer\n" in ran.out
     ran = run_in_process(capsys, *some, "--json")
     assert json.loads(ran.out)["replicas"][1] == {
@@ -285,17 +301,17 @@ def test_metrics(three: ThreeMembers, tmp_path: Path) -> None:
         server = start(*words)
         eventually(lambda: server.stdout().endswith("\n"), description="the figures")
         address = server.json()["address"]
-        with urllib.request.urlopen(address, timeout=scaled_timeout(10)) as answer:
+        with urllib.request.urlopen(address, timeout=WATCHDOG) as answer:
             assert answer.headers["Content-Type"].startswith("text/plain; version=0.0.4")
             assert answer.read().decode().count("engine_raft_up{") == 3
         with pytest.raises(urllib.error.HTTPError, match="404"):
-            urllib.request.urlopen(address.replace("metrics", "x"), timeout=scaled_timeout(10))
+            urllib.request.urlopen(address.replace("metrics", "x"), timeout=WATCHDOG)
         taken = address.removeprefix("http://").removesuffix("/metrics")
         ran = engine("raft", "metrics", "--cluster", three.cluster, "--listen", taken)
         assert ran.code == 6
         assert f"process {server.pid}" in ran.err
         server.process.terminate()
-        assert server.wait(20) == 0
+        assert server.wait() == 0
 
 
 def test_lead(three: ThreeMembers, capsys: pytest.CaptureFixture[str]) -> None:
@@ -318,7 +334,7 @@ def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         three = ThreeMembers(tmp_path, start)
         path = str(tmp_path / "d")
         number = json.loads(engine("raft", "init", path, "--json").out)["members"][path]
-        start("raft", "serve", "--dir", path, "--json")
+        start("raft", "serve", "--dir", path, "--json", *FIXED_TIMING)
         at = ("--cluster", three.cluster)
 
         def role() -> str:

@@ -6,104 +6,137 @@ import os
 import signal
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from harness import Program, programs
-from support import eventually, scaled_timeout
+from store_checks import check_logs, compare_replicas, statuses_of
+from support import WATCHDOG, CommandResult, engine, eventually, is_running
 
 from engine.kv.admin.cluster_control import current_leader, get_statuses
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import load_cluster
-from engine.kv.server.slowlog import KEY_BYTES
 
 
 class Cluster:
-    """Cluster whose supervisor is a child process of the test. It is stopped with SIGTERM: after
-    SIGKILL it would leave the socket folder behind."""
+    """Cluster whose supervisor is a child process of the test; a context manager. It is stopped
+    with SIGTERM: after SIGKILL it would leave the socket folder behind."""
+
+    planted = ""
+    """Pattern of the log lines of failures that the test causes."""
 
     def __init__(self, start: Callable[..., Program], folder: Path, *flags: str) -> None:
         self.dir = str(folder)
         self._start, self._flags = start, flags
+        self._supervisor_logs: list[Path] = []
         self.up()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.down()
 
     def up(self) -> dict[str, Any]:
         """Start the cluster and return its JSON output once it serves."""
         self.supervisor = self._start("kv", "up", "--dir", self.dir, "--json", *self._flags)
         supervisor = self.supervisor
+        self._supervisor_logs.append(supervisor.err)
         eventually(
-            lambda: supervisor.stdout().endswith("\n") or not supervisor.running,
-            description="a cluster",
+            lambda: supervisor.stdout().endswith("\n") or not supervisor.running, "a cluster"
         )
         assert supervisor.running, supervisor.stdout() + supervisor.stderr()
         output: dict[str, Any] = supervisor.json()
         return output
 
     def down(self) -> None:
-        if self.supervisor.running:
-            self.supervisor.process.terminate()
-            assert self.supervisor.wait(30) == 0, self.supervisor.stderr()
+        """Compare the replicas, stop them, and check that none has ever failed by itself."""
+        try:
+            if self.supervisor.running:
+                try:
+                    compare_replicas(self.dir, self.supervisor.pid)
+                finally:
+                    self.supervisor.process.terminate()
+                    self.supervisor.succeed()
+        finally:
+            check_logs(self.dir, *self._supervisor_logs, planted=self.planted)
 
     def statuses(self) -> dict[int, Any]:
-        """Return the status of each replica that answers, by id."""
-        return get_statuses(load_cluster(self.dir), scaled_timeout(3))
+        """Return the status of each replica that listens, by id. None may be stopped."""
+        return statuses_of(self.dir)
 
     def pids(self) -> dict[int, int]:
         return {number: status.pid for number, status in self.statuses().items()}
 
     def leader(self) -> int:
         """Wait for a leader and return its id."""
-        return eventually(lambda: current_leader(self.statuses()), description="a leader")
+        return eventually(lambda: current_leader(self.statuses()), "a leader")
 
-    def kill(self, number: int) -> int:
-        """Send SIGKILL to a replica and return the pid that it had."""
-        pid = eventually(lambda: self.pids().get(number, 0), description="the replica's pid")
-        os.kill(pid, signal.SIGKILL)
+    def settle(self) -> int:
+        """Wait until all replicas follow one leader, and return its id."""
+
+        def agreed_leader() -> int:
+            statuses = self.statuses()
+            is_complete = len(statuses) == len(load_cluster(self.dir))
+            views = {(one.term, one.leader) for one in statuses.values()}
+            return is_complete and len(views) == 1 and current_leader(statuses)
+
+        return eventually(agreed_leader, "all replicas to follow one leader")
+
+    def kill(self, number: int, signal_number: int = signal.SIGKILL) -> int:
+        """End a replica with a signal and return the pid that it had."""
+        pid = eventually(lambda: self.pids().get(number, 0), "the replica's pid")
+        os.kill(pid, signal_number)
+        eventually(lambda: not is_running(pid), "the replica to end")
         return pid
 
     def wait_until_restarted(self, number: int, before: int) -> None:
         """Wait until a replica runs again as another process."""
-        eventually(
-            lambda: self.pids().get(number, before) != before, description="the replica to restart"
-        )
+        eventually(lambda: self.pids().get(number, before) != before, "the replica to restart")
+
+    @contextmanager
+    def stopped(self, *numbers: int) -> Iterator[None]:
+        """Stop these replicas, by default all, during the block; their connections stay open."""
+        numbers = numbers or tuple(replica.id for replica in load_cluster(self.dir))
+        pids = eventually(lambda: (found := self.pids()).keys() >= {*numbers} and found)
+        with ExitStack() as stack:
+            for number in numbers:
+                os.kill(pids[number], signal.SIGSTOP)
+                stack.callback(os.kill, pids[number], signal.SIGCONT)
+            yield
 
 
 @contextmanager
 def cluster(folder: Path, *flags: str) -> Iterator[Cluster]:
-    """Run three replicas in `folder`/store during the block."""
-    with programs(folder) as start:
-        started = Cluster(start, folder / "store", *flags)
-        try:
-            yield started
-        finally:
-            started.down()
+    """Run three replicas in `folder`/store during the block, which begins when all follow one
+    leader."""
+    with programs(folder) as start, Cluster(start, folder / "store", *flags) as started:
+        started.settle()
+        yield started
+
+
+def complete_status(cluster: str, *flags: str, verb: str = "kv") -> CommandResult:
+    """Return the result of `status` once it has a leader and all replicas have answered in time."""
+
+    def complete() -> CommandResult | None:
+        ran = engine(verb, "status", "--cluster", cluster, *flags)
+        lacks_answer = "no answer" in ran.out or '"reachable": false' in ran.out
+        return None if ran.code == 4 or lacks_answer else ran
+
+    return eventually(complete, "the status of all replicas")
 
 
 def make_slow_put(store: Cluster, key: bytes) -> None:
-    """Make a put that its leader logs as slow, by stopping the two followers for a while. The put
-    is repeated if the leader has changed meanwhile."""
-
-    def is_logged() -> bool:
-        _put_while_followers_are_stopped(store, key)
-        logged_keys = [one.key for status in store.statuses().values() for one in status.slow]
-        return key[:KEY_BYTES] in logged_keys
-
-    eventually(is_logged, description="a slow request")
-
-
-def _put_while_followers_are_stopped(store: Cluster, key: bytes) -> None:
-    leader = store.leader()
-    others = [pid for number, pid in store.pids().items() if number != leader]
-    with ThreadPoolExecutor() as pool, Store(store.dir, timeout=scaled_timeout(30)) as client:
-        client.info()  # connects, and finds the leader
-        for pid in others:
-            os.kill(pid, signal.SIGSTOP)
-        try:
+    """Make a put that a fixed leader logs as slow, by stopping the two followers for a while."""
+    leader = store.settle()
+    own = [replica for replica in load_cluster(store.dir) if replica.id == leader]
+    with ThreadPoolExecutor() as pool, Store([own[0].client], timeout=WATCHDOG) as client:
+        client.info()  # connects
+        before = store.statuses()[leader].last
+        with store.stopped(*store.pids().keys() - {leader}):
             done = pool.submit(client.put, key, b"a secret")
+            eventually(lambda: any(one.last > before for one in get_statuses(own).values()))
             with suppress(TimeoutError):
                 done.result(0.4)
-        finally:
-            for pid in others:
-                os.kill(pid, signal.SIGCONT)
-        done.result(scaled_timeout(30))
+        done.result()

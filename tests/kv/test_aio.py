@@ -8,8 +8,9 @@ from collections.abc import Coroutine, Iterator
 from typing import Any
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import Cluster, cluster
-from support import scaled_timeout
+from support import WATCHDOG
 
 from engine.errors import ConnectionFailed
 from engine.kv.aio import AsyncStore
@@ -21,7 +22,7 @@ UNUSED_ADDRESS = "ipc:///nowhere/at/all"
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("a")) as started:
+    with cluster(tmp_path_factory.mktemp("a"), *FIXED_TIMING) as started:
         yield started
 
 
@@ -29,14 +30,14 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     """Run a coroutine in its own event loop, with a timeout."""
 
     async def bounded() -> None:
-        await asyncio.wait_for(scenario, scaled_timeout(60))
+        await asyncio.wait_for(scenario, WATCHDOG)
 
     asyncio.run(bounded())
 
 
 def test_thousand_concurrent_requests_all_succeed(three: Cluster) -> None:
     async def scenario() -> None:
-        async with AsyncStore(three.dir, timeout=scaled_timeout(30)) as store:
+        async with AsyncStore(three.dir, timeout=WATCHDOG) as store:
             before = (await store.info()).revision
             puts = [store.put(f"many/{number:04}", b"%d" % number) for number in range(1000)]
             revisions = await asyncio.gather(*puts)
@@ -65,7 +66,7 @@ def test_watch_continues_after_leader_is_killed(three: Cluster) -> None:
     """Two watches receive all their events once and in order."""
 
     async def scenario() -> None:
-        async with AsyncStore(three.dir, timeout=scaled_timeout(30)) as store:
+        async with AsyncStore(three.dir, timeout=WATCHDOG) as store:
             before = await store.put("w/begin", "")
             watches = [
                 asyncio.create_task(take_events(store.watch("w/", prefix=True, after=before), 300)),
@@ -98,7 +99,7 @@ async def take_events(events: Any, count: int) -> list[Event]:
 
 def test_appends_during_leader_failure_are_applied_once(three: Cluster) -> None:
     async def scenario() -> None:
-        async with AsyncStore(three.dir, timeout=scaled_timeout(30)) as store:
+        async with AsyncStore(three.dir, timeout=WATCHDOG) as store:
             number = await asyncio.to_thread(three.leader)
             parts = [b"%03d;" % part for part in range(200)]
             tasks = [asyncio.create_task(store.append("pieces", item)) for item in parts[:100]]
@@ -153,7 +154,7 @@ def test_close_fails_pending_requests_and_watches(three: Cluster) -> None:
 
 def test_cancelled_request_does_not_affect_others(three: Cluster) -> None:
     async def scenario() -> None:
-        async with AsyncStore(three.dir) as store:
+        async with AsyncStore(three.dir, timeout=WATCHDOG) as store:
             tasks = [asyncio.create_task(store.append("cut", "x")) for _ in range(20)]
             await asyncio.sleep(0)
             for task in tasks[::2]:

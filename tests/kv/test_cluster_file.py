@@ -9,7 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from support import engine, scaled_timeout
+from support import WATCHDOG, engine
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
@@ -167,7 +167,7 @@ def test_check_before_a_restart_fails_without_the_file(cluster: ClusterFile) -> 
 
 
 def test_replicas_are_asked_at_the_same_time(cluster: ClusterFile) -> None:
-    barrier = threading.Barrier(3, timeout=scaled_timeout(30))
+    barrier = threading.Barrier(3, timeout=WATCHDOG)
     assert list(resolve_cluster(cluster.folder).ask_all(lambda _: barrier.wait())) == [1, 2, 3]
 
 

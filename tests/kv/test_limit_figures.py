@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from kv.running_cluster import cluster
-from support import scaled_timeout
+from support import WATCHDOG
 
 from engine.errors import RefusedError
 from engine.kv import commands
@@ -21,7 +21,7 @@ from engine.redis.replies import store_error
 def store(tmp_path: Path) -> Iterator[Store]:
     with (
         cluster(tmp_path, "--replicas", "1") as running,
-        Store(running.dir, timeout=scaled_timeout(30)) as client,
+        Store(running.dir, timeout=WATCHDOG) as client,
     ):
         yield client
 

@@ -5,12 +5,24 @@ from __future__ import annotations
 import json
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from harness import Program
-from support import eventually, is_running, scaled_timeout
+from harness import Program, programs
+from store_checks import check_logs
+from support import WATCHDOG, eventually, is_running
+
+
+@contextmanager
+def playgrounds(folder: Path) -> Iterator[Callable[..., Program]]:
+    """Like `programs`, and check at the end that no replica has failed by itself."""
+    try:
+        with programs(folder) as start:
+            yield start
+    finally:
+        check_logs(*folder.glob("program-*.err"))
 
 
 class RunningPlayground:
@@ -29,7 +41,7 @@ class RunningPlayground:
         request = urllib.request.Request(self.origin + path + self.query, method=method)
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            with opener.open(request, timeout=scaled_timeout(10)) as answer:
+            with opener.open(request, timeout=WATCHDOG) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             with error:

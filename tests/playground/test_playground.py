@@ -15,8 +15,7 @@ import psutil
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, matches
-from harness import programs
-from playground.running_playground import RunningPlayground
+from playground.running_playground import RunningPlayground, playgrounds
 from support import ci_or_full, engine, eventually, is_running
 
 from engine.errors import OutcomeUnknown
@@ -98,7 +97,7 @@ def test_differences_of_counts(output: dict[str, bytes], difference: str) -> Non
 
 def test_printed_commands_work_until_ctrl_c(tmp_path: Path) -> None:
     shown = blocks_of(ROOT / "docs/instruments/playground.md")[0][1].splitlines()
-    with programs(tmp_path) as start:
+    with playgrounds(tmp_path) as start:
         program = start(*shown[0].split()[2:])
         eventually(lambda: "Ctrl-C" in program.stdout())
         lines = program.stdout().splitlines()
@@ -120,7 +119,7 @@ def test_printed_commands_work_until_ctrl_c(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ci_or_full(["SIGKILL"], ["SIGKILL", "SIGTERM", "SIGHUP"]))
 def test_paused_processes_end_with_the_command(name: str, tmp_path: Path) -> None:
-    with programs(tmp_path) as start:
+    with playgrounds(tmp_path) as start:
         playground = RunningPlayground(start("playground", "--json", "--round-seconds", 20))
         psutil.Process(playground.program.pid).children()[0].send_signal(signal.SIGHUP)  # no effect
         playground.act("/replica/1/pause")

@@ -14,7 +14,7 @@ from typing import Any
 
 from fake_replica import FakeReplica
 from raw_redis_client import RawRedisClient
-from support import import_or_skip, scaled_timeout
+from support import import_or_skip
 
 from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.server.request_handler import KvRequestHandler
@@ -99,7 +99,7 @@ class InProcessGateway:
 
     def close(self) -> None:
         self._ended.set()
-        self._thread.join(scaled_timeout(10))
+        self._thread.join()
         self.replica.close()
         if self._failed is not None:
             raise self._failed

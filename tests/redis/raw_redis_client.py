@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import IN_CI, eventually, scaled_timeout
+from support import IN_CI, WATCHDOG, eventually
 
 Address = str | tuple[str, int]
 
@@ -28,7 +28,7 @@ class RawRedisClient:
     def __init__(self, address: Address) -> None:
         family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
         self.socket = socket.socket(family)
-        self.socket.settimeout(scaled_timeout(10))
+        self.socket.settimeout(WATCHDOG)
         self.socket.connect(address)
         self._read = b""
 
@@ -114,7 +114,7 @@ def redis_server(folder: Path) -> Iterator[str]:
         yield path
     finally:
         process.terminate()
-        process.wait(scaled_timeout(10))
+        process.wait()
 
 
 def is_listening(path: str) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.redis.net.networking import MAX_CLIENTS_ERROR, Client, RespListener
 
@@ -18,7 +18,7 @@ def test_listener_refuses_connections_above_the_limit() -> None:
     sockets = [socket.create_connection(listener.address) for _ in range(3)]
     try:
         for client_socket in sockets:
-            client_socket.settimeout(scaled_timeout(10))
+            client_socket.settimeout(WATCHDOG)
         eventually(lambda: listener.read_ready(0.0) or listener.counts["refused"] == 1)
         assert len(connected) == 2
         assert sockets[2].recv(100) == MAX_CLIENTS_ERROR

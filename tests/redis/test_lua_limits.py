@@ -191,8 +191,6 @@ def test_time_limit_fails_only_the_slow_script(
     for other, script in zip(others, (COUNT, WRITE + SLOW_FIND, COUNT), strict=True):
         send_and_wait(server, other, "eval", script, "1", "k")
     child.resume()
-    for other in others:
-        other.socket.settimeout(None)  # a second of CPU time takes long on a busy machine
     replies = [one.reply() for one in (client, *others)]
     for other in others:
         other.close()

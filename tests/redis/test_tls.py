@@ -20,7 +20,7 @@ from in_process_gateway import (
     UserFile,
 )
 from raw_redis_client import RawRedisClient, encode_command
-from support import ci_or_full, eventually, scaled_timeout
+from support import WATCHDOG, ci_or_full, eventually
 
 from engine.errors import NotFoundError, RefusedError
 from engine.kv.commands import configure, pack_entry, pack_frame, request
@@ -284,7 +284,7 @@ def test_handshakes_continue_over_several_loop_iterations(
     plain = [socket.create_connection(server.address) for _ in range(10)]
     connections = [context.wrap_socket(one, server_hostname=LOCALHOST) for one in plain]
     for connection in connections:
-        connection.settimeout(scaled_timeout(10))
+        connection.settimeout(WATCHDOG)
         connection.sendall(encode_command("incr", "n"))
     assert sorted(connection.recv(99) for connection in connections)[-1] == b":9\r\n"
     for connection in connections:

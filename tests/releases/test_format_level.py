@@ -10,7 +10,7 @@ from harness import programs
 from kv.effects import sample
 from kv.running_cluster import Cluster, cluster
 from releases.installation import CURRENT, NEW_OPERATION
-from support import engine, eventually, scaled_timeout
+from support import WATCHDOG, engine, eventually
 
 from engine import __version__
 from engine.errors import RefusedError
@@ -34,7 +34,7 @@ def levels(group: Cluster) -> list[int | None]:
 
 def put_with_new_operation(group: Cluster, key: bytes) -> None:
     request = operations.put(key, b"new")
-    with Store(group.dir, timeout=scaled_timeout(60)) as store:
+    with Store(group.dir, timeout=WATCHDOG) as store:
         store.run(request._replace(command=(NEW_OPERATION, *request.command[1:])))
 
 

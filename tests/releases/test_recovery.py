@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import shutil
-from contextlib import suppress
 
 import pytest
 from releases.installation import CURRENT
 from shards.checked_store import CheckedStore
 from shards.running_store import sharded_store
+from store_checks import stopped_and_checked
+from support import WATCHDOG
 
-from engine.errors import EngineError
 from engine.kv.client import Store
-from engine.shards.deployments.local_store import stop_stores
 
 pytestmark = pytest.mark.processes
 
@@ -29,7 +28,7 @@ def test_old_store_loses_its_controller_and_a_group(installation, tmp_path):
 
     folder = tmp_path / "store"
     store, small = CheckedStore(str(folder), SHARDS), ("--replicas", "1", "--shards", SHARDS)
-    try:
+    with stopped_and_checked(folder):
         run("0.2", "up", "--detach", "--dir", folder, *small)
         saved = store.write("saved")
         run("0.2", "backup", "old.backup", "--dir", folder)
@@ -48,10 +47,10 @@ def test_old_store_loses_its_controller_and_a_group(installation, tmp_path):
         store.check()
         run(CURRENT, "join", "--wait", "--replicas", "1", "--dir", folder)
         run(CURRENT, "backup", "new.backup", "--dir", folder)
-    finally:
-        with suppress(EngineError):  # it is not up
-            stop_stores(str(folder))
     run(CURRENT, "restore", "old.backup", "--replicas", "1", "--dir", "restored")
-    with sharded_store(tmp_path / "restored") as restored, Store(restored) as client:
+    with (
+        sharded_store(tmp_path / "restored") as restored,
+        Store(restored, timeout=WATCHDOG) as client,
+    ):
         assert {row.key: row.value for row in client.range()} == saved
     run("0.2", "restore", "new.backup", "--replicas", "1", "--dir", "downgraded")

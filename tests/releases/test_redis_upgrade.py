@@ -15,10 +15,9 @@ from kv.running_cluster import cluster
 from raw_redis_client import RawRedisClient, gateway_addresses
 from releases.installation import CURRENT
 from shards.running_store import sharded_store
+from store_checks import statuses_of
 from support import engine, eventually, import_or_skip
 
-from engine.kv.admin.cluster_control import get_statuses
-from engine.kv.cluster_config import load_cluster
 from engine.redis.replies import NEEDS_UPGRADE
 
 TAGS = ["{a}", "{b}", "{c}", "{d}"]
@@ -134,14 +133,14 @@ def test_plain_store(installation, tmp_path):
 def test_sharded_store(installation, tmp_path):
     """Each gateway also serves the keys of the other group, whose level differs."""
     with sharded_store(tmp_path / "store", "--groups=2", "--replicas=1", "--redis=0") as folder:
-        groups = [load_cluster(path) for path in (folder, f"{folder}/shards/2")]
-        statuses = [get_statuses(group)[1] for group in groups]
+        groups = folder, f"{folder}/shards/2"
+        statuses = [statuses_of(group)[1] for group in groups]
         addresses = [("127.0.0.1", int(one.redis.rpartition(":")[2])) for one in statuses]
 
         def upgrade(index):
             pid = statuses[index].pid
             os.kill(pid, signal.SIGKILL)
-            eventually(lambda: any(one.pid != pid for one in get_statuses(groups[index]).values()))
+            eventually(lambda: any(one.pid != pid for one in statuses_of(groups[index]).values()))
             wait_for_writes()
 
         with traffic(addresses) as wait_for_writes:

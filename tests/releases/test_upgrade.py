@@ -16,15 +16,13 @@ from raw_redis_client import RawRedisClient
 from releases.installation import CURRENT
 from service_manager import free_ports
 from shards.running_store import sharded_store
-from support import engine, eventually, scaled_timeout
+from store_checks import statuses_of
+from support import WATCHDOG, engine, eventually
 
 from engine import __version__
-from engine.kv.admin.cluster_control import get_statuses
 from engine.kv.client.store import Store
-from engine.kv.cluster_config import load_cluster
 from engine.kv.format_level import CURRENT_LEVEL, FORMAT_LEVEL
 
-PATIENT = scaled_timeout(120)
 KEYS = {f"key {number}".encode(): f"value {number}".encode() for number in range(100)}
 OLD_CLIENT = """
 import os, select, sys
@@ -48,7 +46,7 @@ def succeed(*arguments):
 
 def fill(store_folder):
     """Write `KEYS` and a key with a lease, and return the lease."""
-    with Store(store_folder, timeout=PATIENT) as store:
+    with Store(store_folder, timeout=WATCHDOG) as store:
         for key, value in KEYS.items():
             store.put(key, value)
         lease = store.lease(3600).id
@@ -57,7 +55,7 @@ def fill(store_folder):
 
 
 def assert_whole(store_folder, lease):
-    with Store(store_folder, timeout=PATIENT) as store:
+    with Store(store_folder, timeout=WATCHDOG) as store:
         assert {row.key: row.value for row in store.prefix("key ")} == KEYS
         assert store.get("leased").lease == lease
     succeed("kv", "lease", "revoke", lease, "--cluster", store_folder)
@@ -85,7 +83,7 @@ def load(store_folder, tmp_path):
     (tmp_path / "load").mkdir()
     with (
         programs(tmp_path / "load") as start,
-        Store(store_folder, timeout=PATIENT) as store,
+        Store(store_folder, timeout=WATCHDOG) as store,
         ThreadPoolExecutor() as pool,
     ):
         old_client = start(store_folder, code=OLD_CLIENT)
@@ -173,18 +171,18 @@ def test_groups_of_different_releases_serve_together(installation, tmp_path):
     with sharded_store(tmp_path / "store", *flags) as folder:
         lease = fill(folder)
         installation.install(CURRENT)
-        groups = [load_cluster(path) for path in (folder, f"{folder}/shards/2")]
-        os.kill(get_statuses(groups[1])[1].pid, signal.SIGKILL)
+        groups = folder, f"{folder}/shards/2"
+        os.kill(statuses_of(groups[1])[1].pid, signal.SIGKILL)
 
         def is_upgraded():
             return any(
                 dict(one.figures).get(FORMAT_LEVEL) == CURRENT_LEVEL
-                for one in get_statuses(groups[1]).values()
+                for one in statuses_of(groups[1]).values()
             )
 
         eventually(is_upgraded)
         for moved_to, group in zip((2, 1), groups, strict=True):
-            host, _, port = get_statuses(group)[1].redis.rpartition(":")
+            host, _, port = statuses_of(group)[1].redis.rpartition(":")
             with RawRedisClient((host, int(port))) as client:
                 for key, value in KEYS.items():
                     assert client.call("set", key, value) == b"+OK\r\n"
@@ -195,6 +193,6 @@ def test_groups_of_different_releases_serve_together(installation, tmp_path):
         succeed("shards", "move", 15, 1, "--dir", folder)  # it has the keys of the MSET
         succeed("kv", "lock", "name", "--cluster", folder, "--", "true")
         assert_whole(folder, lease)
-        os.kill(get_statuses(groups[0])[1].pid, signal.SIGKILL)
+        os.kill(statuses_of(groups[0])[1].pid, signal.SIGKILL)
         succeed("shards", "move", 15, 1, "--dir", folder, "--wait")
         assert succeed("kv", "get", "{a}199", "--cluster", folder) == "v\n"

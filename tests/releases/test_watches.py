@@ -7,12 +7,11 @@ from harness import programs
 from kv.running_cluster import cluster
 from releases.installation import CURRENT
 from shards.running_store import sharded_store
-from support import engine, eventually, scaled_timeout
+from store_checks import stores_checked  # noqa: F401
+from support import WATCHDOG, engine, eventually
 
 from engine.kv.client import Store
 from engine.kv.locks.fenced import FencedLock, NotAcquired
-
-SECONDS = scaled_timeout(60)
 
 
 def test_watches_of_both_releases_survive_the_upgrade(installation, tmp_path):
@@ -20,21 +19,21 @@ def test_watches_of_both_releases_survive_the_upgrade(installation, tmp_path):
     with (
         cluster(tmp_path, "--replicas", "1") as group,
         programs(tmp_path / "watch") as start,
-        Store(group.dir, timeout=SECONDS) as store,
+        Store(group.dir, timeout=WATCHDOG) as store,
         store.watch("k") as new,
     ):
         old = start("kv", "watch", "k", "--limit", "2", "--cluster", group.dir)
         eventually(lambda: "watching" in old.stderr())
         store.put("k", "1")
-        assert new.wait(SECONDS).value == b"1"
+        assert new.wait(WATCHDOG).value == b"1"
         eventually(old.stdout)
         installation.install(CURRENT)
         group.wait_until_restarted(1, group.kill(1))
         revision = store.put("other", "")
         eventually(lambda: new.wait(0.1) is None and new.after == revision)
         store.put("k", "2")
-        assert new.wait(SECONDS).value == b"2"
-        assert (old.wait(SECONDS), old.stdout()) == (0, "1\tPUT\tk\t1\n3\tPUT\tk\t2\n")
+        assert new.wait(WATCHDOG).value == b"2"
+        assert (old.wait(WATCHDOG), old.stdout()) == (0, "1\tPUT\tk\t1\n3\tPUT\tk\t2\n")
 
 
 def test_locks_exclude_each_other_in_a_store_that_the_old_release_has_sharded(
@@ -42,7 +41,7 @@ def test_locks_exclude_each_other_in_a_store_that_the_old_release_has_sharded(
 ):
     folder, flags = tmp_path / "store", ("--replicas", "1")
     assert engine("kv", "up", "--dir", str(folder), "--detach", *flags).code == 0
-    with Store(str(folder), timeout=SECONDS) as store:
+    with Store(str(folder), timeout=WATCHDOG) as store:
         old = FencedLock(store, "name", ttl=3600)
         old.acquire()
         with sharded_store(folder, "--groups", "2", "--yes", *flags):

@@ -6,18 +6,18 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from support import TIME_FACTOR, ci_or_full, engine
+from support import ci_or_full, engine
 
 from engine.errors import UsageError
 from engine.replicated.definition import load_class
 from engine.testing.kill_tests.class_calls import calls_of_function, generated_calls
 
 CLASSES = Path(__file__).with_name("example_classes.py")
+PATIENCE = 30
 
 
 def chaos(folder, name, *flags, **options):
-    patience = str(min(100, 6 * TIME_FACTOR))
-    arguments = "chaos", f"{CLASSES}:{name}", "--patience", patience, "--json", *flags
+    arguments = "chaos", f"{CLASSES}:{name}", "--patience", PATIENCE, "--json", *flags
     ran = engine(*arguments, cwd=folder, **options)
     return ran.code, json.loads(ran.out)
 
@@ -74,7 +74,7 @@ def test_repeated_command_or_stale_query_is_found(tmp_path, switch, kinds):
 
 def test_class_attribute_is_blamed_and_no_answer(tmp_path):
     model = f"{CLASSES}:WithClassAttribute"
-    flags = *plan(tmp_path, "lead"), "--patience", str(min(100, 6 * TIME_FACTOR)), "--dir", "run"
+    flags = *plan(tmp_path, "lead"), "--patience", PATIENCE, "--dir", "run"
     ran = engine("chaos", model, *flags, cwd=tmp_path)
     assert (ran.code, "single object" in ran.out, "put " in ran.err) == (1, False, False)
     assert "put changes the class attribute WithClassAttribute.items" in ran.out

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
@@ -17,29 +18,24 @@ import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, matches, printed
 from kv.processes.test_cluster_file_replicas import free_address
-from support import engine, eventually, is_running, run, scaled_timeout
+from store_checks import check_exit, statuses_of, stopped_and_checked, stores_checked  # noqa: F401
+from support import WATCHDOG, engine, eventually, is_running, run
 
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.kv.admin import backup
-from engine.kv.admin.cluster_control import current_leader, get_statuses
+from engine.kv.admin.cluster_control import current_leader
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.client import Store
-from engine.kv.cluster_config import load_cluster
 from engine.replicated import MethodFailed, Replicas, command, connect, connect_async
 from engine.replicated.definition import load_class
 
 CLASSES = Path(__file__).with_name("example_classes.py")
 examples = sys.modules[load_class(f"{CLASSES}:Box").cls.__module__]
-TIMEOUT = scaled_timeout(60)
-
-
-def statuses(folder):
-    return get_statuses(load_cluster(str(folder)))
 
 
 def kill_leader(folder):
     def leader():
-        found = statuses(folder)
+        found = statuses_of(folder)
         return len(found) == 3 and found.get(current_leader(found))
 
     os.kill(eventually(leader).pid, signal.SIGKILL)
@@ -51,16 +47,13 @@ def box_folder(tmp_path_factory):
     folder = tmp_path_factory.mktemp("box")
     with ThreadPoolExecutor(1) as pool:
         replicas = pool.submit(Replicas(examples.Box, folder).start).result()
-    try:
-        yield str(folder)
-        assert "ended with" not in (folder / "up.log").read_text()
-    finally:
-        replicas.close()
+    with closing(replicas), stopped_and_checked(folder) as path:
+        yield path
 
 
 @pytest.fixture
 def box(box_folder):
-    with connect(examples.Box, box_folder, timeout=TIMEOUT) as client:
+    with connect(examples.Box, box_folder, timeout=WATCHDOG) as client:
         yield client
 
 
@@ -99,7 +92,7 @@ def test_exception_is_the_result_and_earlier_changes_stay(box, box_folder, how, 
 
 def test_batch_keeps_its_order_with_errors_large_results_and_a_cancelled_task(box_folder):
     async def calls():
-        async with connect_async(examples.Box, box_folder, timeout=TIMEOUT) as box:
+        async with connect_async(examples.Box, box_folder, timeout=WATCHDOG) as box:
             cancelled = asyncio.ensure_future(box.put("other", 0))
             asyncio.get_running_loop().call_soon(cancelled.cancel)
             large = [box.pad(700_000) for _ in range(20)]
@@ -113,11 +106,11 @@ def test_batch_keeps_its_order_with_errors_large_results_and_a_cancelled_task(bo
 
 
 def test_clients_of_a_store_or_of_another_class_are_refused(box_folder):
-    with Store(box_folder, timeout=TIMEOUT) as store:
+    with Store(box_folder, timeout=WATCHDOG) as store:
         for request in (lambda: store.put("a", "b"), lambda: store.get("a")):
             with pytest.raises(RefusedError, match="the replicated class Box, which has no keys"):
                 request()
-    with connect(examples.Counter, box_folder, timeout=TIMEOUT) as counter:
+    with connect(examples.Counter, box_folder, timeout=WATCHDOG) as counter:
         for request in (counter.add, counter.get):
             with pytest.raises(RefusedError, match=r"replicas have no \w+ Counter\."):
                 request()
@@ -175,7 +168,7 @@ def test_commands_take_effect_once_while_leaders_are_killed(tmp_path):
             assert await counter.get() >= total
 
     def add_in_thread():
-        with connect(examples.Counter, str(tmp_path), timeout=TIMEOUT) as counter:
+        with connect(examples.Counter, str(tmp_path), timeout=WATCHDOG) as counter:
             while not is_done:
                 results.append(counter.add(1))
 
@@ -193,7 +186,7 @@ def test_commands_take_effect_once_while_leaders_are_killed(tmp_path):
     async def main():
         async with (
             Replicas(examples.Counter, tmp_path),
-            connect_async(examples.Counter, str(tmp_path), timeout=TIMEOUT) as counter,
+            connect_async(examples.Counter, str(tmp_path), timeout=WATCHDOG) as counter,
         ):
             threads = map(asyncio.to_thread, (add_in_thread, kill_leaders))
             await asyncio.gather(*threads, *[add(counter) for _ in range(16)])
@@ -211,22 +204,25 @@ def test_commands_take_effect_once_while_leaders_are_killed(tmp_path):
 
 def test_clock_halts_the_group_until_a_corrected_class_takes_over(tmp_path):
     def refusal():
-        with connect(examples.WithClock, str(tmp_path), timeout=TIMEOUT) as client:
+        with connect(examples.WithClock, str(tmp_path), timeout=WATCHDOG) as client:
             try:
                 client.get()
             except RefusedError as error:
                 return str(error)
 
     with Replicas(examples.WithClock, tmp_path):
-        with connect(examples.WithClock, str(tmp_path), timeout=TIMEOUT) as client:
+        with connect(examples.WithClock, str(tmp_path), timeout=WATCHDOG) as client:
             client.add()
             client.touch()
         assert "halted: touch (command 3) left different objects" in eventually(refusal)
     with Replicas(examples.WithClock, tmp_path):
         assert "touch (command 3)" in refusal()
-        backup.save(resolve_cluster(str(tmp_path)), str(tmp_path / "backup"), timeout=TIMEOUT)
+        backup.save(resolve_cluster(str(tmp_path)), str(tmp_path / "backup"), timeout=WATCHDOG)
     backup.restore(str(tmp_path / "backup"), str(new := tmp_path / "new"), 1)
-    with Replicas(examples.Counter, new), connect(examples.Counter, new, timeout=TIMEOUT) as client:
+    with (
+        Replicas(examples.Counter, new),
+        connect(examples.Counter, new, timeout=WATCHDOG) as client,
+    ):
         assert client.add() == 2
 
 
@@ -236,14 +232,15 @@ def test_class_serves_on_a_host_with_keys(tmp_path):
     serve = [sys.executable, "-m", "engine", "kv", "serve", "--dir", str(host)]
     with subprocess.Popen([*serve, "--class", f"{CLASSES}:Counter"]) as replica:
         try:
-            with connect(examples.Counter, tmp_path / "c/client", timeout=TIMEOUT) as writer:
+            with connect(examples.Counter, tmp_path / "c/client", timeout=WATCHDOG) as writer:
                 assert writer.add(3) == 3
-            with connect(examples.Counter, tmp_path / "c/reader", timeout=TIMEOUT) as reader:
+            with connect(examples.Counter, tmp_path / "c/reader", timeout=WATCHDOG) as reader:
                 with pytest.raises(RefusedError, match="read"):
                     reader.add(1)
                 assert reader.get() == 3
         finally:
             replica.terminate()
+            check_exit(replica.wait(), "")
     ran = run(serve)
     assert (ran.code, "holds a replicated class" in ran.err.splitlines()[-1]) == (6, True)
 
@@ -261,9 +258,9 @@ def test_snapshots_are_automatic_and_a_changed_class_needs_a_new_folder(tmp_path
         assert started.code == 0, started.err
         try:
             outputs = [
-                shell(f"{line} --cluster {folder} --timeout {TIMEOUT}").out for line in lines
+                shell(f"{line} --cluster {folder} --timeout {WATCHDOG}").out for line in lines
             ]
-            eventually(lambda: statuses(tmp_path / folder)[1].snapshot)
+            eventually(lambda: statuses_of(tmp_path / folder)[1].snapshot)
             return outputs
         finally:
             assert shell(f"raft down --dir {folder}").code == 0
@@ -296,7 +293,7 @@ def test_replay_with_other_results_is_refused_until_the_change_is_undone(tmp_pat
     def add(amount):
         with (
             Replicas(counter_class, folder, 1),
-            connect(counter_class, folder, timeout=TIMEOUT) as c,
+            connect(counter_class, folder, timeout=WATCHDOG) as c,
         ):
             return c.add(amount)
 
@@ -319,7 +316,7 @@ def test_store_and_class_refuse_each_others_folder(tmp_path, box_folder):
         assert "holds a replicated class" in ran.err
     assert engine("kv", "up", "--dir", str(tmp_path), "--replicas", "1", "--detach").code == 0
     try:
-        with connect(examples.Counter, str(tmp_path), timeout=TIMEOUT) as counter:
+        with connect(examples.Counter, str(tmp_path), timeout=WATCHDOG) as counter:
             for request in (counter.add, counter.get):
                 with pytest.raises(RefusedError, match="this is a key/value store"):
                     request()

@@ -102,10 +102,11 @@ class Program:
             return []
 
     def has_crashed(self) -> bool:
-        """Return whether it or a descendant has died of a fatal signal, or a job has gone on after
-        an exception that ended one of its workers."""
+        """Return whether it or a descendant has died of a fatal signal, a job has gone on after an
+        exception that ended one of its workers, or a process of a store has raised one."""
         errors = self.err.read_bytes()
         has_gone_on = self.arguments[:1] == ["mr"] and self.process.poll() in (0, -signal.SIGKILL)
+        has_gone_on |= self.arguments[:1] in (["kv"], ["raft"], ["shards"], ["playground"])
         return b"Fatal Python error" in errors or (has_gone_on and b"Traceback (most" in errors)
 
     def kill(self) -> None:

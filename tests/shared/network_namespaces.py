@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Any, Self
 
 import pytest
-from support import IN_CI, CommandResult, run, scaled_timeout
+from store_checks import check_exit
+from support import IN_CI, CommandResult, run
 
 PROGRAM = (sys.executable, "-m", "engine_cmd.main")
 
@@ -108,11 +109,15 @@ class Hosts:
         return self
 
     def __exit__(self, *error: object) -> None:
+        """End all processes, and check that none has crashed, whatever the block has raised."""
         for process in self.processes:
-            process.send_signal(signal.SIGKILL)
+            process.kill()
             process.wait()
         for name in self._made:
             run(["ip", "netns", "del", name])
+        for process in self.processes:
+            # Tests check the exit codes of their clients.
+            check_exit(min(process.returncode, 0), self.output().decode(errors="replace"))
 
     def connect_cable(self, host: int, *, connected: bool) -> None:
         """Connect a host to the switch, or disconnect it."""
@@ -141,4 +146,4 @@ class Hosts:
 
     def stop(self, process: subprocess.Popen[bytes]) -> int:
         process.send_signal(signal.SIGTERM)
-        return process.wait(scaled_timeout(20))
+        return process.wait()

@@ -8,12 +8,12 @@ import socket
 from contextlib import closing, suppress
 from typing import Self
 
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 
 def probe(address: str, path: str) -> tuple[int, str]:
     """Return the status code and the line of a probe at HOST:PORT; 0 if it cannot connect."""
-    with closing(http.client.HTTPConnection(address, timeout=scaled_timeout(30))) as connection:
+    with closing(http.client.HTTPConnection(address, timeout=WATCHDOG)) as connection:
         try:
             connection.request("GET", path)
             response = connection.getresponse()

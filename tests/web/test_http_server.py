@@ -9,7 +9,7 @@ from threading import Thread
 from typing import NamedTuple
 
 import pytest
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import RefusedError, UsageError
 from engine.web import http_server as module
@@ -30,7 +30,7 @@ class HttpClient:
 
     def connect(self) -> socket.socket:
         address = ("127.0.0.1", self.server.server_port)
-        return socket.create_connection(address, timeout=scaled_timeout(10))
+        return socket.create_connection(address, timeout=WATCHDOG)
 
     def raw(self, data: bytes) -> bytes:
         with self.connect() as connection:

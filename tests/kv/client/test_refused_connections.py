@@ -10,7 +10,7 @@ from threading import Event, Thread
 from typing import Any
 
 import pytest
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
 from engine.kv.aio import AsyncStore
@@ -54,13 +54,13 @@ def error_of(call: Callable[[], Any]) -> EngineError:
 
 
 def store_error(address: str) -> EngineError:
-    with Store([address], timeout=scaled_timeout(20)) as store:
+    with Store([address], timeout=WATCHDOG) as store:
         return error_of(lambda: store.put("k", "v"))
 
 
 def async_store_error(address: str) -> EngineError:
     async def scenario() -> None:
-        async with AsyncStore([address], timeout=scaled_timeout(20)) as store:
+        async with AsyncStore([address], timeout=WATCHDOG) as store:
             await store.put("k", "v")
 
     return error_of(lambda: asyncio.run(scenario()))
@@ -79,7 +79,7 @@ def test_sync_and_async_clients_report_same_refusal(tmp_path: Path) -> None:
 def test_failed_write_is_not_sent_later(tmp_path: Path) -> None:
     """After an error that means "not done", the caller may repeat the write or do without it."""
     address = f"ipc://{tmp_path}/a"
-    with Store([address], timeout=scaled_timeout(20)) as store:
+    with Store([address], timeout=WATCHDOG) as store:
         with listener(address, "admin"):
             error_of(lambda: store.put("k", "v"))
         with listener(address, "client") as received:
@@ -102,7 +102,7 @@ def test_refusal_fails_all_pending_requests(tmp_path: Path) -> None:
     address = f"ipc://{tmp_path}/a"
 
     async def scenario() -> list[Any]:
-        async with AsyncStore([address], timeout=scaled_timeout(20)) as store:
+        async with AsyncStore([address], timeout=WATCHDOG) as store:
             puts = [store.put(f"k{n}", "v") for n in range(50)]
             return await asyncio.gather(*puts, return_exceptions=True)
 

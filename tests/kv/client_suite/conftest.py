@@ -12,12 +12,11 @@ from typing import Any
 import pytest
 from kv.client_suite.adapter import LoopThread
 from kv.client_suite.deployments import DEPLOYMENTS, Deployment
-from support import ci_or_full, scaled_timeout
+from support import WATCHDOG, ci_or_full
 
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store
 
-TIMEOUT = scaled_timeout(60)
 USUAL = ci_or_full(("plain_folder", "sharded_file"), DEPLOYMENTS)
 
 
@@ -42,7 +41,7 @@ def connect(request: pytest.FixtureRequest, deployment: Deployment) -> Iterator[
         loop = stack.enter_context(LoopThread()) if request.param == "asyncio" else None
 
         def new_client(cluster: str = deployment.cluster, **options: Any) -> Any:
-            options.setdefault("timeout", TIMEOUT)
+            options.setdefault("timeout", WATCHDOG)
             if loop is None:
                 return stack.enter_context(Store(cluster, **options))
             return stack.enter_context(loop.call(AsyncStore, cluster, **options))
@@ -58,7 +57,7 @@ def store(connect: Callable[..., Any]) -> Any:
 
 @pytest.fixture
 def blocking_store(deployment: Deployment) -> Iterator[Store]:
-    with Store(deployment.cluster, timeout=TIMEOUT) as store:
+    with Store(deployment.cluster, timeout=WATCHDOG) as store:
         yield store
 
 

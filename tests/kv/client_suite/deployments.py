@@ -5,17 +5,19 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 import pytest
+from fixed_leader import FIXED_TIMING
 from harness import programs
 from kv.processes.test_cluster_file_replicas import Cluster, free_address
 from kv.running_cluster import cluster
 from shards.running_store import sharded_store
-from support import ci_or_full, engine, eventually, scaled_timeout
+from store_checks import check_logs
+from support import WATCHDOG, ci_or_full, engine, eventually
 
 from engine.kv.client import Store
 
@@ -52,7 +54,7 @@ class Deployment(NamedTuple):
 
 @contextmanager
 def plain_folder(root: Path) -> Iterator[Deployment]:
-    with cluster(root) as started:
+    with cluster(root, *FIXED_TIMING) as started:
         yield Deployment(started.dir, False, root)
 
 
@@ -64,7 +66,7 @@ def sharded_folder(root: Path) -> Iterator[Deployment]:
 
 @contextmanager
 def plain_file(root: Path) -> Iterator[Deployment]:
-    with closing(Cluster(root)) as hosts:
+    with Cluster(root) as hosts:
         assert engine("kv", "init", hosts.folder, "--hosts", free_address()).code == 0
         hosts.start_from_new_copy(1)
         hosts.kv("put", "ready", "")
@@ -79,12 +81,13 @@ def sharded_file(root: Path) -> Iterator[Deployment]:
     with programs(root) as start:
         server = start("kv", "serve", "--dir", folder / host.replace(":", "-"))
         try:
-            with Store(f"{folder}/client", timeout=scaled_timeout(60)) as store:
+            with Store(f"{folder}/client", timeout=WATCHDOG) as store:
                 store.info()  # waits for every shard
             yield Deployment(f"{folder}/client", True, root)
         finally:
             server.process.terminate()
             server.wait()
+            check_logs(server.err, root)
 
 
 DEPLOYMENTS: dict[str, Callable[[Path], AbstractContextManager[Deployment]]] = {

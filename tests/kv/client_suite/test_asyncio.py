@@ -11,10 +11,9 @@ from typing import Any
 
 import pytest
 from kv.client_suite.adapter import LoopThread
-from kv.client_suite.conftest import TIMEOUT
 from kv.client_suite.deployments import Deployment
 from kv.client_suite.test_forks import in_children
-from support import ci_or_full
+from support import WATCHDOG, ci_or_full
 
 from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError, UsageError
 from engine.kv.aio import AsyncStore, AsyncWatchStream
@@ -29,7 +28,7 @@ on_folders = pytest.mark.parametrize(
 @pytest.fixture
 def store(deployment: Deployment) -> Iterator[AsyncStore]:
     """Return a store that was created outside any event loop."""
-    made = AsyncStore(deployment.cluster, timeout=TIMEOUT)
+    made = AsyncStore(deployment.cluster, timeout=WATCHDOG)
     yield made
     made.close()
 
@@ -50,7 +49,7 @@ def test_store_and_watch_continue_in_the_next_loop(store: AsyncStore, tag: str) 
     for value in (b"1", b"2"):
         asyncio.run(store.put(tag, value))
         assert asyncio.run(store.get(tag)).value == value
-        assert asyncio.run(watch.wait(TIMEOUT)).value == value
+        assert asyncio.run(watch.wait(WATCHDOG)).value == value
     store.close()
     with pytest.raises(ConnectionFailed, match="was closed"):
         asyncio.run(store.get(tag))
@@ -69,7 +68,7 @@ def test_loops_of_several_threads_get_their_own_answers(store: AsyncStore, tag: 
 def test_other_loop_is_refused_a_watch_but_may_close_the_store(store: AsyncStore, tag: str) -> None:
     with LoopThread() as loop, ThreadPoolExecutor(1) as pool:
         watch = loop.call(new_watch, store, tag)
-        waiting = pool.submit(watch.wait, TIMEOUT)
+        waiting = pool.submit(watch.wait, WATCHDOG)
         with pytest.raises(UsageError, match="belongs to another event loop"):
             asyncio.run(watch.wrapped.wait(0))
         store.close()
@@ -102,7 +101,7 @@ def test_forked_children_write_and_leave_the_parent_alone(store: AsyncStore, tag
         async with await store.lease(3600) as lease, lock as token, store.watch(tag) as watch:
             await store.put(tag, "")
             assert in_children(lambda n: asyncio.run(child(n, watch, lease))) == [None] * 3
-            events = [await watch.wait(TIMEOUT) for _ in range(4)]
+            events = [await watch.wait(WATCHDOG) for _ in range(4)]
             assert sorted(events[-1].value) == sorted(b"012")
             assert await lease.keep_alive()
             assert (await lock.holder()).created == token
@@ -140,7 +139,7 @@ def test_watch_has_a_write_that_follows_without_await(
     async def watch_and_write(value: bytes) -> None:
         watch = store.watch(tag + value.decode(), prefix=is_prefix)
         await store.put(tag + value.decode(), value)
-        assert (await watch.wait(TIMEOUT)).value == value
+        assert (await watch.wait(WATCHDOG)).value == value
 
     async def scenario() -> None:
         for value in (b"a", b"b", b"c", b"d"):
@@ -159,7 +158,7 @@ def test_cancelled_waits_lose_no_event(store: AsyncStore, tag: str) -> None:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(watch), 0.01)
         writing = asyncio.create_task(write())
-        async with asyncio.timeout(TIMEOUT):
+        async with asyncio.timeout(WATCHDOG):
             while len(values) < 40:
                 reading = asyncio.ensure_future(anext(watch))
                 await asyncio.sleep(0)
@@ -228,4 +227,4 @@ def test_idle_watches_add_no_work_to_a_request(store: AsyncStore, prefix: str) -
         assert (await tasks[0]).value == b"first"
         assert sum(task.done() for task in tasks) == 1
 
-    asyncio.run(asyncio.wait_for(scenario(), TIMEOUT))
+    asyncio.run(asyncio.wait_for(scenario(), WATCHDOG))

@@ -15,9 +15,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kv.client_suite.conftest import TIMEOUT
 from kv.client_suite.deployments import DEPLOYMENTS, Deployment, only
-from support import ci_or_full, eventually, import_or_skip, run
+from support import WATCHDOG, ci_or_full, eventually, import_or_skip, run
 
 from engine.errors import EngineError
 from engine.kv.client import Store
@@ -42,7 +41,7 @@ def in_children(work: Callable[[int], Any], count: int = CHILDREN) -> list[Any]:
         for child in children:
             child.start()
         for child in children:
-            child.join(TIMEOUT)
+            child.join(WATCHDOG)
             assert child.exitcode == 0
     finally:
         for child in children:
@@ -205,7 +204,7 @@ def test_gunicorn_with_preload(
     keys: list[str] = []
 
     def request(key: str) -> None:
-        connection = http.client.HTTPConnection(*listener.getsockname(), timeout=TIMEOUT)
+        connection = http.client.HTTPConnection(*listener.getsockname(), timeout=WATCHDOG)
         connection.request("GET", key.removeprefix(prefix))
         worker, value = connection.getresponse().read().decode().split()
         connection.close()
@@ -229,5 +228,5 @@ def test_gunicorn_with_preload(
             eventually(several_workers_have_answered)
         finally:
             server.terminate()
-            server.wait(TIMEOUT)
+            server.wait(WATCHDOG)
     assert [one.key.decode() for one in blocking_store.prefix(prefix)] == sorted([prefix, *keys])

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from kv.client_suite.deployments import DEPLOYMENTS, Deployment, only
+from support import WATCHDOG
 
 from engine.errors import (
     ConnectionFailed,
@@ -17,7 +18,7 @@ from engine.errors import (
     UsageError,
 )
 from engine.kv import commands as c
-from engine.kv.client import CompareFailed, Store, VersionUnknown
+from engine.kv.client import CompareFailed, Store, VersionUnknown, operations
 
 
 def put_until_definite(store: Store, key: str, version: int) -> int:
@@ -139,10 +140,8 @@ def test_timeouts_tell_whether_a_write_may_be_done(
     connect: Callable[..., Store], deployment: Deployment, prefix: str
 ) -> None:
     used, unused = connect(timeout=0.2), connect(timeout=0.2)
-    writes = 0
-    while writes < 2:  # then the client needs no further response before it sends one
-        with suppress(ConnectionFailed, OutcomeUnknown):
-            writes += bool(used.put(prefix, ""))
+    for _ in range(2):  # then the client needs no further response before it sends one
+        used.run(operations.put(prefix, ""), WATCHDOG)
     with deployment.stopped():
         with pytest.raises(OutcomeUnknown):
             used.put(prefix, "")

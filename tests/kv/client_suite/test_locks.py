@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from time import monotonic
 
 import pytest
-from kv.client_suite.conftest import TIMEOUT
 from kv.client_suite.deployments import Deployment
 from kv.client_suite.test_forks import run_program
-from support import engine
+from support import WATCHDOG, engine
 
 from engine.errors import RefusedError
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
+from engine.kv.locks import fenced_aio
 from engine.kv.locks.fenced import FencedLock, LockLost, NotAcquired
 from engine.kv.locks.fenced_aio import AsyncElection, AsyncFencedLock
 
@@ -23,8 +24,8 @@ LONG = 3600.0
 
 def run(deployment: Deployment, scenario: Scenario) -> None:
     async def main() -> None:
-        async with AsyncStore(deployment.cluster, timeout=TIMEOUT) as store:
-            await asyncio.wait_for(scenario(store), 2 * TIMEOUT)
+        async with AsyncStore(deployment.cluster, timeout=WATCHDOG) as store:
+            await asyncio.wait_for(scenario(store), WATCHDOG)
 
     asyncio.run(main())
 
@@ -103,7 +104,11 @@ def test_acquire_that_is_cancelled_at_any_step_leaves_nothing(
 
 @pytest.mark.parametrize("deployment", ["sharded_folder"], indirect=True)
 @pytest.mark.processes
-def test_block_is_cancelled_when_its_lock_is_lost(deployment: Deployment, tag: str) -> None:
+def test_block_is_cancelled_when_its_lock_is_lost(
+    deployment: Deployment, tag: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fenced_aio, "RENEW_BELOW_SHARE", 1 - 0.05 / LONG)
+
     async def hold(store: AsyncStore, lock: AsyncFencedLock) -> None:
         async with lock, lock.renewing():
             first_end = lock.until
@@ -113,7 +118,7 @@ def test_block_is_cancelled_when_its_lock_is_lost(deployment: Deployment, tag: s
             await asyncio.Event().wait()
 
     async def scenario(store: AsyncStore) -> None:
-        lock = AsyncFencedLock(store, tag, ttl=TIMEOUT / 30)
+        lock = AsyncFencedLock(store, tag, ttl=LONG)
         with pytest.raises(LockLost, match="has ended"):
             await hold(store, lock)
         assert (lock.token, asyncio.current_task().cancelling()) == (0, 0)
@@ -125,11 +130,12 @@ def test_block_is_cancelled_when_its_lock_is_lost(deployment: Deployment, tag: s
 @pytest.mark.processes
 def test_block_is_cancelled_while_the_store_is_silent(deployment: Deployment, tag: str) -> None:
     async def scenario(store: AsyncStore) -> None:
-        lock = AsyncFencedLock(store, tag, ttl=TIMEOUT / 30)
+        lock = AsyncFencedLock(store, tag, ttl=LONG)
         await lock.acquire()
         with pytest.raises(TimeoutError, match="its own"):
             async with lock.renewing():
                 raise TimeoutError("its own")
+        lock.ttl, lock._held_claim().expires_at = 0.3, monotonic() + 0.3  # time has passed
         with deployment.stopped(), pytest.raises(LockLost, match="could not be kept"):
             async with lock.renewing():
                 await asyncio.Event().wait()
@@ -144,7 +150,7 @@ from engine.kv.aio import AsyncStore
 from engine.kv.locks.fenced_aio import AsyncFencedLock
 
 async def main(cluster, name):
-    async with AsyncStore(cluster, timeout=120) as store:
+    async with AsyncStore(cluster, timeout=None) as store:
         async with AsyncFencedLock(store, name, ttl=3600):
             waiting = asyncio.create_task(AsyncFencedLock(store, name, ttl=3600).acquire())
             while await store.count(f"{name}/", f"{name}0") < 2:

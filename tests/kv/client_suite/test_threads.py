@@ -15,9 +15,8 @@ from typing import Any
 
 import psutil
 import pytest
-from kv.client_suite.conftest import TIMEOUT
 from kv.client_suite.deployments import SHARDS, Deployment, only
-from support import ci_or_full, eventually
+from support import WATCHDOG, ci_or_full, eventually
 
 from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError
 from engine.kv.client import Store, operations
@@ -237,7 +236,7 @@ def test_signal_handler_uses_the_store_and_waits_for_threads_that_do(
 ) -> None:
     def handle() -> None:
         with store.watch(f"{tag}other") as watch:
-            revision = pool.submit(store.put, f"{tag}other", "other").result(TIMEOUT)
+            revision = pool.submit(store.put, f"{tag}other", "other").result(WATCHDOG)
             assert next(watch).revision == revision
         handled.append(store.get(f"{tag}other").value)
 
@@ -286,7 +285,7 @@ def test_short_lived_threads_leave_no_sockets_and_no_sessions(
     sessions, waves = blocking_store.info().sessions, ci_or_full(40, 1250)
     gc.collect()
     before = resources()
-    with Store(deployment.cluster, timeout=TIMEOUT) as store:
+    with Store(deployment.cluster, timeout=WATCHDOG) as store:
         for _ in range(waves):
             threads = [threading.Thread(target=store.append, args=(tag, "x")) for _ in range(8)]
             for thread in threads:
@@ -303,7 +302,7 @@ def test_short_lived_threads_leave_no_sockets_and_no_sessions(
 @only("plain_folder")
 def test_store_that_is_dropped_ends_its_thread(deployment: Deployment, tag: str) -> None:
     before = set(threading.enumerate())
-    watch = Store(deployment.cluster, timeout=TIMEOUT).watch(tag)
+    watch = Store(deployment.cluster, timeout=WATCHDOG).watch(tag)
     gc.collect()
     assert watch.wait(0) is None  # the watch keeps its connection open
     (thread,) = set(threading.enumerate()) - before

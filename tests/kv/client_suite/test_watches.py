@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from kv.client_suite.conftest import TIMEOUT
-from support import eventually
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed
 from engine.kv.client import Store
@@ -20,7 +19,7 @@ def test_watch_has_the_writes_after_its_creation(store: Store, tag: str, is_pref
     assert next(watch)[:4] == (revision, tag.encode(), False, b"after")
     assert watch.wait(0) is None
     store.delete(tag)
-    assert watch.wait(TIMEOUT).deleted
+    assert watch.wait(WATCHDOG).deleted
 
 
 def test_closed_watch_ends(store: Store, tag: str) -> None:

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
-from support import eventually, scaled_timeout
+from support import eventually, is_running
 
 START = """
 import os, sys
@@ -79,6 +79,6 @@ def terminal(folder: Path, *words: str, **environment: str) -> Iterator[Terminal
             for one in family:
                 with suppress(psutil.NoSuchProcess):
                     one.kill()
-            process.wait(scaled_timeout(10))
-            psutil.wait_procs(family[1:], timeout=scaled_timeout(10))
+            process.wait()
+            eventually(lambda: not any(map(is_running, family[1:])))
             os.close(ours)

@@ -8,32 +8,34 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
-from time import monotonic
+from functools import partial
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import Cluster, cluster
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import RefusedError
 from engine.kv.client import operations
 from engine.kv.client.store import Store
-from engine.kv.locks.fenced import Election, FencedLock, LockLost, NotAcquired
+from engine.kv.locks import fenced
+from engine.kv.locks.fenced import LockLost, NotAcquired
 
 pytestmark = pytest.mark.processes
 CLIENTS, ROUNDS = 10, 3
-TTL = 3.0
-"""Short enough for a test to wait for the end of the lease, and longer than a busy machine stalls.
-"""
+TTL = 3600.0
+"""No lease expires here; `test_lease_times.py` lets them expire in virtual time."""
+FencedLock, Election = partial(fenced.FencedLock, ttl=TTL), partial(fenced.Election, ttl=TTL)
 
 WORKER = """
 import os, sys
 from engine.kv.client import Store
 from engine.kv.locks.fenced import FencedLock
 
-folder, ttl, rounds, victim = sys.argv[1], float(sys.argv[2]), int(sys.argv[3]), sys.argv[4]
-with Store(folder, timeout=60) as store:
+folder, rounds, victim = sys.argv[1], int(sys.argv[2]), sys.argv[3]
+with Store(folder, timeout=None) as store:
     for _ in range(rounds):
-        with FencedLock(store, "shared", ttl=ttl) as token:
+        with FencedLock(store, "shared", ttl=3600) as token:
             store.append("log", f"in {token};")
             if victim == "victim":
                 print(token, flush=True)
@@ -47,19 +49,19 @@ with Store(folder, timeout=60) as store:
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("f")) as made:
+    with cluster(tmp_path_factory.mktemp("f"), *FIXED_TIMING) as made:
         yield made
 
 
 @pytest.fixture
 def store(three: Cluster) -> Iterator[Store]:
-    with Store(three.dir, timeout=scaled_timeout(30)) as made:
+    with Store(three.dir, timeout=WATCHDOG) as made:
         yield made
 
 
 @pytest.fixture
 def other(three: Cluster) -> Iterator[Store]:
-    with Store(three.dir, timeout=scaled_timeout(30)) as made:
+    with Store(three.dir, timeout=WATCHDOG) as made:
         yield made
 
 
@@ -100,19 +102,6 @@ def test_waiter_that_times_out_leaves_no_lease(store: Store, other: Store) -> No
     lock.release()
 
 
-def test_lock_is_lost_when_lease_ends(store: Store, other: Store) -> None:
-    lock = FencedLock(store, "short", ttl=TTL)
-    first = lock.acquire()
-    with FencedLock(other, "short") as second:
-        assert second > first
-    with pytest.raises(LockLost, match="has ended"):
-        lock.keep_alive()
-    with pytest.raises(LockLost, match="had ended before it was released"):
-        lock.release()
-    with pytest.raises(RefusedError, match="not held here"):
-        lock.keep_alive()
-
-
 def test_lost_lock_does_not_hide_exception(store: Store) -> None:
     with pytest.raises(ZeroDivisionError):
         fail_after_losing(store)
@@ -129,22 +118,10 @@ def lease_of(store: Store, name: str, token: int) -> int:
     return lease
 
 
-def test_keep_alive_extends_lock(store: Store, other: Store) -> None:
-    lock = FencedLock(store, "kept", ttl=TTL)
-    lock.acquire()
-    first_end = lock.until
-    waiting = FencedLock(other, "kept", ttl=TTL)
-    while monotonic() < first_end + 0.5:
-        with pytest.raises(NotAcquired):
-            waiting.acquire(0.1)
-        lock.keep_alive()
-    lock.release()
-
-
 def test_lease_ended_before_joining_queue_is_reported(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lease = store.lease(10.0)
+    lease = store.lease(TTL)
     lease.revoke()
     grant = operations.info()._replace(decode=lambda *_: (lease.id, 3.0))
     monkeypatch.setattr(operations, "lease_grant", lambda ttl: grant)
@@ -152,31 +129,11 @@ def test_lease_ended_before_joining_queue_is_reported(
         FencedLock(store, "tiny", ttl=3.0).acquire()
 
 
-def test_waiter_renews_its_lease(three: Cluster, store: Store) -> None:
-    """The waiting client waits for longer than its lease lasts."""
-    taken: list[int] = []
-
-    def wait() -> None:
-        with Store(three.dir) as own:
-            taken.append(FencedLock(own, "long", ttl=TTL).acquire())
-
-    lock = FencedLock(store, "long", ttl=1000.0)
-    first = lock.acquire()
-    thread = threading.Thread(target=wait)
-    thread.start()
-    thread.join(TTL + 0.5)
-    assert thread.is_alive()
-    lock.release()
-    thread.join(scaled_timeout(10))
-    assert taken
-    assert taken[0] > first
-
-
 def test_waiters_acquire_in_order(three: Cluster, store: Store) -> None:
     order: list[int] = []
 
     def wait(number: int) -> None:
-        with Store(three.dir) as own, FencedLock(own, "queue"):
+        with Store(three.dir, timeout=WATCHDOG) as own, FencedLock(own, "queue"):
             order.append(number)
 
     threads = []
@@ -188,7 +145,7 @@ def test_waiters_acquire_in_order(three: Cluster, store: Store) -> None:
                 lambda n=number: store.count("queue/", "queue0") == n + 2, description="it to wait"
             )
     for thread in threads:
-        thread.join(scaled_timeout(20))
+        thread.join()
     assert order == [0, 1, 2, 3]
 
 
@@ -199,23 +156,26 @@ def test_killed_holder_keeps_mutual_exclusion(three: Cluster, store: Store) -> N
     time, and tokens only grow.
     """
 
-    def worker(ttl: float, rounds: int, role: str) -> subprocess.Popen[str]:
-        words = [sys.executable, "-c", WORKER, three.dir, str(ttl), str(rounds), role]
+    def worker(rounds: int, role: str) -> subprocess.Popen[str]:
+        words = [sys.executable, "-c", WORKER, three.dir, str(rounds), role]
         pipe = subprocess.PIPE
         return subprocess.Popen(words, stdin=pipe, stdout=pipe, text=True)
 
     with ExitStack() as stack:
-        victim = stack.enter_context(worker(1.0, 1, "victim"))
+        victim = stack.enter_context(worker(1, "victim"))
         stack.callback(victim.kill)
         assert victim.stdout is not None
         held = int(victim.stdout.readline())
         others = []
         for _ in range(CLIENTS - 1):
-            others.append(stack.enter_context(worker(10.0, ROUNDS, "")))
+            others.append(stack.enter_context(worker(ROUNDS, "")))
             stack.callback(others[-1].kill)
         victim.kill()
+        eventually(lambda: store.count("shared/", "shared0") == CLIENTS, "all to wait")
+        assert store.get("log").value == b"in %d;" % held
+        store.run(operations.lease_revoke(lease_of(store, "shared", held)))
         for process in others:
-            assert process.wait(scaled_timeout(30)) == 0
+            assert process.wait() == 0
     counter, log = store.get("counter"), store.get("log")
     assert counter is not None
     assert log is not None
@@ -232,7 +192,7 @@ def test_killed_holder_keeps_mutual_exclusion(three: Cluster, store: Store) -> N
 
 
 def test_lock_survives_leader_change(three: Cluster, store: Store, other: Store) -> None:
-    lock = FencedLock(store, "firm", ttl=30.0)
+    lock = FencedLock(store, "firm")
     lock.acquire()
     number = three.leader()
     died = three.kill(number)

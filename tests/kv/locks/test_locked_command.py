@@ -7,15 +7,15 @@ import re
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
 import pytest
+from fixed_leader import FIXED_TIMING
 from harness import Program, programs
 from kv.locks.pseudo_terminal import Terminal, terminal
 from kv.running_cluster import Cluster, cluster
-from support import eventually, is_running, scaled_timeout, status_after
+from support import WATCHDOG, eventually, is_running, status_after
 
 from engine.kv.client import operations
 from engine.kv.client.store import Store
@@ -51,14 +51,14 @@ TWO = "sleep 1000; exit 0"
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("h")) as made:
+    with cluster(tmp_path_factory.mktemp("h"), *FIXED_TIMING) as made:
         yield made
 
 
 @pytest.fixture(autouse=True)
 def store(three: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
     monkeypatch.setenv("ENGINE_CLUSTER", three.dir)
-    with Store(three.dir, timeout=scaled_timeout(30)) as made:
+    with Store(three.dir, timeout=WATCHDOG) as made:
         yield made
 
 
@@ -99,19 +99,6 @@ def all_exited(processes: list[psutil.Process]) -> bool:
     return not any(map(is_running, processes))
 
 
-@contextmanager
-def stopped(three: Cluster) -> Iterator[None]:
-    """Pause all replicas while the block runs."""
-    pids = list(three.pids().values())
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
-
-
 # --- signals -------------------------------------------------------------------------------------
 
 
@@ -123,7 +110,7 @@ def test_signal_reaches_process_group(start: Start, store: Store) -> None:
     for number, lock in locks.items():
         processes = running(lock)
         lock.process.send_signal(number)
-        assert lock.wait(20) == status_after(number), lock.stderr()
+        assert lock.wait() == status_after(number), lock.stderr()
         assert all_exited(processes)
         assert lock.stderr() == ""
     assert holders(store, "sig") == 0
@@ -136,7 +123,7 @@ def test_lock_is_held_during_command_cleanup(start: Start, store: Store, folder:
     eventually(lambda: lock.stdout() == "runs\ncleans\n", description="the signal")
     assert holders(store, "clean") == 1
     (folder / "go").write_text("cleaned")
-    assert lock.wait(20) == 7
+    assert lock.wait() == 7
     assert lock.stdout() == "runs\ncleans\ncleaned\n"
     assert holders(store, "clean") == 0
 
@@ -144,12 +131,12 @@ def test_lock_is_held_during_command_cleanup(start: Start, store: Store, folder:
 def test_signal_is_forwarded_during_renewal(three: Cluster, start: Start, store: Store) -> None:
     lock = start("kv", "lock", "busy", *LONG, "--", "sh", "-c", TWO)
     processes = running(lock)
-    with stopped(three):
+    with three.stopped():
         lock.process.send_signal(signal.SIGCONT)  # starts a renewal, which no replica answers
         lock.process.terminate()
         eventually(lambda: all_exited(processes), description="the command to end")
         assert lock.running, "it still has to release the lock"
-    assert lock.wait(30) == 143, lock.stderr()
+    assert lock.wait() == 143, lock.stderr()
     assert holders(store, "busy") == 0
 
 
@@ -160,7 +147,7 @@ def test_signal_after_start_is_forwarded(start: Start, store: Store) -> None:
         eventually(lock.stdout, description="the lock")
         family = lock.family()
         lock.process.terminate()
-        assert lock.wait(20) == 143, lock.stderr()
+        assert lock.wait() == 143, lock.stderr()
         assert all_exited(family)
         assert holders(store, "early") == 0
 
@@ -178,10 +165,10 @@ def test_signal_ends_wait_for_lock(start: Start, store: Store) -> None:
     eventually(lambda: holders(store, "wait") == 4, description="them to wait")
     for left, (number, lock) in zip((3, 2, 1), locks.items(), strict=True):
         lock.process.send_signal(number)
-        assert lock.wait(20) == status_after(number), lock.stderr()
+        assert lock.wait() == status_after(number), lock.stderr()
         assert holders(store, "wait") == left
     holder.process.terminate()
-    assert holder.wait(20) == 143, holder.stderr()
+    assert holder.wait() == 143, holder.stderr()
     assert holders(store, "wait") == 0
     assert "".join(lock.stderr() for lock in (holder, *locks.values())) == ""
 
@@ -189,7 +176,7 @@ def test_signal_ends_wait_for_lock(start: Start, store: Store) -> None:
 def test_background_process_outlives_command(start: Start, store: Store) -> None:
     """The lock is released when the command itself has ended, as a shell continues then."""
     lock = start("kv", "lock", "left", *LONG, "--", "sh", "-c", "sleep 1000 & echo $!")
-    assert lock.wait(30) == 0
+    assert lock.wait() == 0
     left = psutil.Process(int(lock.stdout()))
     assert not all_exited([left])
     assert holders(store, "left") == 0
@@ -200,7 +187,7 @@ def test_background_process_outlives_command(start: Start, store: Store) -> None
 def test_command_dies_with_killed_holder(start: Start) -> None:
     if os.uname().sysname != "Linux":
         pytest.skip("only Linux notifies a process of its parent's death")
-    lock = start("kv", "lock", "killed", "--", "sleep", "1000")
+    lock = start("kv", "lock", "killed", *LONG, "--", "sleep", "1000")
     processes = running(lock, 1)
     lock.kill()
     eventually(lambda: all_exited(processes), description="the command to end")
@@ -215,16 +202,30 @@ def test_lost_lock_kills_process_group(start: Start, store: Store) -> None:
     (key,) = store.prefix("lost/")
     store.run(operations.lease_revoke(key.lease))
     lock.process.send_signal(signal.SIGCONT)  # starts a renewal
-    assert lock.wait(20) == 1
+    assert lock.wait() == 1
     assert lock.stderr() == "engine: The lease of the lock lost has ended.\n"
     assert all_exited(processes)
 
 
-def test_command_is_killed_if_store_is_unreachable(three: Cluster, start: Start) -> None:
-    lock = start("kv", "lock", "cut", "--ttl", "6", "--", "sh", "-c", f"trap '' TERM; {TWO}")
+CLOCK_JUMP = """
+import os, time
+real = time.monotonic
+time.monotonic = lambda: real() + 1e6 * os.path.exists({path!r})
+from engine_cmd.main import main
+main()
+"""
+
+
+def test_command_is_killed_if_store_is_unreachable(
+    three: Cluster, start: Start, tmp_path: Path
+) -> None:
+    code = CLOCK_JUMP.format(path=str(tmp_path / "late"))
+    lock = start("kv", "lock", "cut", *LONG, "--", "sh", "-c", f"trap '' TERM; {TWO}", code=code)
     processes = running(lock)
-    with stopped(three):
-        assert lock.wait(40) == 1
+    with three.stopped():
+        (tmp_path / "late").touch()
+        lock.process.send_signal(signal.SIGCONT)  # makes it check the lease
+        assert lock.wait() == 1
         assert all_exited(processes)
     assert re.fullmatch("engine: The lock cut could not be kept: .*\n", lock.stderr())
 
@@ -284,7 +285,7 @@ ENDED = "abandoned\nThe lock slow could not be kept: .*\n"
 def test_signal_before_start_ends_command(start: Start, folder: Path, file: str) -> None:
     (folder / file).touch()
     run = start(folder, "sleep", "1000", code=RUN)
-    assert run.wait(20) == 0
+    assert run.wait() == 0
     assert run.stdout() == "released\n143\n"
 
 
@@ -301,7 +302,7 @@ def test_command_gets_sigterm_before_sigkill(start: Start, folder: Path) -> None
     eventually(lambda: "cleans" in run.stdout(), description="SIGTERM")
     processes = running(run, 1)
     make_late(run, folder / "later")
-    assert run.wait(20) == 0
+    assert run.wait() == 0
     assert all_exited(processes)
     assert re.fullmatch(f"runs\ncleans\n{ENDED}", run.stdout())
 
@@ -314,7 +315,7 @@ def test_child_processes_get_sigterm_before_sigkill(start: Start, folder: Path) 
     eventually(lambda: "cleans" in run.stdout(), description="SIGTERM")
     assert run.running
     (folder / "go").write_text("cleaned")
-    assert run.wait(20) == 0
+    assert run.wait() == 0
     assert re.fullmatch(f"runs\ncleans\ncleaned\n{ENDED}", run.stdout())
 
 
@@ -374,7 +375,7 @@ def test_shell_gets_terminal_during_renewal(three: Cluster, shell: Terminal) -> 
     script = "echo began $PPID; read x; echo got $x; exec sleep 1000"
     shell.type(f"{LOCK} again {' '.join(LONG)} -- sh -c '{script}'\n")
     holder = psutil.Process(int(shell.await_text(r"^began (\d+)\n")[1]))
-    with stopped(three):
+    with three.stopped():
         for _ in range(3):
             suspend_and_resume(shell)
             eventually(lambda: holder.status() == psutil.STATUS_SLEEPING, description="`fg`")

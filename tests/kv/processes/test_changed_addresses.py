@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 from harness import Program, programs
-from support import eventually, scaled_timeout
+from store_checks import check_digests
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed
 from engine.replica.client import AdminClient, CommandClient
@@ -54,7 +55,7 @@ class MovingGroup:
         for name in names:
             self.servers[name].process.send_signal(signal.SIGTERM)
         for name in names:
-            assert self.servers[name].wait(20) == 0, self.servers[name].stderr()
+            assert self.servers[name].wait() == 0, self.servers[name].stderr()
 
     def status(self, name: str) -> Status | None:
         try:
@@ -79,10 +80,11 @@ class MovingGroup:
             )
 
         eventually(all_agree, description=f"the addresses {addresses}")
-        with CommandClient(clients, timeout=scaled_timeout(30)) as client:
+        with CommandClient(clients, timeout=WATCHDOG) as client:
             self.commands += 1
             assert client.submit(b"command") == self.commands
         eventually(all_agree, description="the command on all members")
+        check_digests(filter(None, map(self.status, NAMES)))
 
 
 @pytest.fixture(scope="module")
@@ -109,7 +111,7 @@ def test_one_member_moves_with_outdated_initial_and_its_copy_is_refused(group: M
     group.start("c", outdated)
     group.check()
     copy = group.serve("copy", old_place, outdated)
-    assert copy.wait(30) == 6
+    assert copy.wait() == 6
     assert f"already running at {group.address('c2')}" in copy.stderr()
     group.check()
 

@@ -11,15 +11,17 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 from network_namespaces import PROGRAM
 from raw_redis_client import encode_command
-from support import engine, eventually, scaled_timeout
+from store_checks import check_digests, check_exit
+from support import WATCHDOG, engine, eventually
 
+from engine.closeable import Closeable
 from engine.errors import RefusedError
 from engine.kv.admin.backup import restore_for_hosts
 from engine.kv.admin.endpoints import resolve_cluster
@@ -32,7 +34,7 @@ from engine.kv.hosts.replica import host_config, host_replica, read_host_folder
 from engine.replica.config import ReplicaConfig
 from engine.storage.segments import WalConfig
 
-PATIENT = ("--timeout", str(scaled_timeout(60)))
+PATIENT = ("--timeout", str(WATCHDOG))
 
 CANDIDATE_PORTS = iter(random.SystemRandom().sample(range(12_000, 32_000, 10), 2000))
 """First ports of replicas, each of which is tried once."""
@@ -48,12 +50,14 @@ def free_address(ports: int = PORTS) -> str:
             return f"localhost:{port}"
 
 
-class Cluster:
-    """An operator's folder, and replicas that run in copies of the hosts' folders."""
+class Cluster(Closeable):
+    """An operator's folder, and replicas that run in copies of the hosts' folders. `close` compares
+    them, and checks that none has failed by itself."""
 
     def __init__(self, root: Path) -> None:
         self.root, self.folder = root, str(root / "cluster")
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._exits: list[tuple[int, str]] = []
 
     def kv(self, *words: str) -> dict[str, Any]:
         ran = engine("kv", *words, "--cluster", self.folder, "--json", *PATIENT)
@@ -63,12 +67,14 @@ class Cluster:
 
     def start_from_new_copy(self, number: int) -> None:
         """Start a replica on an empty disk."""
+        self.stop(number)
         host = self.root / f"host{number}"
         shutil.rmtree(host, ignore_errors=True)
         shutil.copytree(host_folders(read_cluster_file(self.folder))[number], host)
         self.start(number)
 
     def start(self, number: int) -> None:
+        self.stop(number)
         host = self.root / f"host{number}"
         flags = ("--dir", str(host), "--redis", "0", "--segment-bytes", "65536")
         with open(host / "log", "wb") as log:
@@ -79,13 +85,19 @@ class Cluster:
         return (self.root / f"host{number}" / "log").read_text()
 
     def stop(self, number: int) -> None:
-        process = self.processes.pop(number)
-        process.kill()
-        process.wait()
+        if process := self.processes.pop(number, None):
+            process.kill()
+            self._exits.append((process.wait(), self.log(number)))
 
     def close(self) -> None:
-        for number in list(self.processes):
-            self.stop(number)
+        try:
+            if self.processes:
+                check_digests(resolve_cluster(self.folder).statuses().values())
+        finally:
+            for number in list(self.processes):
+                self.stop(number)
+            for code, log in self._exits:
+                check_exit(code, log)
 
     def voters(self) -> int:
         statuses = resolve_cluster(self.folder).statuses().values()
@@ -101,7 +113,7 @@ class Cluster:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with closing(Cluster(tmp_path_factory.mktemp("cluster"))) as cluster:
+    with Cluster(tmp_path_factory.mktemp("cluster")) as cluster:
         hosts = ",".join(free_address() for _ in range(3))
         assert engine("kv", "init", cluster.folder, "--hosts", hosts).code == 0
         for number in (1, 2, 3):
@@ -115,26 +127,26 @@ def test_folders_of_applications_have_only_their_role(cluster: Cluster) -> None:
     client = f"{cluster.folder}/client"
 
     async def read() -> Any:
-        async with AsyncStore(f"{client}/cluster.toml", timeout=scaled_timeout(60)) as store:
+        async with AsyncStore(f"{client}/cluster.toml", timeout=WATCHDOG) as store:
             return await store.get("by")
 
-    with Store(client, timeout=scaled_timeout(60)) as store:
+    with Store(client, timeout=WATCHDOG) as store:
         store.put("by", "client")
     assert asyncio.run(read()).value == b"client"
-    with Store(f"{cluster.folder}/reader", timeout=scaled_timeout(60)) as store:
+    with Store(f"{cluster.folder}/reader", timeout=WATCHDOG) as store:
         assert store.get("by") is not None
         with pytest.raises(RefusedError):
             store.put("by", "reader")
     with pytest.raises(RefusedError, match="needs the folder with the admin key") as refusal:
-        resolve_cluster(client).statuses(scaled_timeout(30))
+        resolve_cluster(client).statuses(WATCHDOG)
     assert "keys allow" not in str(refusal.value)
     assert [row["reachable"] for row in cluster.kv("hash")["replicas"]] == [True] * 3
 
 
 def test_every_replica_forwards_redis_commands_to_the_leader(cluster: Cluster) -> None:
-    for status in resolve_cluster(cluster.folder).statuses(scaled_timeout(30)).values():
+    for status in resolve_cluster(cluster.folder).statuses(WATCHDOG).values():
         host, _, port = status.redis.removeprefix("redis://").rpartition(":")
-        with socket.create_connection((host, int(port)), scaled_timeout(60)) as connection:
+        with socket.create_connection((host, int(port)), WATCHDOG) as connection:
             connection.sendall(encode_command("SET", "through", "redis"))
             assert connection.recv(100) == b"+OK\r\n"
 
@@ -145,7 +157,7 @@ def test_backup_is_replaced_and_restored_on_hosts(cluster: Cluster, tmp_path: Pa
     assert engine("kv", "snapshot", str(backup), "--cluster", cluster.folder).code == 6
     cluster.kv("snapshot", str(backup), "--force")
     assert list(tmp_path.iterdir()) == [backup]
-    with closing(Cluster(tmp_path)) as restored:
+    with Cluster(tmp_path) as restored:
         hosts = f"{free_address()},{free_address()}"
         ran = engine("kv", "restore", str(backup), "--dir", restored.folder, "--hosts", hosts)
         assert ran.code == 0, ran.err

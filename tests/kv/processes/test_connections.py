@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from kv.running_cluster import Cluster, cluster
-from support import engine, eventually, scaled_timeout
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.client.store import Store
@@ -30,7 +30,7 @@ def test_replica_without_descriptors_keeps_serving(one: Cluster) -> None:
     (pid,) = one.pids().values()
     soft, hard = resource.prlimit(pid, resource.RLIMIT_NOFILE)
     assert soft == hard, "a server raises its limit"
-    with Store(one.dir, timeout=scaled_timeout(20)) as linked, Store(one.dir) as late:
+    with Store(one.dir, timeout=WATCHDOG) as linked, Store(one.dir, timeout=WATCHDOG) as late:
         linked.put("k", "1")
         # Clients leave a quarter of the descriptors free, and admin clients an eighth.
         resource.prlimit(
@@ -49,12 +49,12 @@ def test_replica_without_descriptors_keeps_serving(one: Cluster) -> None:
 
 def test_removed_sockets_are_recreated(one: Cluster) -> None:
     before = one.pids()
-    with Store(one.dir, timeout=scaled_timeout(20)) as linked:
+    with Store(one.dir, timeout=WATCHDOG) as linked:
         linked.put("k", "1")
         folder = load_cluster(one.dir)[0].sockets
         assert Path(folder).parent == Path(os.environ["TMPDIR"])
         shutil.rmtree(folder)
-        with Store(one.dir, timeout=scaled_timeout(20)) as new:
+        with Store(one.dir, timeout=WATCHDOG) as new:
             new.put("k", "2")
         linked.put("k", "3")
     assert one.pids() == before

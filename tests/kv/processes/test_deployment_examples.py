@@ -17,7 +17,7 @@ import pytest
 from code_rules import ROOT, python_files, sources
 from harness import programs
 from service_manager import NotifySocket, free_ports, wait_for_probe
-from support import engine, eventually, run, scaled_timeout
+from support import WATCHDOG, engine, eventually, run
 
 PAGE = (ROOT / "docs/store/deploying.md").read_text()
 UNIT = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / "docs/deploy/engine-kv.service").read_text(), re.M))
@@ -85,7 +85,7 @@ def test_compose_file_starts_a_store(tmp_path: Path, monkeypatch: pytest.MonkeyP
                 print(f"exit code {replica.process.poll()}:\n{replica.stderr()}")
         (cluster,) = localized(re.findall(r"ENGINE_CLUSTER: (\S+)", COMPOSE), {STATE: tmp_path})
         monkeypatch.setenv("ENGINE_CLUSTER", cluster)
-        timeout = ("--timeout", str(scaled_timeout(60)))
+        timeout = ("--timeout", str(WATCHDOG))
         lines = re.findall(r"^docker compose run --rm cli (.+)$", PAGE, re.M)
         put, get, status = lines
         assert engine(*put.split(), *timeout).code == 0

@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 from network_namespaces import PROGRAM, SNIFFER, Hosts, need_namespaces
-from support import CommandResult, engine, eventually, scaled_timeout
+from store_checks import check_digests
+from support import WATCHDOG, CommandResult, engine, eventually
 
 from engine.errors import EngineError
 from engine.replica.client import AdminClient
@@ -36,8 +37,6 @@ if sys.argv[2:]:
 monitor = dealer.get_monitor_socket(0x1000 | 0x0800 | 0x2000 | 0x4000)
 dealer.connect(sys.argv[1])
 dealer.send(b"let me in")
-if not monitor.poll(20_000):
-    raise SystemExit("no answer")
 event = struct.unpack_from("=H", monitor.recv_multipart()[0])[0]
 print("in" if event == 0x1000 else "out")
 dealer.disable_monitor()
@@ -114,9 +113,7 @@ class Cluster:
     def status(self, host: int) -> Status | None:
         """Return the status, which is read through a socket in the host's folder."""
         try:
-            with AdminClient(
-                f"ipc://{self.folder}/m{host}/admin", timeout=scaled_timeout(2)
-            ) as admin:
+            with AdminClient(f"ipc://{self.folder}/m{host}/admin", timeout=WATCHDOG) as admin:
                 return admin.status()
         except EngineError:
             return None
@@ -152,6 +149,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             print(hosts.output().decode())  # the reason why there is none
         assert made.kv("alice", "put", "greeting", WORDS.decode()).code == 0
         yield made
+        check_digests(filter(None, map(made.status, SERVERS)))
         codes = {host: hosts.stop(process) for host, process in made.serving.items()}
         assert codes == dict.fromkeys(SERVERS, 0), hosts.output().decode()
 
@@ -243,7 +241,7 @@ def test_revoked_key_is_rejected(cluster: Cluster) -> None:
     assert (ran.code, ran.out) == (6, "")
     assert b"second" not in (hosts.folder / "watch.out").read_bytes()
     watching.terminate()
-    watching.wait(scaled_timeout(20))
+    watching.wait()
 
 
 def connections(pid: int, port: int) -> int:
@@ -328,7 +326,7 @@ def test_workers_without_keys_cannot_join(tmp_path: Path) -> None:
         ran = engine(*join, str(tmp_path / "bob"))
         assert (ran.code, "does not allow our key bob as worker" in ran.err) == (6, True)
         assert engine(*join, str(tmp_path / "hand")).code == 0
-        assert job.wait(scaled_timeout(20)) == 0
+        assert job.wait() == 0
     finally:
         job.kill()
         job.wait()
@@ -362,7 +360,9 @@ def test_python_clients_and_admins_use_keys(tmp_path: Path) -> None:
         assert (ran.code, "does not allow our key bob as admin" in ran.out) == (6, True)
 
         async def used() -> list[bytes]:
-            async with AsyncStore([address], token=str(tmp_path / "bob")) as store:
+            async with AsyncStore(
+                [address], token=str(tmp_path / "bob"), timeout=WATCHDOG
+            ) as store:
                 await asyncio.gather(*(store.put(f"k{n}", str(n)) for n in range(100)))
                 found = [await store.get(f"k{n}") for n in range(100)]
                 return [one.value for one in found if one is not None]
@@ -374,4 +374,4 @@ def test_python_clients_and_admins_use_keys(tmp_path: Path) -> None:
         eventually(lambda: reported in (tmp_path / "err").read_text())
     finally:
         process.terminate()
-        assert process.wait(scaled_timeout(20)) == 0
+        assert process.wait() == 0

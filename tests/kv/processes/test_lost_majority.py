@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from curve_keys import LOOPBACK, KeyFolders
 from harness import Program, programs
-from support import engine, eventually, scaled_timeout
+from store_checks import stopped_and_checked
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import ConnectionFailed, EngineError, RefusedError
 from engine.kv.admin.endpoints import resolve_cluster
@@ -58,10 +59,10 @@ class Replicas:
     def kill(self, names: str) -> None:
         for name in names:
             self.servers[name].process.send_signal(signal.SIGKILL)
-            self.servers[name].wait(20)
+            self.servers[name].wait()
 
     def store(self, names: str) -> Store:
-        return Store([self.socket(name, "clients") for name in names], timeout=scaled_timeout(30))
+        return Store([self.socket(name, "clients") for name in names], timeout=WATCHDOG)
 
     def status(self, name: str) -> Status:
         def fetch() -> Status | None:
@@ -91,7 +92,7 @@ def test_survivor_begins_a_group_that_old_members_cannot_reach(tmp_path: Path) -
             lost_lease, lost = store.lease(600).id, store.put("lost", "2")
 
         refused = replicas.start("a", FORCE)
-        assert refused.wait(30) == 6
+        assert refused.wait() == 6
         assert "has not lost its majority" in refused.stderr()
 
         replicas.kill("bc")
@@ -108,7 +109,7 @@ def test_survivor_begins_a_group_that_old_members_cannot_reach(tmp_path: Path) -
         replicas.start("bc")
         eventually(lambda: "old member refused" in survivor.stderr(), description="an old member")
         old = [replicas.servers[name] for name in "bc"]
-        assert [server.wait(30) for server in old] == [6, 6]
+        assert [server.wait() for server in old] == [6, 6]
         assert all(f"was replaced with {FORCE}" in server.stderr() for server in old)
 
         address = replicas.socket("b", "peers")  # of an old member
@@ -129,9 +130,9 @@ def test_survivor_begins_a_group_that_old_members_cannot_reach(tmp_path: Path) -
 def test_up_continues_with_the_replica_that_is_left(tmp_path: Path) -> None:
     folder = str(tmp_path / "store")
     assert engine("kv", "up", "--dir", folder, FORCE).code == 3
-    try:
+    with stopped_and_checked(tmp_path):
         assert engine("kv", "up", "--dir", folder, "--detach").code == 0
-        with Store(folder) as store:
+        with Store(folder, timeout=WATCHDOG) as store:
             revision = store.put("greeting", "hello")
         cluster = resolve_cluster(folder, None)
         eventually(lambda: [one.commands for one in cluster.statuses().values()] == [revision] * 3)
@@ -142,10 +143,8 @@ def test_up_continues_with_the_replica_that_is_left(tmp_path: Path) -> None:
         assert (ran.code, ran.out.count("(pid ")) == (0, 1)
         assert "new cluster forced" in ran.err
         assert engine("kv", "member", "add", "--cluster", folder).code == 0
-        with Store(folder) as store:
+        with Store(folder, timeout=WATCHDOG) as store:
             assert [item.value for item in store.prefix("")] == [b"hello"]
-    finally:
-        engine("kv", "down", "--dir", folder)
 
 
 def test_cluster_file_lists_only_the_survivor(tmp_path: Path) -> None:

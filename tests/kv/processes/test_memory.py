@@ -11,9 +11,10 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from harness import Program, programs
 from kv.running_cluster import Cluster
-from support import ci_or_full, engine, eventually, import_or_skip, scaled_timeout
+from support import WATCHDOG, ci_or_full, engine, eventually, import_or_skip
 
 from engine.errors import RefusedError
 from engine.kv.admin.cluster_control import get_statuses
@@ -40,7 +41,7 @@ def limited(start: Start, kind: int, mebibytes: int) -> Start:
 
 def fill(cluster: Cluster, count: int = 600) -> int:
     """Write values until one is refused, and return how many were stored."""
-    with Store(cluster.dir, timeout=scaled_timeout(30)) as store:
+    with Store(cluster.dir, timeout=WATCHDOG) as store:
         for number in range(count):
             try:
                 store.put(f"big/{number}", VALUE)
@@ -63,36 +64,35 @@ def test_full_replica_serves_and_restarts(
 ) -> None:
     monkeypatch.delenv("ENGINE_SEGMENT_BYTES", raising=False)
     flags = "--replicas", "1", "--no-restart", "--redis", "0"
-    cluster = Cluster(limited(start, kind, size), tmp_path / "store", *flags)
-    try:
+    with Cluster(limited(start, kind, size), tmp_path / "store", *flags) as cluster:
         stored = fill(cluster)
         assert 10 < stored < size
-        with Store(cluster.dir, timeout=scaled_timeout(30)) as store:
+        with Store(cluster.dir, timeout=WATCHDOG) as store:
             for _ in range(size):  # the event history would exceed the memory
                 store.put("big/0", VALUE)
         host, port = cluster.statuses()[1].redis.rsplit(":", 1)
         redis = import_or_skip("redis", "test")
         with (
-            redis.Redis(host, int(port), protocol=2) as client,
+            redis.Redis(host, int(port), protocol=2, socket_timeout=None) as client,
             pytest.raises(redis.exceptions.OutOfMemoryError),
         ):
             client.set("more", VALUE * 2)
-        assert "limited by memory" in engine("kv", "status", "--cluster", cluster.dir).out
+        eventually(
+            lambda: "limited by memory" in engine("kv", "status", "--cluster", cluster.dir).out
+        )
         eventually(lambda: "WARNING quota:" in logs(cluster), description="a warning")
         cluster.down()
         cluster.up()
-        with Store(cluster.dir, timeout=scaled_timeout(30)) as store:
+        with Store(cluster.dir, timeout=WATCHDOG) as store:
             assert store.get("big/1").value == VALUE
             assert store.delete_prefix("big/") == stored
             store.put("more", VALUE)
-    finally:
-        cluster.down()
 
 
 def test_follower_with_less_memory_limits_the_leader(start: Start, tmp_path: Path) -> None:
-    cluster = Cluster(start, tmp_path / "store", "--no-restart")
-    try:
-        follower = cluster.statuses()[cluster.leader() % 3 + 1]
+    with Cluster(start, tmp_path / "store", "--no-restart", *FIXED_TIMING) as cluster:
+        number = cluster.settle() % 3 + 1
+        follower = cluster.statuses()[number]
         limit = data_bytes(follower.pid) + 100 * MIB
         resource.prlimit(follower.pid, resource.RLIMIT_DATA, (limit, limit))
 
@@ -103,8 +103,6 @@ def test_follower_with_less_memory_limits_the_leader(start: Start, tmp_path: Pat
         assert 10 < fill(cluster) < 100
         assert len(cluster.statuses()) == 3
         assert engine("kv", "hash", "--cluster", cluster.dir).code == 0
-    finally:
-        cluster.down()
 
 
 @pytest.mark.skipif(ci_or_full(True, False), reason="takes long: only with ENGINE_DOSE=full")
@@ -112,18 +110,18 @@ def test_follower_restarts_once_for_a_snapshot_that_fits_only_alone(
     start: Start, tmp_path: Path
 ) -> None:
     flags = "--quota", "30M", "--snapshot-bytes", str(8 * MIB)
-    cluster = Cluster(limited(start, resource.RLIMIT_DATA, 160), tmp_path / "store", *flags)
-    try:
-        stored, number = fill(cluster), cluster.leader() % 3 + 1
+    with Cluster(limited(start, resource.RLIMIT_DATA, 160), tmp_path / "store", *flags) as cluster:
+        cluster.planted = "has run out of memory"
+        stored, number = fill(cluster), cluster.settle() % 3 + 1
         pids = cluster.pids()
         pid = pids.pop(number)
         eventually(lambda: cluster.statuses()[number].commands == stored)
         os.kill(pid, signal.SIGSTOP)
         try:
-            with Store(cluster.dir, timeout=scaled_timeout(30)) as store:
+            with Store(cluster.dir, timeout=WATCHDOG) as store:
                 others = [one for one in load_cluster(cluster.dir) if one.id != number]
-                behind = max(one.last for one in get_statuses(others, 30).values()) + 20
-                while min(one.base for one in get_statuses(others, 30).values()) < behind:
+                behind = max(one.last for one in get_statuses(others, WATCHDOG).values()) + 20
+                while min(one.base for one in get_statuses(others, WATCHDOG).values()) < behind:
                     revision = store.put("big/0", VALUE)
             resource.prlimit(pid, resource.RLIMIT_DATA, (data_bytes(pid) + 12 * MIB,) * 2)
             # The leader has queued copies of the first chunk, which alone could exceed that limit.
@@ -134,8 +132,6 @@ def test_follower_restarts_once_for_a_snapshot_that_fits_only_alone(
         cluster.wait_until_restarted(number, pid)
         eventually(lambda: cluster.statuses()[number].commands == revision)
         assert "has run out of memory" in cluster.supervisor.stderr()
-    finally:
-        cluster.down()
 
 
 @pytest.mark.parametrize("snapshot_bytes", [0, 50 * MIB], ids=["log", "snapshot"])
@@ -144,9 +140,8 @@ def test_replica_that_cannot_load_its_data_stops_once(
 ) -> None:
     monkeypatch.setenv("ENGINE_SEGMENT_BYTES", str(4 * MIB))
     flags = "--replicas", "1", "--snapshot-bytes", str(snapshot_bytes)
-    cluster = Cluster(start, tmp_path / "store", *flags)
-    try:
-        with Store(cluster.dir) as store:
+    with Cluster(start, tmp_path / "store", *flags) as cluster:
+        with Store(cluster.dir, timeout=WATCHDOG) as store:
             store.run(operations.configure({"history_bytes": 0}))
         assert fill(cluster, 101) == 101
         if snapshot_bytes:
@@ -162,10 +157,8 @@ def test_replica_that_cannot_load_its_data_stops_once(
         assert "restarted" not in up.stderr()
         assert "Traceback" not in logs(cluster)
         cluster.up()
-        with Store(cluster.dir, timeout=scaled_timeout(30)) as store:
+        with Store(cluster.dir, timeout=WATCHDOG) as store:
             assert store.count() == 101
-    finally:
-        cluster.down()
 
 
 def test_limit_too_small_to_start_is_one_sentence(start: Start, tmp_path: Path) -> None:

@@ -9,8 +9,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import Cluster, cluster
-from support import ci_or_full, engine, eventually, scaled_timeout
+from support import WATCHDOG, ci_or_full, engine, eventually
 
 from engine.kv.client.store import Store
 from engine.kv.server.corruption_check import DIGEST_INTERVAL
@@ -42,9 +43,9 @@ if "--dir" in sys.argv and sys.argv[sys.argv.index("--dir") + 1].endswith("/stor
 """
 
 
-def _break(monkeypatch: pytest.MonkeyPatch, folder: Path, number: int, revision: int) -> None:
+def break_replica(monkeypatch: pytest.MonkeyPatch, folder: Path, number: int) -> None:
     (folder / "site").mkdir()
-    code = BROKEN.format(number=number, revision=revision, interval=INTERVAL)
+    code = BROKEN.format(number=number, revision=DIVERGES_AT, interval=INTERVAL)
     (folder / "site" / "sitecustomize.py").write_text(code)
     monkeypatch.setenv("PYTHONPATH", str(folder / "site"))
 
@@ -58,8 +59,9 @@ def test_diverged_replica_is_quarantined(
     leads: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Any replica is detected at the next digest comparison, and can be replaced then."""
-    _break(monkeypatch, tmp_path, 2, revision=DIVERGES_AT)
-    with cluster(tmp_path) as made, Store(made.dir, timeout=scaled_timeout(20)) as store:
+    break_replica(monkeypatch, tmp_path, 2)
+    with cluster(tmp_path, *FIXED_TIMING) as made, Store(made.dir, timeout=WATCHDOG) as store:
+        made.planted = "store/2 is in quarantine"
         ran = engine("kv", "member", "lead", "2" if leads else "1", "--cluster", made.dir)
         assert ran.code == 0, ran
         written = 0

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from curve_keys import LOOPBACK, KeyFolders, ListenerThread
 from harness import programs
-from support import engine, eventually, scaled_timeout
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import EngineError, RefusedError
 from engine.kv import commands
@@ -27,7 +27,6 @@ from engine.wire.keyring import parse_allowed
 from engine.wire.read_only import READ_ONLY_KEY
 from engine_cmd.main import main
 
-PATIENT = scaled_timeout(60)
 PUT = commands.put(b"k", b"changed")
 ALL_WRITES = [
     PUT,
@@ -70,10 +69,10 @@ class Server:
         assert main(["keys", "allow", self.keys.path("server"), public, "--role", role]) == 0
 
     def store(self, name: str) -> Store:
-        return Store(self.clients, token=self.keys.path(name), timeout=PATIENT)
+        return Store(self.clients, token=self.keys.path(name), timeout=WATCHDOG)
 
     def last_entry(self) -> int:
-        with AdminClient(self.admin, token=self.keys.path("writer"), timeout=PATIENT) as client:
+        with AdminClient(self.admin, token=self.keys.path("writer"), timeout=WATCHDOG) as client:
             return client.status().last
 
 
@@ -118,7 +117,7 @@ def test_frames_for_several_shards_are_refused(server: Server) -> None:
     frame = commands.pack_frame(5, commands.request(b"", 1, PUT))
     runner = CallRunner(token=server.keys.path("reader"))
     request = ClientRequests(WRITE, (frame,))
-    response = runner.run(FrameCall(server.clients, set(), request, int(PATIENT * SECOND)))
+    response = runner.run(FrameCall(server.clients, set(), request, int(WATCHDOG * SECOND)))
     runner.close()
     assert type(response) is ClientResponse
     assert commands.unpack_answers(response.frames[0]) == (5, [(commands.REFUSED, READ_ONLY_KEY)])
@@ -128,7 +127,7 @@ def test_frames_for_the_executor_are_refused(server: Server) -> None:
     task = 0, False, -1, [(b"set", b"k", b"x")], None
     request = ClientRequests(EXECUTE, (pack_request(5, 0, bytes(16), 1, [task], {}),))
     runner = CallRunner(token=server.keys.path("reader"))
-    response = runner.run(FrameCall(server.clients, set(), request, int(PATIENT * SECOND)))
+    response = runner.run(FrameCall(server.clients, set(), request, int(WATCHDOG * SECOND)))
     runner.close()
     assert set(commands.unpack_answers(response.frames[0])[1]) == {
         (commands.REFUSED, READ_ONLY_KEY)
@@ -136,7 +135,7 @@ def test_frames_for_the_executor_are_refused(server: Server) -> None:
 
 
 def test_commands_exit_with_6(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
-    flags = ["--keys", server.keys.path("reader"), "--timeout", str(PATIENT), "--cluster"]
+    flags = ["--keys", server.keys.path("reader"), "--timeout", str(WATCHDOG), "--cluster"]
     for words in (["put", "k", "x"], ["put", "k", "x", "--ttl", "5"], ["lease", "grant", "5"]):
         assert main(["kv", *words, *flags, server.clients]) == 6
         assert capsys.readouterr().err == f"engine: Nothing was done: {READ_ONLY_KEY}.\n"
@@ -166,7 +165,9 @@ def test_change_of_role_applies_to_open_connections(server: Server) -> None:
 def test_reader_of_a_log_counts_but_cannot_submit(tmp_path: Path) -> None:
     with programs(tmp_path) as start:
         log = Server(start, tmp_path, "raft")
-        with CommandClient([log.clients], token=log.keys.path("reader"), timeout=PATIENT) as client:
+        with CommandClient(
+            [log.clients], token=log.keys.path("reader"), timeout=WATCHDOG
+        ) as client:
             with pytest.raises(RefusedError, match=READ_ONLY_KEY):
                 client.submit(b"command")
             assert client.count_commands().commands == 0
@@ -175,7 +176,7 @@ def test_reader_of_a_log_counts_but_cannot_submit(tmp_path: Path) -> None:
 def test_services_without_readers_refuse_the_key(server: Server) -> None:
     service = ListenerThread(server.keys.path("server"), roles=("client",))
     try:
-        store = Store(service.address, token=server.keys.path("reader"), timeout=PATIENT)
+        store = Store(service.address, token=server.keys.path("reader"), timeout=WATCHDOG)
         with store, pytest.raises(EngineError):
             store.get("k")
         assert service.counts["refused_elsewhere"]

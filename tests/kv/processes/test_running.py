@@ -6,7 +6,6 @@ import os
 import re
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,7 +14,8 @@ import pytest
 from harness import Program, programs
 from kv.running_cluster import Cluster
 from service_manager import NotifySocket, free_ports, probe, wait_for_probe
-from support import engine, eventually, power_or_skip, scaled_timeout
+from store_checks import stopped_and_checked
+from support import WATCHDOG, engine, eventually, power_or_skip
 
 from engine.kv.client.store import Store
 from engine.storage.member_dir import create_member_dir
@@ -51,18 +51,6 @@ class Running(NamedTuple):
         for address in self.probes.values():
             wait_for_probe(address, "/ready", 200)
 
-    @contextmanager
-    def stopped(self, *numbers: int) -> Iterator[None]:
-        """Stop these replicas during the block; their connections stay open."""
-        pids = [eventually(lambda n=n: self.cluster.pids().get(n)) for n in numbers]
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            for pid in pids:
-                os.kill(pid, signal.SIGCONT)
-
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
@@ -72,11 +60,9 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
             patch.setenv("NOTIFY_SOCKET", manager.name)
             cluster = Cluster(start, folder / "store", "--health", "0", "--snapshot-bytes", "20000")
         probes = {one["id"]: one["health"] for one in cluster.supervisor.json()["replicas"]}
-        try:
+        with cluster:
             yield Running(cluster, manager, probes)
             manager.clear()
-        finally:
-            cluster.down()
         assert "STOPPING=1" in manager.fields()
         assert " INFO stopping: " in cluster.supervisor.stderr()
         assert " INFO stopping: member " in (folder / "store/1.log").read_text()
@@ -111,7 +97,7 @@ def test_replica_that_is_cut_off_is_healthy_but_not_ready(running: Running, role
     running.wait_until_ready()
     statuses = running.cluster.statuses
     alone = eventually(lambda: [n for n, one in statuses().items() if one.role == role])[0]
-    with running.stopped(*(running.probes.keys() - {alone})):
+    with running.cluster.stopped(*(running.probes.keys() - {alone})):
         wait_for_probe(running.probes[alone], "/ready", 503, "no leader")
         assert probe(running.probes[alone], "/health") == (200, "ok")
         ending = "stepped down" if role == "leader" else "was the leader"
@@ -131,7 +117,7 @@ def test_replica_that_was_away_installs_a_snapshot_and_keeps_its_port(running: R
     away = min(running.probes.keys() - {cluster.leader()})
     status = eventually(lambda: cluster.statuses().get(away))
     peer, behind = f"member {status.member} at ", status.last + 10
-    with Store(cluster.dir, timeout=scaled_timeout(60)) as store:
+    with Store(cluster.dir, timeout=WATCHDOG) as store:
         os.kill(cluster.supervisor.pid, signal.SIGSTOP)  # so that the replica stays down
         try:
             cluster.kill(away)
@@ -269,7 +255,7 @@ def test_sharded_store_has_probes_and_notifies_systemd(
         monkeypatch.setenv("NOTIFY_SOCKET", manager.name)
         flags = ("--groups", "1", "--replicas", "1", "--health", "0", "--json")
         up = start("shards", "up", "--dir", tmp_path / "s", *flags)
-        try:
+        with stopped_and_checked(tmp_path / "s"):
             manager.wait_for("READY=1")
             probes = up.json()["health"]
             assert probes.keys() == {"1", "controller"}
@@ -277,7 +263,6 @@ def test_sharded_store_has_probes_and_notifies_systemd(
                 wait_for_probe(address, "/ready", 200)
             children = psutil.Process(up.pid).children(recursive=True)
             assert not [child for child in children if "NOTIFY_SOCKET" in child.environ()]
-        finally:
             up.process.terminate()
             up.succeed()
         assert "STOPPING=1" in manager.fields()

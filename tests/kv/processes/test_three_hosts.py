@@ -18,7 +18,10 @@ import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of
 from network_namespaces import PROGRAM, Hosts, ip, need_namespaces
+from store_checks import check_logs
 from support import CommandResult, eventually, is_running
+
+from engine.closeable import Closeable
 
 OPERATOR, SPARE = 4, 5
 NAMES = {"db1": 1, "db2": 2, "db3": 3, "db5": SPARE}
@@ -27,14 +30,14 @@ import asyncio
 from engine.kv.aio import AsyncStore
 
 async def main():
-    async with AsyncStore("cluster/client") as store:
+    async with AsyncStore("cluster/client", timeout=None) as store:
         print((await store.get("greeting")).value)
 
 asyncio.run(main())
 """
 
 
-class Site:
+class Site(Closeable):
     """Hosts with a home folder each, and stand-ins for ssh and scp that work on them."""
 
     def __init__(self, hosts: Hosts) -> None:
@@ -57,6 +60,7 @@ class Site:
     def shell(self, commands: str) -> CommandResult:
         """Run commands on the operator's machine."""
         env = {**os.environ, "PATH": f"{self.folder}/bin:{os.environ['PATH']}"}
+        env["PYTHONFAULTHANDLER"] = "1"  # only its log shows the crash of a replica
         return self.hosts.run(OPERATOR, "bash", "-eu", "-c", commands, cwd=self.folder, env=env)
 
     def stop(self, name: str) -> None:
@@ -69,8 +73,13 @@ class Site:
                 os.kill(pid, signal.SIGKILL)
                 eventually(lambda: not any(map(is_running, processes)))
 
+    def close(self) -> None:
+        for name in NAMES:
+            self.stop(name)
+        check_logs(*self.folder.glob("db?/*/log"), *self.folder.glob("db?/log"))
+
     def serve(self, name: str) -> None:
-        ran = self.shell(f"ssh -f {name} 'engine kv serve --dir store >store/log 2>&1'")
+        ran = self.shell(f"ssh -f {name} 'engine kv serve --dir store >>store/log 2>&1'")
         assert ran.code == 0, ran.err
 
     def all_have_applied_a_write(self) -> bool:
@@ -94,14 +103,11 @@ def five_commands(first: str) -> str:
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Site, CommandResult]]:
     need_namespaces()
-    commands = five_commands("engine kv init")
-    with Hosts(tmp_path_factory.mktemp("hosts"), SPARE) as hosts:
-        site = Site(hosts)
-        try:
-            yield site, site.shell(commands)
-        finally:
-            for name in NAMES:
-                site.stop(name)
+    *commands, status = five_commands("engine kv init").splitlines()
+    with Hosts(tmp_path_factory.mktemp("hosts"), SPARE) as hosts, Site(hosts) as site:
+        ran = site.shell("\n".join(commands))
+        assert (ran.code, ran.err) == (0, ""), ran
+        yield site, eventually(lambda: (ran := site.shell(status)).code != 4 and ran)
 
 
 def test_five_documented_commands_start_a_store(started: tuple[Site, CommandResult]) -> None:
@@ -143,7 +149,7 @@ def test_host_is_found_at_its_new_ip_address(started: tuple[Site, CommandResult]
     del site.addresses["db2"]
     site.hosts.set_names(**site.addresses)
     site.serve("db2")  # while its name does not resolve
-    assert site.shell("engine kv put while away --cluster cluster --timeout 25").code == 0
+    assert site.shell("engine kv put while away --cluster cluster --timeout never").code == 0
     site.addresses["db2"] = site.hosts.address(102)
     ip("-n", namespace, "addr", "add", f"{site.addresses['db2']}/24", "dev", "eth0")
     site.hosts.set_names(**site.addresses)
@@ -161,26 +167,21 @@ def test_replica_moves_to_another_host(started: tuple[Site, CommandResult]) -> N
     site.serve("db5")
     eventually(site.all_have_applied_a_write)
     site.stop("db1")  # the majority needs the replica that has moved
-    assert site.shell("engine kv get greeting --cluster cluster --timeout 25").out == "hello\n"
+    assert site.shell("engine kv get greeting --cluster cluster --timeout never").out == "hello\n"
 
 
 def test_five_documented_commands_start_a_sharded_store(tmp_path: Path) -> None:
     need_namespaces()
     *commands, status = five_commands("engine shards init").splitlines()
-    with Hosts(tmp_path, SPARE) as hosts:
-        site = Site(hosts)
-        try:
-            ran = site.shell("\n".join(commands))
-            assert (ran.code, ran.err) == (0, ""), ran
+    with Hosts(tmp_path, SPARE) as hosts, Site(hosts) as site:
+        ran = site.shell("\n".join(commands))
+        assert (ran.code, ran.err) == (0, ""), ran
 
-            def all_groups_serve() -> bool:  # the put has waited for one group only
-                code, out, err = site.shell(status)
-                return (code, out.count("owns 8 shards, serves 8"), err) == (0, 2, "")
+        def all_groups_serve() -> bool:  # the put has waited for one group only
+            code, out, err = site.shell(status)
+            return (code, out.count("owns 8 shards, serves 8"), err) == (0, 2, "")
 
-            eventually(all_groups_serve)
-            site.stop("db1")
-            ran = hosts.run(SPARE, sys.executable, "-c", APPLICATION, cwd=site.folder)
-            assert ran == (0, "b'hello'\n", "")
-        finally:
-            for name in NAMES:
-                site.stop(name)
+        eventually(all_groups_serve)
+        site.stop("db1")
+        ran = hosts.run(SPARE, sys.executable, "-c", APPLICATION, cwd=site.folder)
+        assert ran == (0, "b'hello'\n", "")

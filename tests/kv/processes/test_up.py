@@ -16,8 +16,9 @@ from pathlib import Path
 
 import pytest
 from harness import Program, programs
-from kv.running_cluster import Cluster, cluster
-from support import CommandResult, engine, eventually, run, scaled_timeout
+from kv.running_cluster import Cluster, cluster, complete_status
+from store_checks import stopped_and_checked
+from support import WATCHDOG, CommandResult, engine, eventually, run
 
 from engine.errors import RefusedError
 from engine.kv import cluster_config
@@ -29,7 +30,7 @@ from engine_cmd.kv.admin import _status_json, _status_line
 
 pytestmark = pytest.mark.processes
 
-SHORT_TIMEOUT = ("--timeout", str(scaled_timeout(0.4)))
+SHORT_TIMEOUT = ("--timeout", "0.4")
 WITH_FULL_STDERR = (
     "import os; os.dup2(os.open('/dev/full', os.O_WRONLY), 2); "
     "from engine_cmd.main import main; main()"
@@ -48,7 +49,7 @@ def run_cli(capsys: pytest.CaptureFixture[str], *words: str) -> CommandResult:
 
 
 def value_of(folder: Path | str, key: str) -> bytes | None:
-    with Store(str(folder), timeout=scaled_timeout(30)) as store:
+    with Store(str(folder), timeout=WATCHDOG) as store:
         found = store.get(key)
         return None if found is None else found.value
 
@@ -67,40 +68,37 @@ def remove_config_keys(folder: Path, *keys: str) -> None:
 
 def test_a_copy_is_a_cluster_of_its_own(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """The copies have two replicas, which must reach each other to elect a leader."""
-    with programs(tmp_path) as start:
+    with programs(tmp_path) as start, stopped_and_checked(tmp_path):
         original = Cluster(start, tmp_path / "original", "--replicas", "2")
-        with Store(original.dir) as store:
+        with Store(original.dir, timeout=WATCHDOG) as store:
             store.put("k", "original")
         original.down()
         endpoints = ",".join(replica.client for replica in load_cluster(original.dir))
         copies = []
-        try:
-            for name, source in (("one", "original"), ("two", "one")):
-                shutil.copytree(tmp_path / source, tmp_path / name)
-                ran = run_cli(capsys, "get", "k", "--cluster", str(tmp_path / name))
-                assert ran.code == 4, "clients must not reach the original instead"
-                assert f"start it with `engine kv up --dir {tmp_path / name}`" in ran.err
-                copies.append(Cluster(start, tmp_path / name))
-                if name == "one":
-                    copies[0].down()
-            copies[0].up()
-            ran = run_cli(capsys, "get", "k", "--cluster", endpoints, *SHORT_TIMEOUT)
-            assert ran.code == 4, "copies must not serve clients of the original"
-            original.up()
-            every = [original, *copies]
-            assert len({load_cluster(first.dir)[0].sockets for first in every}) == 3
-            for first in copies:
-                with Store(first.dir) as store:
-                    store.put("k", first.dir)
-            assert [value_of(first.dir, "k") for first in every] == [
-                b"original", *[first.dir.encode() for first in copies],
-            ]  # fmt: skip
-            for first in copies:
-                first.down()
-            assert run_cli(capsys, "get", "k", "--cluster", endpoints).out == "original\n"
-        finally:
-            for first in (original, *copies):
-                first.down()
+        for name, source in (("one", "original"), ("two", "one")):
+            shutil.copytree(tmp_path / source, tmp_path / name)
+            ran = run_cli(capsys, "get", "k", "--cluster", str(tmp_path / name))
+            assert ran.code == 4, "clients must not reach the original instead"
+            assert f"start it with `engine kv up --dir {tmp_path / name}`" in ran.err
+            copies.append(Cluster(start, tmp_path / name))
+            if name == "one":
+                copies[0].down()
+        copies[0].up()
+        ran = run_cli(capsys, "get", "k", "--cluster", endpoints, *SHORT_TIMEOUT)
+        assert ran.code == 4, "copies must not serve clients of the original"
+        original.up()
+        every = [original, *copies]
+        assert len({load_cluster(first.dir)[0].sockets for first in every}) == 3
+        for first in copies:
+            with Store(first.dir, timeout=WATCHDOG) as store:
+                store.put("k", first.dir)
+        assert [value_of(first.dir, "k") for first in every] == [
+            b"original", *[first.dir.encode() for first in copies],
+        ]  # fmt: skip
+        for first in copies:
+            first.down()
+        assert run_cli(capsys, "get", "k", "--cluster", endpoints).out == "original\n"
+        original.down()
 
 
 @contextmanager
@@ -212,7 +210,7 @@ def test_the_folder_is_moved_and_removed_while_it_is_up(
     """The cluster continues at the new path, where replicas can also restart. It stops when the
     folder is removed."""
     with cluster(tmp_path, "--replicas", "2") as made:
-        with Store(made.dir) as store:
+        with Store(made.dir, timeout=WATCHDOG) as store:
             store.put("k", "v")
         place = tmp_path / "there"
         os.rename(made.dir, place)
@@ -230,6 +228,8 @@ def test_the_folder_is_moved_and_removed_while_it_is_up(
         assert supervisor.wait() == 0, supervisor.stderr()
         made.up()
         assert value_of(made.dir, "k") == b"v"
+
+        made.planted = "ended with code"  # a replica may notice the removal first
 
         def removed() -> bool:
             shutil.rmtree(made.dir, ignore_errors=True)
@@ -259,11 +259,10 @@ def test_modules_in_the_current_folder_are_not_imported(tmp_path: Path) -> None:
     for name in ("queue.py", "random.py", "engine.py"):
         (tmp_path / name).write_text("raise SystemExit('imported by mistake')")
     command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv"]
-    ran = run([*command, "up", "--dir", "s", "--replicas", "1", "--detach", "--json"], cwd=tmp_path)
-    try:
+    with stopped_and_checked(tmp_path):
+        ran = run([*command, "up", "--dir=s", "--replicas=1", "--detach", "--json"], cwd=tmp_path)
         assert ran.code == 0, ran
         assert json.loads(ran.out)["dir"] == str(tmp_path / "s")
-    finally:
         assert run([*command, "down", "--dir", "s"], cwd=tmp_path).code == 0
 
 
@@ -277,19 +276,16 @@ def test_unwritable_stderr_does_not_stop_cluster(tmp_path: Path) -> None:
         def with_full_stderr(*words: object) -> Program:
             return start(*words, code=WITH_FULL_STDERR)
 
-        made = Cluster(with_full_stderr, tmp_path / "s", "--replicas", "1")
-        try:
+        with Cluster(with_full_stderr, tmp_path / "s", "--replicas", "1") as made:
             killed_pid = made.kill(1)
             made.wait_until_restarted(1, killed_pid)
             assert made.supervisor.running
-        finally:
-            made.down()
 
 
 def test_status_names_a_full_disk(tmp_path: Path) -> None:
     with cluster(tmp_path, "--replicas", "1") as made:
         (replica,), status = load_cluster(made.dir), made.statuses()[1]
-        output = json.loads(engine("kv", "status", "--cluster", made.dir, "--json").out)
+        output = json.loads(complete_status(made.dir, "--json").out)
         assert output["replicas"][0]["disk_full"] is False
         assert "disk" not in _status_line(replica, status)
         full = status._replace(full=True)

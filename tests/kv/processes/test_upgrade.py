@@ -12,9 +12,11 @@ from typing import Any
 
 import psutil
 import pytest
+from fixed_leader import FIXED_TIMING
 from harness import programs
 from kv.running_cluster import Cluster, cluster
-from support import CommandResult, engine, eventually, scaled_timeout
+from shards.running_store import sharded_store
+from support import WATCHDOG, CommandResult, engine, eventually
 
 import engine as package
 from engine.errors import RefusedError
@@ -28,10 +30,9 @@ from engine.kv.messages import RESTART_PENDING, STARTED_MS
 from engine.replica.client_messages import MemberStatus, Status
 from engine.storage.member_dir import create_member_dir
 from engine_cmd.kv.restart import chosen_ports, restart_arguments
+from engine_cmd.main import main
 
 pytestmark = pytest.mark.new_interpreters
-
-PATIENT = scaled_timeout(60)
 
 
 class Installation:
@@ -62,7 +63,7 @@ def three(
     """Three replicas of the installation, which their supervisor never restarts."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", str(installation.folder))
-        with cluster(tmp_path_factory.mktemp("upgrade"), "--no-restart") as started:
+        with cluster(tmp_path_factory.mktemp("upgrade"), "--no-restart", *FIXED_TIMING) as started:
             patch.undo()
             yield started
 
@@ -83,7 +84,7 @@ def upgrade(name: object, *arguments: str) -> CommandResult:
 def append_until(done: threading.Event, folder: str, key: str) -> int:
     """Append numbers to a key, and return how many; any error fails the test."""
     count = 0
-    with Store(folder, timeout=PATIENT) as store:
+    with Store(folder, timeout=WATCHDOG) as store:
         while not done.wait(0.005):
             store.append(key, f"{count},")
             count += 1
@@ -118,14 +119,13 @@ def test_upgrade_under_load_runs_new_code_and_loses_nothing(
     assert outages.result()
     replicas = json.loads(ran.out)["replicas"]
     assert [(one["previous_version"], one["version"]) for one in replicas] == [("1", "2.0")] * 3
-    with Store(three.dir, timeout=PATIENT) as store:
+    with Store(three.dir, timeout=WATCHDOG) as store:
         for key, writer in writers.items():
             expected = "".join(f"{n}," for n in range(writer.result())).encode()
             assert [row.value for row in store.prefix(key)] == [expected]
     after, leader = all_statuses(three), current_leader(before)
-    if leader and "transferring" in ran.err and after[leader].term == before[leader].term + 1:
-        assert replicas[-1]["id"] == leader  # since there was no election by chance
-        assert f"replica {leader}: transferring leadership" in ran.err
+    assert (replicas[-1]["id"], after[leader].term) == (leader, before[leader].term + 1)
+    assert f"replica {leader}: transferring leadership" in ran.err
     for number, time in start_times(three).items():
         log = Path(three.dir, f"{number}.log").read_text().rpartition("restarting with")[0]
         assert log.rfind("became leader") <= log.rfind("stepped down"), "a leader was restarted"
@@ -150,11 +150,11 @@ def test_broken_installation_restarts_nothing(three: Cluster, installation: Inst
 
 def test_second_upgrade_is_refused_until_the_first_disconnects(three: Cluster) -> None:
     started, admin = start_times(three), load_cluster(three.dir)[0].admin
-    with RestartClient(admin, timeout=PATIENT) as first:
+    with RestartClient(admin, timeout=WATCHDOG) as first:
         with pytest.raises(RefusedError, match="the restart is not prepared"):
             first.restart()
         first.prepare()
-        second = RestartClient(admin, timeout=PATIENT)
+        second = RestartClient(admin, timeout=WATCHDOG)
         with second, pytest.raises(RefusedError, match="another upgrade"):
             second.restart()
         with pytest.raises(RefusedError, match=r"another upgrade is about|does not answer"):
@@ -166,22 +166,28 @@ def test_second_upgrade_is_refused_until_the_first_disconnects(three: Cluster) -
 def test_older_release_is_refused_if_the_supervisor_does_not_restart(three: Cluster) -> None:
     endpoints, older = resolve_cluster(three.dir), all_statuses(three)[1]._replace(figures=())
     with pytest.raises(RefusedError, match="would not start it again"):
-        choose_method(endpoints, endpoints.replicas[0], older, [], PATIENT)
+        choose_method(endpoints, endpoints.replicas[0], older, [], WATCHDOG)
 
 
-def test_replica_that_does_not_come_back_stops_the_upgrade(three: Cluster, tmp_path: Path) -> None:
+def test_replica_that_does_not_come_back_stops_the_upgrade(
+    three: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: Any
+) -> None:
     """Leaves a replica down, so it is the last test of this cluster."""
     before, started, record = all_statuses(three), start_times(three), tmp_path / "record"
     script = (
         'echo $ENGINE_REPLICA_ID $ENGINE_REPLICA_HOST >> "$0"; echo text; kill $ENGINE_REPLICA_PID'
     )
-    flags = ["--json", "--timeout", "1", "--", "sh", "-c", script, str(record)]
-    # On a busy machine, the short timeout may end an attempt before the command.
-    (ran,) = (
-        eventually(lambda: (attempt := upgrade(three.dir, *flags)).code == 1 and [attempt]) or []
-    )
+    wait_until_back = GroupUpgrade._wait_until_back
+
+    def wait_briefly(self: GroupUpgrade, *arguments: Any) -> Any:
+        self._timeout = 0.2
+        return wait_until_back(self, *arguments)
+
+    monkeypatch.setattr(GroupUpgrade, "_wait_until_back", wait_briefly)
+    flags = ["--cluster", three.dir, "--json", "--", "sh", "-c", script, str(record)]
+    assert main(["kv", "upgrade", *flags]) == 1
     number, host = record.read_text().split()
-    result = json.loads(ran.out)
+    result = json.loads(capfd.readouterr().out)
     assert (host, result["replicas"]) == ("localhost", [])
     assert re.search(rf"{number}\.log, repair|replica {number} has not stopped", result["error"])
     eventually(lambda: not psutil.pid_exists(before[int(number)].pid))
@@ -210,14 +216,10 @@ def test_single_replica_keeps_the_ports_that_it_has_chosen(tmp_path: Path) -> No
 
 def test_sharded_store_is_upgraded_with_its_controller(tmp_path: Path) -> None:
     folder, sizes = str(tmp_path / "store"), ["--groups", "2", "--replicas", "1"]
-    assert engine("shards", "up", "--dir", folder, *sizes, "--detach").code == 0
-    try:
-        with Store(folder, timeout=PATIENT) as store:
-            store.put("k", "v")
-            ran = upgrade(folder, "--json")
-            assert [row.value for row in store.prefix("k")] == [b"v"]
-    finally:
-        engine("shards", "down", "--dir", folder)
+    with sharded_store(Path(folder), *sizes), Store(folder, timeout=WATCHDOG) as store:
+        store.put("k", "v")
+        ran = upgrade(folder, "--json")
+        assert [row.value for row in store.prefix("k")] == [b"v"]
     groups = [one["group"] for one in json.loads(ran.out)["replicas"]]
     assert groups == ["controller", "group 1", "group 2"]
     assert upgrade(folder).code == 3
@@ -226,7 +228,7 @@ def test_sharded_store_is_upgraded_with_its_controller(tmp_path: Path) -> None:
 def test_older_release_is_restarted_by_its_supervisor(tmp_path: Path) -> None:
     with cluster(tmp_path, "--replicas", "1") as one:
         endpoints, older = resolve_cluster(one.dir), all_statuses(one, 1)[1]._replace(figures=())
-        with choose_method(endpoints, endpoints.replicas[0], older, [], PATIENT) as restart:
+        with choose_method(endpoints, endpoints.replicas[0], older, [], WATCHDOG) as restart:
             restart()
         one.wait_until_restarted(1, older.pid)
 

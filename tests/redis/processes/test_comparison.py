@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 from command_scripts import COMMAND_SCRIPTS
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import cluster
 from random_commands import RandomCommands, generated_names
 from raw_redis_client import RawRedisClient, gateway_addresses, redis_server
 from redis_comparison import Comparison, read_everything
 from shards.running_store import sharded_store
+from store_checks import statuses_of
 from support import ci_or_full
 
-from engine.kv.admin.cluster_control import get_statuses
-from engine.kv.cluster_config import load_cluster
 from engine.redis.commands.command_table import COMMANDS
 from engine.redis.net.inline_commands import split_args
 from engine.shards.deployments.local_store import group_folder
@@ -37,7 +37,7 @@ def redis(tmp_path_factory):
 @pytest.fixture(scope="module")
 def gateways(tmp_path_factory):
     """The addresses of the leader's gateway and of a follower's."""
-    with cluster(tmp_path_factory.mktemp("r"), "--redis", "0") as group:
+    with cluster(tmp_path_factory.mktemp("r"), "--redis", "0", *FIXED_TIMING) as group:
         found = gateway_addresses(group.supervisor.json())
         yield found.pop(group.leader()), found.popitem()[1]
 
@@ -47,7 +47,7 @@ def sharded_gateways(tmp_path_factory):
     """The addresses of two groups, of which one has the shard of the hash tag."""
     options = "--groups", "2", "--replicas", "1", "--shards", "4", "--redis", "0"
     with sharded_store(tmp_path_factory.mktemp("s") / "store", *options) as folder:
-        groups = [get_statuses(load_cluster(group_folder(folder, group))) for group in (1, 2)]
+        groups = [statuses_of(group_folder(folder, group)) for group in (1, 2)]
         addresses = [status.redis.split(":") for group in groups for status in group.values()]
         yield [(host, int(port)) for host, port in addresses]
 

@@ -8,9 +8,10 @@ import time
 from contextlib import ExitStack
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import cluster
 from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
-from support import eventually, import_or_skip
+from support import WATCHDOG, eventually, import_or_skip
 
 from engine.kv.client.store import Store
 
@@ -24,7 +25,7 @@ SLOW = "local x = 0 for i = 1, 5e6 do x = x + 1 end"
 
 @pytest.fixture(scope="module")
 def group(tmp_path_factory):
-    with cluster(tmp_path_factory.mktemp("e"), "--redis", "0") as made:
+    with cluster(tmp_path_factory.mktemp("e"), "--redis", "0", *FIXED_TIMING) as made:
         yield made
 
 
@@ -47,17 +48,11 @@ def pipeline(client, commands):
 
 
 def count_entries(group, action):
-    """Return the fewest log entries that an action has taken in some runs: an election adds one."""
-
-    def last_index():
-        return max(status.last for status in group.statuses().values())
-
-    counts = []
-    for _ in range(3):
-        before = last_index()
-        action()
-        counts.append(last_index() - before)
-    return min(counts)
+    """Return the number of log entries that an action takes."""
+    leader = group.leader()
+    before = group.statuses()[leader].last
+    action()
+    return group.statuses()[leader].last - before
 
 
 @pytest.mark.parametrize("pause", ["", SLOW], ids=["quick", "slow"])
@@ -91,7 +86,7 @@ def test_pipeline_takes_one_or_two_entries(group, client):
     for commands, entries in ([("incr", f"k{n}") for n in range(100)], 1), (mixed * 20, 2):
         assert count_entries(group, lambda commands=commands: pipeline(client, commands)) == entries
     replies = pipeline(client, mixed * 2)
-    assert replies[5:] == [b"+OK\r\n", b":62\r\n", b"$2\r\n62\r\n", b":62\r\n", b"+PONG\r\n"]
+    assert replies[5:] == [b"+OK\r\n", b":22\r\n", b"$2\r\n22\r\n", b":22\r\n", b"+PONG\r\n"]
 
 
 def test_pops_of_a_busy_worker_share_the_session_of_its_gateway(group, client):
@@ -127,7 +122,7 @@ def test_transaction_with_thousands_of_keys_is_one_revision(group, client):
     assert (
         pipeline(client, [("multi",), *writes, ("exec",)])[-1] == b"*5000\r\n" + b"+OK\r\n" * 5000
     )
-    with Store(group.dir) as store:
+    with Store(group.dir, timeout=WATCHDOG) as store:
         assert len({row.modified for row in store.range()}) == 1
         assert client.call("del", *[words[1] for words in writes]) == b":5000\r\n"
         assert not list(store.leases())
@@ -165,7 +160,7 @@ def test_databases_have_their_own_keys(client):
 def test_absolute_expiry_reads_back_and_holds_across_an_outage(group, client):
     soon = time.time_ns() // 1_000_000 + 3000
     late = soon + 10**9
-    client.call("set", "relative", "v", "px", "30000")
+    client.call("set", "relative", "v", "px", "3000000")
     client.call("set", "late", "v", "pxat", str(late))
     writes = [("set", f"soon{n}", "v", "pxat", str(soon)) for n in range(1500)]
     pipeline(client, [*writes, ("rpush", "list", "x"), ("pexpireat", "list", str(soon))])
@@ -173,6 +168,7 @@ def test_absolute_expiry_reads_back_and_holds_across_an_outage(group, client):
     group.down()
     eventually(lambda: time.time() * 1000 > soon + 200)
     group.up()
+    group.settle()
     with connect(group, 1) as again:
         assert again.call("dbsize") == b":2\r\n"
         assert again.call("pexpiretime", "late") == b":%d\r\n" % late

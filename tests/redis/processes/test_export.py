@@ -7,7 +7,7 @@ from time import time
 import pytest
 from kv.running_cluster import cluster
 from raw_redis_client import RawRedisClient, gateway_addresses
-from support import engine, eventually, scaled_timeout
+from support import WATCHDOG, engine, eventually
 
 from engine.kv.client import Store
 from engine.redis.databases import key_prefix
@@ -50,7 +50,7 @@ def test_redis_reads_the_same_after_export_and_import(tmp_path):
     with (
         cluster(tmp_path, "--replicas", "1", "--redis", "0") as group,
         RawRedisClient(gateway_addresses(group.supervisor.json())[1]) as client,
-        Store(group.dir, timeout=scaled_timeout(30)) as store,
+        Store(group.dir, timeout=WATCHDOG) as store,
     ):
         eventually(lambda: client.call("sadd", "ready", "x") == b":1\r\n")
         assert not any(reply.startswith(b"-") for reply in call_all(client, WRITES))

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import random
-import signal
 import socket
 import threading
 import time
@@ -15,11 +13,14 @@ from time import monotonic_ns
 
 import psutil
 import pytest
+from fixed_leader import FIXED_TIMING
 from harness import programs
-from kv.running_cluster import Cluster, cluster
+from kv.running_cluster import Cluster, cluster, complete_status
 from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
-from support import ci_or_full, engine, eventually, scaled_timeout
+from support import ci_or_full, engine, eventually
 
+from engine.kv.admin.cluster_control import current_leader, get_statuses
+from engine.kv.cluster_config import load_cluster
 from engine.verify.history import History
 from engine.verify.linearizable import find_nonlinearizable_key
 from engine.verify.models import MODELS
@@ -62,10 +63,14 @@ class ClientGroup:
             thread.start()
 
     def stop_all(self) -> None:
+        """Stop the clients and check their history."""
         self.stop.set()
         for thread in self.threads:
-            thread.join(scaled_timeout(30))
+            thread.join()
+        assert find_nonlinearizable_key(self.history.operations(), MODELS["register"]) is None
+        assert len(set(self.counts)) == len(self.counts)
         assert not self.errors, self.errors
+        assert max(self.counts, default=0) <= len(self.counts) + self.unknown_count
 
     def _run_client(self, number: int, address: tuple[str, int]) -> None:
         try:
@@ -127,38 +132,22 @@ def kill_leader(cluster: Cluster, leader: int) -> None:
 def pause_leader(cluster: Cluster, leader: int) -> None:
     """Stop the leader's process until another one leads; then it may still execute what it has
     received."""
-    pid = cluster.pids()[leader]
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        eventually(lambda: other_leader(cluster, leader), description="another leader")
-    finally:
-        os.kill(pid, signal.SIGCONT)
-
-
-def other_leader(cluster: Cluster, excluded: int) -> int:
-    """Return the leader if it is another member than `but`, else 0. That member is not asked,
-    because it may be stopped."""
-    from engine.kv.admin.cluster_control import get_statuses
-    from engine.kv.cluster_config import load_cluster
-
-    reply_expected = get_statuses(
-        [seat for seat in load_cluster(cluster.dir) if seat.id != excluded], 0.3
-    )
-    return next((number for number, one in reply_expected.items() if one.role == "leader"), 0)
+    others = [replica for replica in load_cluster(cluster.dir) if replica.id != leader]
+    with cluster.stopped(leader):
+        eventually(lambda: current_leader(get_statuses(others)), description="another leader")
 
 
 @pytest.mark.parametrize("inject_fault", [kill_leader, pause_leader] * ci_or_full(1, 20))
 def test_acknowledged_writes_are_done_once_despite_leader_failure(
     group: Cluster, gateways: Addresses, inject_fault: Callable[[Cluster, int], None]
 ) -> None:
-    leader = group.leader()
+    leader = group.settle()
     before = group.pids()
     name = f"n{time.monotonic_ns()}"
     clients = ClientGroup([where for n, where in gateways.items() if n != leader], 10, name)
     try:
         eventually(lambda: len(clients.counts) > 60 or clients.errors, description="some counts")
         inject_fault(group, leader)
-        eventually(lambda: other_leader(group, leader), description="another leader")
         count_wanted = len(clients.counts) + 60
         eventually(
             lambda: len(clients.counts) > count_wanted or clients.errors, description="more counts"
@@ -169,18 +158,15 @@ def test_acknowledged_writes_are_done_once_despite_leader_failure(
         group.wait_until_restarted(leader, before[leader])
         with RawRedisClient(gateways[leader]) as client:  # at the same address as before
             assert client.call("ping") == b"+PONG\r\n"
-    assert len(set(clients.counts)) == len(clients.counts)
-    assert max(clients.counts) <= len(clients.counts) + clients.unknown_count
     with RawRedisClient(next(where for n, where in gateways.items() if n != leader)) as client:
         text = client.call("get", f"{name}:text").split(b"\r\n", 1)[1].decode().split()
     assert len(set(text)) == len(text)
     assert set(clients.tokens) <= set(text)
     assert len(text) <= len(clients.tokens) + clients.unknown_count
-    assert find_nonlinearizable_key(clients.history.operations(), MODELS["register"]) is None
 
 
 def test_writes_without_a_majority_fail_with_the_known_outcome(tmp_path: Path) -> None:
-    with cluster(tmp_path, "--redis", "0", "--no-restart") as made:
+    with cluster(tmp_path, "--redis", "0", "--no-restart", *FIXED_TIMING) as made:
         gateways = gateway_addresses(made.supervisor.json())
         leader = made.leader()
         with RawRedisClient(gateways[leader]) as client, RawRedisClient(gateways[leader]) as other:
@@ -268,7 +254,7 @@ def test_slow_reader_takes_little_memory_and_gets_all_replies(
         expected = b"$%d\r\n%b\r\n" % (len(value), value)
         for _ in range(many):
             assert client.reply() == expected
-        sender.join(scaled_timeout(10))
+        sender.join()
         assert other.call("del", "large") == b":1\r\n"
 
 
@@ -327,13 +313,13 @@ def test_manually_started_replicas_reach_the_leader(tmp_path: Path) -> None:
         again = start(
             *("kv", "serve", "--dir", folders[0], "--redis", f"0.0.0.0:{endpoints[0][1]}")
         )
-        assert again.wait(20) == 6
+        assert again.wait() == 6
         assert "need TLS and users" in again.stderr()
 
 
 def test_added_member_is_found_when_it_leads(tmp_path: Path) -> None:
     """The gateways did not know its ID when they were started."""
-    with cluster(tmp_path, "--redis", "0", "--replicas", "1") as made:
+    with cluster(tmp_path, "--redis", "0", "--replicas", "1", *FIXED_TIMING) as made:
         address = next(iter(gateway_addresses(made.supervisor.json()).values()))
         with RawRedisClient(address) as client:
             assert client.call("incr", "k") == b":1\r\n"
@@ -341,7 +327,7 @@ def test_added_member_is_found_when_it_leads(tmp_path: Path) -> None:
             assert engine("kv", "member", "lead", "2", "--cluster", made.dir).code == 0
             assert client.call("incr", "k") == b":2\r\n"
             assert b"raft_role:follower" in client.call("info", "raft")
-        status = json.loads(engine("kv", "status", "--cluster", made.dir, "--json").out)
+        status = json.loads(complete_status(made.dir, "--json").out)
         assert [one["redis"].split(":")[0] for one in status["replicas"]] == ["127.0.0.1"] * 2
         host, port = status["replicas"][1]["redis"].split(":")
         with RawRedisClient((host, int(port))) as client:

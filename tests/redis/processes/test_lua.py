@@ -8,6 +8,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import cluster
 from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
 from support import eventually, import_or_skip, is_running
@@ -34,7 +35,6 @@ def test_scripts_count_once_while_the_leader_is_killed(tmp_path: Path) -> None:
 
     def count(address: tuple[str, int]) -> None:
         with RawRedisClient(address) as client:
-            client.socket.settimeout(60)
             while not stop.is_set():
                 reply = client.call("eval", COUNT, "1", "count")
                 if reply.startswith(b":"):
@@ -46,7 +46,10 @@ def test_scripts_count_once_while_the_leader_is_killed(tmp_path: Path) -> None:
         wanted = len(counts) + 200
         eventually(lambda: len(counts) >= wanted, description="more counts")
 
-    with cluster(tmp_path, "--redis", "0") as group, ThreadPoolExecutor(8) as threads:
+    with (
+        cluster(tmp_path, "--redis", "0", *FIXED_TIMING) as group,
+        ThreadPoolExecutor(8) as threads,
+    ):
         addresses, leader = gateway_addresses(group.supervisor.json()), group.leader()
         with RawRedisClient(addresses.pop(leader)) as client:
             assert client.call("eval", "return 1", "0") == b":1\r\n"

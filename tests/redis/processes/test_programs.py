@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import Cluster, cluster
 from raw_redis_client import RawRedisClient, gateway_addresses
 from redis_packages import PROGRAMS, interpreter
-from support import ci_or_full, eventually, import_or_skip, run, scaled_timeout
+from support import WATCHDOG, ci_or_full, eventually, import_or_skip, run
 
 from engine.kv.client.store import Store
 from engine.testing import TemporaryStore
@@ -28,7 +29,7 @@ Addresses = dict[int, tuple[str, int]]
 @pytest.fixture(scope="module")
 def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     import_or_skip("lupa", "lua")
-    with cluster(tmp_path_factory.mktemp("p"), "--redis", "0") as made:
+    with cluster(tmp_path_factory.mktemp("p"), "--redis", "0", *FIXED_TIMING) as made:
         yield made
 
 
@@ -174,7 +175,7 @@ def contending_programs(gateways: Addresses, folder: Path) -> Iterator[Attempts]
         for process in processes:
             assert process.stdin is not None
             process.stdin.close()
-        assert [process.wait(scaled_timeout(60)) for process in processes] == [0] * len(processes)
+        assert [process.wait() for process in processes] == [0] * len(processes)
     attempts.read()
 
 
@@ -190,7 +191,7 @@ def test_counts_and_locks_are_right_while_the_leader_is_killed(
         group.wait_until_restarted(leader, pid)
         group.leader()
         attempts.wait_for_progress([f"{library}.{survivors}" for library in LIBRARIES])
-    with Store(group.dir, timeout=scaled_timeout(30)) as store:
+    with Store(group.dir, timeout=WATCHDOG) as store:
         stored = {row.key.decode(): row.value for row in store.range()}
 
     for key, found in attempts.by_key.items():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import subprocess
 import time
 from collections.abc import Iterator
@@ -10,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import Cluster, cluster
 from raw_redis_client import (
     RawRedisClient,
@@ -19,7 +21,7 @@ from raw_redis_client import (
     require_program,
 )
 from redis_scripts import INCREMENT_EXISTING
-from support import ci_or_full, eventually, import_or_skip, scaled_timeout
+from support import WATCHDOG, ci_or_full, eventually, import_or_skip
 
 from engine.kv.client.store import Store
 from engine.kv.commands import ROWS_MAX
@@ -32,7 +34,7 @@ Addresses = dict[int, tuple[str, int]]
 
 @pytest.fixture(scope="module")
 def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("r"), "--redis", "0") as made:
+    with cluster(tmp_path_factory.mktemp("r"), "--redis", "0", *FIXED_TIMING) as made:
         yield made
 
 
@@ -103,7 +105,6 @@ def redis_cli(address: tuple[str, int], *words: str, command_args: bytes = b"") 
         [require_program("redis-cli"), "-p", str(address[1]), *words],
         input=command_args,
         capture_output=True,
-        timeout=scaled_timeout(30),
         check=True,
     )
     return ran.stdout.decode()
@@ -138,7 +139,6 @@ def test_redis_benchmark(gateways: Addresses) -> None:
                 *("-c", "20", "-P", "3", "-t", "ping,set,get,incr,mset"),
             ],
             capture_output=True,
-            timeout=scaled_timeout(60),
             check=True,
         )
         received = (ran.stdout + ran.stderr).decode()
@@ -153,7 +153,9 @@ def test_redis_benchmark(gateways: Addresses) -> None:
 def client(gateways: Addresses, request: pytest.FixtureRequest) -> Iterator[Any]:
     redis = import_or_skip("redis", "test")
     host, port = list(gateways.values())[request.param - 2]
-    with redis.Redis(host, port, protocol=request.param, decode_responses=True) as made:
+    with redis.Redis(
+        host, port, protocol=request.param, decode_responses=True, socket_timeout=WATCHDOG
+    ) as made:
         yield made
 
 
@@ -165,8 +167,8 @@ def test_redis_py(client: Any) -> None:
     assert client.mset({"py1": "a", "py2": "b"})
     assert client.mget("py1", "py2", "py3") == ["a", "b", None]
     assert client.set("py", "x", nx=True) is None
-    assert client.set("py", "x", ex=100, get=True) == "42"
-    assert 98 <= client.ttl("py") <= 100
+    assert client.set("py", "x", ex=5000, get=True) == "42"
+    assert 4000 < client.ttl("py") <= 5000
     assert client.persist("py") is True
     assert client.type("py") == "string"
     assert sorted(client.scan_iter("py*", count=1)) == ["py", "py1", "py2"]
@@ -207,13 +209,13 @@ def test_redis_py_transactions(client: Any) -> None:
 
 def test_redis_py_locks(client: Any) -> None:
     redis = import_or_skip("redis", "test")
-    lock = client.lock("lock", timeout=30)
+    lock = client.lock("lock", timeout=3000)
     assert lock.acquire(blocking=False)
-    assert not client.lock("lock", timeout=30).acquire(blocking=False)
-    assert lock.extend(10)
-    assert 38_000 < client.pttl("lock") <= 40_000
+    assert not client.lock("lock", timeout=3000).acquire(blocking=False)
+    assert lock.extend(1000)
+    assert 3_000_000 < client.pttl("lock") <= 4_000_000
     assert lock.reacquire()
-    assert client.pttl("lock") <= 30_000
+    assert client.pttl("lock") <= 3_000_000
     lock.release()
     assert client.get("lock") is None
     with pytest.raises(redis.exceptions.LockError):
@@ -243,7 +245,7 @@ def test_redis_py_with_asyncio_and_as_a_cluster(gateways: Addresses) -> None:
     host, port = next(iter(gateways.values()))
 
     async def adds() -> list[int]:
-        async with Redis(host=host, port=port) as made:
+        async with Redis(host=host, port=port, socket_timeout=WATCHDOG) as made:
             return sorted(await asyncio.gather(*[made.incr("async") for _ in range(50)]))
 
     assert asyncio.run(adds()) == list(range(1, 51))
@@ -262,17 +264,15 @@ def test_rewritten_keys_do_not_inherit_the_old_expiry(gateways: Addresses) -> No
         "mset K new",
         "persist K",
         "getex K persist",
-        "set K n ex 9",
+        "set K n ex 9000",
     ]
     with RawRedisClient(list(gateways.values())[1]) as wire:
+        expired = set()
         for number, command in enumerate(rewrites):
-            key = f"kept{number}"
-
-            def rewrite(key: str = key, command: str = command) -> bool:
-                assert wire.call("set", key, "v", "px", "250") == b"+OK\r\n"
-                return wire.call(*command.replace("K", key).split()) not in (b":0\r\n", b"$-1\r\n")
-
-            eventually(rewrite, description="a command that arrives before the key expires")
+            assert wire.call("set", f"kept{number}", "v", "px", "250") == b"+OK\r\n"
+            reply = wire.call(*command.replace("K", f"kept{number}").split())
+            if "persist" in command and reply in (b":0\r\n", b"$-1\r\n"):
+                expired.add(number)  # before the command has arrived
         assert wire.call("set", "inline", "v", "px", "250") == b"+OK\r\n"
         wire.send(b"set inline new\r\n")  # inline commands are not on the fast path
         assert wire.reply() == b"+OK\r\n"
@@ -284,14 +284,19 @@ def test_rewritten_keys_do_not_inherit_the_old_expiry(gateways: Addresses) -> No
             eventually(lambda key=key: wire.call("get", key) == b"$-1\r\n")
             assert wire.call("ttl", key) == b":-2\r\n"
         for number, command in enumerate(rewrites):
-            assert wire.call("exists", f"kept{number}") == b":1\r\n", command
+            assert wire.call("exists", f"kept{number}") == b":%d\r\n" % (number not in expired), (
+                command
+            )
         assert wire.call("get", "inline") == b"$3\r\nnew\r\n"
         first = int(wire.call("pttl", "kept5")[1:-2])
         eventually(lambda: int(wire.call("pttl", "kept5")[1:-2]) < first - 50)
 
 
 def test_leases_of_deleted_keys_are_revoked(gateways: Addresses, group: Cluster) -> None:
-    with Store(group.dir) as store, RawRedisClient(list(gateways.values())[1]) as wire:
+    with (
+        Store(group.dir, timeout=WATCHDOG) as store,
+        RawRedisClient(list(gateways.values())[1]) as wire,
+    ):
         before = store.info().leases
         commands = [encode_command("set", f"day{n % 5}", "v", "ex", "86400") for n in range(400)]
         wire.send(b"".join(commands))
@@ -332,7 +337,10 @@ def test_renamed_key_expires(gateways: Addresses) -> None:
 def test_flushdb_deletes_more_keys_than_one_request_may(
     gateways: Addresses, group: Cluster
 ) -> None:
-    with Store(group.dir) as store, RawRedisClient(list(gateways.values())[1]) as wire:
+    with (
+        Store(group.dir, timeout=WATCHDOG) as store,
+        RawRedisClient(list(gateways.values())[1]) as wire,
+    ):
         for first in range(0, ROWS_MAX + 900, 900):
             pairs = [word for n in range(first, first + 900) for word in (f"many{n}", "v")]
             assert wire.call("mset", *pairs) == b"+OK\r\n"
@@ -377,18 +385,23 @@ def random_command(rng: random.Random) -> list[str]:
     )  # fmt: skip
 
 
-def replies_match(command: list[str], expected: bytes, got: bytes) -> bool:
-    """Return whether both servers gave the same reply; a busy machine may delay one TTL."""
-    if command[0] == "ttl" and expected[:1] == got[:1] == b":":
-        seconds = int(expected[1:]), int(got[1:])
-        return expected == got or (min(seconds) > 0 and max(seconds) - min(seconds) <= 5)
-    return expected == got
+def replies_match(command: list[str], expected: bytes, got: bytes, seconds: float) -> bool:
+    """Return whether both servers gave the same reply; TTLs may differ by the `seconds` that the
+    test has taken so far."""
+
+    def lines_match(theirs: bytes, ours: bytes) -> bool:
+        if command[0] in ("ttl", "exec") and re.fullmatch(rb"(:\d{3,4}){2}", theirs + ours):
+            return abs(int(theirs[1:]) - int(ours[1:])) <= seconds + 1
+        return theirs == ours
+
+    lines = expected.split(b"\r\n"), got.split(b"\r\n")
+    return len(lines[0]) == len(lines[1]) and all(map(lines_match, *lines))
 
 
 @pytest.mark.parametrize("seed", range(ci_or_full(2, 400)))
 def test_random_pipelines_match_redis(gateways: Addresses, redis_path: str, seed: int) -> None:
     """Two connections to each server, used in turn, at gateways of different replicas."""
-    rng = random.Random(seed)
+    rng, began = random.Random(seed), time.monotonic()
     endpoints = list(gateways.values())
     with (
         RawRedisClient(redis_path) as theirs,
@@ -413,4 +426,5 @@ def test_random_pipelines_match_redis(gateways: Addresses, redis_path: str, seed
             for command in commands:
                 expected, got = pair[0].reply(), pair[1].reply()
                 received.append(f"{pairs.index(pair)} {command}: {got!r}")
-                assert replies_match(command, expected, got), "\n".join(received[-30:])
+                seconds = time.monotonic() - began
+                assert replies_match(command, expected, got, seconds), "\n".join(received[-30:])

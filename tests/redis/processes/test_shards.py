@@ -5,18 +5,21 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from raw_redis_client import RawRedisClient, encode_command
 from redis_packages import interpreter
 from shards.running_store import move_shard, sharded_store
-from support import engine, eventually, import_or_skip, run
+from store_checks import (
+    statuses_of,
+    stores_checked,  # noqa: F401
+)
+from support import WATCHDOG, engine, eventually, import_or_skip, run
 from test_redis import redis_cli
 
 from engine.kernels.request_frames import slot_of
-from engine.kv.admin.cluster_control import get_statuses
-from engine.kv.cluster_config import load_cluster
 from engine.kv.sharding import shard_of, slots_of
 from engine.shards.deployments.local_store import group_folder
 
@@ -35,7 +38,7 @@ class RedisStore:
         self.folder = folder
         self.addresses: Addresses = {}
         for group in GROUPS:
-            (status,) = get_statuses(load_cluster(group_folder(folder, group))).values()
+            (status,) = statuses_of(group_folder(folder, group)).values()
             host, port = status.redis.split(":")
             self.addresses[group] = host, int(port)
 
@@ -76,7 +79,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisStore]:
 def plain_client(store: RedisStore, group: int) -> Any:
     redis = import_or_skip("redis", "test")
     host, port = store.addresses[group]
-    return redis.Redis(host, port, decode_responses=True)
+    return redis.Redis(host, port, decode_responses=True, socket_timeout=WATCHDOG)
 
 
 def cluster_client(store: RedisStore, group: int) -> Any:
@@ -84,7 +87,7 @@ def cluster_client(store: RedisStore, group: int) -> Any:
     from redis.cluster import RedisCluster
 
     host, port = store.addresses[group]
-    return RedisCluster(host, port, decode_responses=True)
+    return RedisCluster(host, port, decode_responses=True, socket_timeout=WATCHDOG)
 
 
 # --- all clients ----------------------------------------------------------------------------------
@@ -160,8 +163,9 @@ def test_commands_reach_the_keys_of_all_shards(client: Any) -> None:
     with client.pipeline(transaction=False) as pipe:
         for key in keys:
             pipe.set(key, f"value of {key}")
-        pipe.get("missing").incr("number").strlen("key1").expire("key2", 100).ttl("key2")
-        assert pipe.execute() == [True] * 100 + [None, 1, 13, True, 100]
+        pipe.get("missing").incr("number").strlen("key1").expire("key2", 5000).ttl("key2")
+        *replies, ttl = pipe.execute()
+        assert (replies, 4000 < ttl <= 5000) == ([True] * 100 + [None, 1, 13, True], True)
     assert client.mget(*keys, "missing") == [f"value of {key}" for key in keys] + [None]
     assert client.exists(*keys, "missing", "key1") == 101
     assert client.touch(*keys) == 100
@@ -199,8 +203,8 @@ def test_commands_for_several_slots_are_refused(client: Any) -> None:
 
 
 def test_locks(client: Any) -> None:
-    with client.lock("lock", timeout=30) as lock:
-        assert not client.lock("lock", timeout=30).acquire(blocking=False)
+    with client.lock("lock", timeout=3000) as lock:
+        assert not client.lock("lock", timeout=3000).acquire(blocking=False)
         assert lock.extend(10)
     assert client.get("lock") is None
 
@@ -324,16 +328,14 @@ def test_ioredis(cluster: RedisStore) -> None:
 # --- growth ---------------------------------------------------------------------------------------
 
 
-def test_clients_reconnect_to_a_store_that_becomes_sharded(
-    tmp_path_factory: pytest.TempPathFactory,
-) -> None:
-    folder = tmp_path_factory.mktemp("g") / "store"
+def test_clients_reconnect_to_a_store_that_becomes_sharded(tmp_path: Path) -> None:
+    folder = tmp_path / "store"
     up = engine("kv", "up", "--dir", str(folder), "--replicas", "1", "--redis", "0", "--detach")
     assert up.code == 0, up.err
-    (status,) = get_statuses(load_cluster(str(folder))).values()
+    (status,) = statuses_of(str(folder)).values()
     host, port = status.redis.split(":")
     redis = import_or_skip("redis", "test")
-    with redis.Redis(host, int(port), decode_responses=True) as client:
+    with redis.Redis(host, int(port), decode_responses=True, socket_timeout=WATCHDOG) as client:
         client.mset({f"key{number}": number for number in range(100)})
         options = "--groups", "2", "--replicas", "1", "--shards", str(SHARDS), "--yes"
         with sharded_store(folder, *options):

@@ -13,11 +13,12 @@ from typing import Any
 
 import psutil
 import pytest
+from fixed_leader import FIXED_TIMING
 from harness import programs
 from in_process_gateway import CertificateAuthority, TlsRedisClient, UserFile
 from kv.running_cluster import Cluster, cluster
 from raw_redis_client import RawRedisClient, encode_command, require_program
-from support import engine, eventually, import_or_skip, scaled_timeout
+from support import WATCHDOG, engine, eventually, import_or_skip
 
 pytestmark = [pytest.mark.processes, pytest.mark.new_interpreters]
 
@@ -43,6 +44,7 @@ class TlsCluster:
         """Return the connection arguments for redis-py."""
         return {
             "host": HOST, "port": self.ports[at], "username": user, "ssl": True,
+            "socket_timeout": WATCHDOG,
             "password": self.user_file.secrets[user], "ssl_ca_certs": self.authority.ca_path,
         }  # fmt: skip
 
@@ -60,7 +62,9 @@ def security_flags(authority: CertificateAuthority, user_file: UserFile) -> list
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
     folder = tmp_path_factory.mktemp("t")
     authority, user_file = CertificateAuthority(folder), UserFile(folder / "keys")
-    with cluster(folder, "--redis", "0.0.0.0:0", *security_flags(authority, user_file)) as made:
+    with cluster(
+        folder, "--redis", "0.0.0.0:0", *security_flags(authority, user_file), *FIXED_TIMING
+    ) as made:
         yield TlsCluster(made, authority, user_file)
 
 
@@ -69,9 +73,8 @@ def redis_cli(server: TlsCluster, *words: str, user: str = "", stdin: bytes = b"
     command += ["--tls", "--cacert", server.authority.ca_path]
     command += ["--user", user, "--no-auth-warning"] if user else []
     env = {**os.environ, "REDISCLI_AUTH": server.user_file.secrets[user]} if user else None
-    seconds = scaled_timeout(30)
     ran = subprocess.run([*command, *words], input=stdin, env=env, capture_output=True,
-                         timeout=seconds, check=False)  # fmt: skip
+                         check=False)  # fmt: skip
     return (ran.stdout + ran.stderr).decode()
 
 
@@ -96,7 +99,7 @@ def test_redis_py(server: TlsCluster) -> None:
         assert alice.get("py") == value[: 1 << 20]
         with alice.pipeline() as pipe:
             assert pipe.set("n", 1).incr("n").execute() == [True, 2]
-        lock = alice.lock("lock", timeout=30)
+        lock = alice.lock("lock", timeout=3000)
         assert lock.acquire(blocking=False)
         lock.release()
         assert alice.acl_whoami() == "alice"
@@ -158,7 +161,6 @@ def test_users_are_added_and_removed_by_command(server: TlsCluster) -> None:
     ):
         assert first.call("set", "d", "1") == second.call("set", "d", "2") == b"+OK\r\n"
         assert engine("keys", "user", "remove", "dora", "--dir", folder).code == 0
-        first.socket.settimeout(scaled_timeout(2))  # within about a second
         assert first.read_until_closed() == second.read_until_closed() == b""
         assert bob.call("get", "d") == b"$1\r\n2\r\n"
         with server.connect() as again:
@@ -176,7 +178,8 @@ def test_refused_connections_are_counted(server: TlsCluster) -> None:
         assert guest.read_until_closed().count(b"WRONGPASS") == 3
     assert server.counter("refused_plaintext") == 1
     assert server.counter("refused_secret") == 1
-    text = engine("kv", "metrics", "--cluster", server.cluster.dir).out
+    metrics = "kv", "metrics", "--cluster", server.cluster.dir
+    text = eventually(lambda: 'up{replica="1"} 1' in (out := engine(*metrics).out) and out)
     assert 'refused_by_reason_total{replica="1",endpoint="redis",reason="plaintext"} 1' in text
     assert "redis_wrong_secrets_total" in text
 

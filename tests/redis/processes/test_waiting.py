@@ -7,10 +7,12 @@ import threading
 from contextlib import ExitStack, suppress
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from kv.running_cluster import cluster
 from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
 from shards.running_store import move_shard, sharded_store
-from support import engine, eventually, scaled_timeout
+from store_checks import stopped_and_checked
+from support import engine, eventually
 from test_shards import SHARDS, RedisStore
 
 from engine.kv.sharding import shard_of
@@ -21,7 +23,7 @@ pytestmark = pytest.mark.processes
 
 @pytest.fixture(scope="module")
 def group(tmp_path_factory):
-    with cluster(tmp_path_factory.mktemp("w"), "--redis", "0") as made:
+    with cluster(tmp_path_factory.mktemp("w"), "--redis", "0", *FIXED_TIMING) as made:
         yield made
 
 
@@ -193,13 +195,12 @@ def test_subscriber_that_returns_as_the_store_is_sharded_gets_messages(tmp_path)
     def listen():
         while not received or b"after" not in received[-1]:
             with RawRedisClient(address) as subscriber, suppress(AssertionError):  # it is closed
-                subscriber.socket.settimeout(scaled_timeout(60))
                 received.append(subscriber.call("subscribe", "news"))
                 received.append(subscriber.reply())
 
     thread = threading.Thread(target=listen, daemon=True)
     thread.start()
-    try:
+    with stopped_and_checked(tmp_path):
         eventually(lambda: received)
         flags = "--groups", "2", "--replicas", "1", "--detach", "--yes"
         assert engine("shards", "up", "--dir", folder, *flags).code == 0
@@ -207,8 +208,6 @@ def test_subscriber_that_returns_as_the_store_is_sharded_gets_messages(tmp_path)
             eventually(
                 lambda: publisher.call("publish", "news", "after") and b"after" in received[-1]
             )
-    finally:
-        engine("shards", "down", "--cluster", folder)
 
 
 def test_waiters_and_messages_follow_a_shard(sharded, connect):

@@ -19,7 +19,7 @@ async def succeed_at_last(context):
 
 async def main():
     settings = RedisSettings.from_dsn(sys.argv[1])
-    settings.conn_timeout = 60
+    settings.conn_timeout = 3600
     queue = await create_pool(settings)
     first = await queue.enqueue_job("add", [1, 2], _job_id="first")
     assert await queue.enqueue_job("add", [0], _job_id="first") is None

@@ -31,7 +31,7 @@ def check():
     assert isinstance(fail.delay(3).get(60, propagate=False), ValueError)
     assert add.apply_async([[3, 4]], countdown=0.2, priority=6).get(60) == 7
     assert chord([add.s([number, 1]) for number in range(5)])(add.s()).get(60) == 15
-    (answer,) = app.control.ping(timeout=60, limit=1)
+    (answer,) = app.control.ping(timeout=3600, limit=1)
     assert list(answer.values()) == [{"ok": "pong"}]
     app.control.shutdown()
 

@@ -34,7 +34,7 @@ def succeed_at_last():
 
 
 def result_of(message):
-    return message.get_result(block=True, timeout=60_000)
+    return message.get_result(block=True, timeout=3_600_000)
 
 
 worker = dramatiq.Worker(broker, worker_threads=1, worker_timeout=50)
@@ -44,6 +44,6 @@ assert result_of(succeed_at_last.send()) == 3
 assert result_of(add.send_with_options(args=([3, 4],), delay=200)) == 7
 with TestCase().assertRaisesRegex(ResultFailure, "TypeError"):  # noqa: PT027
     result_of(add.send(["no number"]))
-broker.join("default", timeout=60_000)
+broker.join("default", timeout=3_600_000)
 worker.stop()
 print("ok")

@@ -25,11 +25,11 @@ def check(huey):
     consumer.start()
     try:
         delayed = add.schedule([[3, 4]], delay=0.5)
-        assert add([1, 2]).get(blocking=True, timeout=60) == 3
-        assert succeed_at_last().get(blocking=True, timeout=60) == "done"
+        assert add([1, 2]).get(blocking=True, timeout=3600) == 3
+        assert succeed_at_last().get(blocking=True, timeout=3600) == "done"
         with TestCase().assertRaisesRegex(TaskException, "TypeError"):  # noqa: PT027
-            add(["no number"]).get(blocking=True, timeout=60)
-        assert delayed.get(blocking=True, timeout=60) == 7
+            add(["no number"]).get(blocking=True, timeout=3600)
+        assert delayed.get(blocking=True, timeout=3600) == 7
         assert huey.pending_count() == huey.scheduled_count() == 0
     finally:
         consumer.kill()

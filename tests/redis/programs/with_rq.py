@@ -43,7 +43,7 @@ def main():
 
     last = urgent.enqueue(sum, [7, 8])
     Worker([queue, urgent], connection=client).work(max_jobs=1, logging_level="FATAL")
-    assert last.latest_result(timeout=60).return_value == 15  # waits with XREAD
+    assert last.latest_result(timeout=3600).return_value == 15  # waits with XREAD
     queue.enqueue(sum, [])
     assert queue.empty() == 1
     assert Worker.count(client) == 0

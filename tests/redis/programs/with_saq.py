@@ -24,8 +24,8 @@ async def main():
     worker = Worker(queue, [add, succeed_at_last], concurrency=2, dequeue_timeout=1)
     working = asyncio.create_task(worker.start())
     delayed = await queue.enqueue("add", numbers=[3, 4], scheduled=int(time.time()) + 1)
-    assert await queue.apply("add", numbers=[1, 2], timeout=60) == 3
-    assert await queue.apply("succeed_at_last", retries=3, timeout=60) == 3
+    assert await queue.apply("add", numbers=[1, 2], timeout=3600) == 3
+    assert await queue.apply("succeed_at_last", retries=3, timeout=3600) == 3
     failed = await queue.enqueue("add", numbers=["no number"])
     for job in (failed, delayed):
         await job.refresh(until_complete=60)

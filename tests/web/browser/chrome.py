@@ -11,7 +11,6 @@ import os
 import select
 import shutil
 import signal
-import time
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -19,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import IN_CI, eventually, scaled_timeout
+from support import IN_CI, WATCHDOG, eventually
 
 PROGRAMS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
 FLAGS = (
@@ -181,10 +180,8 @@ class Chrome:
                 self.events.append(reply)
 
     def _next(self, what: str) -> dict[str, Any]:
-        deadline = time.monotonic() + scaled_timeout(20)
         while b"\0" not in self._rest:
-            remaining = deadline - time.monotonic()
-            if remaining <= 0 or not select.select([self._in], [], [], remaining)[0]:
+            if not select.select([self._in], [], [], WATCHDOG)[0]:
                 pytest.fail(f"the browser does not answer {what}")
             data = os.read(self._in, 1 << 20)
             assert data, f"the browser ended before it answered {what}"

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import signal
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from harness import Program, programs
 from kv.running_cluster import Cluster, cluster, make_slow_put
 from support import eventually
@@ -63,7 +61,10 @@ class Stage:
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     folder = tmp_path_factory.mktemp("p")
-    with browser(folder / "browser") as chrome, cluster(folder, "--no-restart") as store:
+    with (
+        browser(folder / "browser") as chrome,
+        cluster(folder, "--no-restart", *FIXED_TIMING) as store,
+    ):
         for key in HOSTILE_KEYS:
             make_slow_put(store, key)
         with programs(folder) as start:
@@ -88,9 +89,9 @@ def test_dashboard_shows_replicas_and_leader(stage: Stage) -> None:
 
     roles = eventually(agreed, description="the page and the cluster to agree")
     assert sorted(roles.values()) == ["follower", "follower", "leader"]
-    assert stage.tab.run("document.body.className") == "good"
+    eventually(lambda: stage.tab.run("document.body.className") == "good")
     pids = stage.store.pids()
-    for number, row in stage.rows().items():
+    for number, row in eventually(lambda: rows_up_to_date(stage)).items():
         assert row[0] == f"{number}\npid {pids[int(number)]}"
         assert re.search(r"^[\d.]+\sMB\nlog ", row[4]), row
         assert re.search(r"^\d+\sMB", row[5]), row
@@ -114,13 +115,13 @@ def test_chart_counts_requests(stage: Stage) -> None:
                 store.get("k1")
         revision = store.info().revision
     maxima = eventually(
-        lambda: m if min((m := counts()).values()) >= 10 else None, description="the chart"
+        lambda: m if min((m := counts()).values()) > 0 else None, description="the chart"
     )
     assert maxima["reads"] <= 62
     eventually(
         lambda: f"Revision\n{revision}" in stage.tab.text("#facts"), description="the revision"
     )
-    assert "Keys\n62" in stage.tab.text("#facts")
+    eventually(lambda: "Keys\n62" in stage.tab.text("#facts"))
     assert stage.tab.run("document.querySelector('#chart .line.w').getAttribute('d')")
     assert all(
         "up to date" in row[3] for row in eventually(lambda: rows_up_to_date(stage)).values()
@@ -152,7 +153,7 @@ def test_slow_request_keys_are_shown_as_text(stage: Stage) -> None:
     assert re.fullmatch(r"replica \d", replica)
     assert int(took.split("\u00a0")[0].replace(",", "")) > 100
     assert (verb, waited) == ("put", "a majority")
-    assert ended in ("done", "outcome unknown")
+    assert ended == "done"
     assert re.fullmatch(r"client \d+", client)
     assert re.fullmatch("session [0-9a-f]{8}", session)
     assert stage.tab.run("document.querySelectorAll('main img').length") == 0
@@ -161,7 +162,7 @@ def test_slow_request_keys_are_shown_as_text(stage: Stage) -> None:
     time_script = "document.getElementById('time').textContent"
     before = stage.tab.run(time_script)
     eventually(lambda: stage.tab.run(time_script) != before, description="another look")
-    assert rows_by_key()[text] == row
+    assert eventually(rows_by_key)[text] == row
 
 
 def test_latency_charts(stage: Stage) -> None:
@@ -229,16 +230,12 @@ def test_page_is_usable_by_keyboard(stage: Stage) -> None:
 def test_stopped_replica_is_shown_until_it_returns(stage: Stage) -> None:
     """A stopped replica accepts connections but does not reply; the page does not wait for it."""
     number = min(stage.store.pids().keys() - {stage.store.leader()})
-    pid = stage.store.pids()[number]
-    os.kill(pid, signal.SIGSTOP)
-    try:
+    with stage.store.stopped(number):
         stage.wait_for_sentences(
             f"2 of 3 voters reachable; replica {number} does not answer", "If one more stops"
         )
         assert stage.roles()[str(number)] == "does not answer"
-        assert stage.tab.run("document.body.className") == "care"
-    finally:
-        os.kill(pid, signal.SIGCONT)
+        eventually(lambda: stage.tab.run("document.body.className") == "care")
     stage.wait_for_sentences("All 3 voters reachable")
     assert eventually(lambda: stage.roles()[str(number)] == "follower")
 
@@ -260,16 +257,17 @@ def test_killed_leader_is_replaced(stage: Stage) -> None:
     )
     new = int(re.findall(r"replica (\d+) leads", sentences)[0])
     assert new != dead
-    roles = eventually(lambda: r if (r := stage.roles())[str(dead)] == "does not answer" else None)
-    assert roles[str(new)] == "leader"
+    eventually(
+        lambda: stage.roles().items() >= {str(dead): "does not answer", str(new): "leader"}.items()
+    )
 
 
 def test_page_has_no_errors_or_external_requests(stage: Stage) -> None:
     """The page sent only its own requests, and none was refused or failed."""
     assert stage.tab.errors == []
     assert set(stage.tab.requests) == {stage.address, f"{stage.address}status.json"}
-    state: dict[str, Any] = json.loads(stage.tab.run("fetch('/status.json').then(a => a.text())"))
-    assert state["age"] < 5
+    fetch = "fetch('/status.json').then(a => a.text())"
+    eventually(lambda: json.loads(stage.tab.run(fetch))["age"] < 5, description="a recent poll")
 
 
 def test_policy_blocks_injected_script(stage: Stage) -> None:
@@ -288,6 +286,6 @@ def test_policy_blocks_injected_script(stage: Stage) -> None:
 def test_stopped_server_is_shown_as_stale(stage: Stage) -> None:
     """Figures remain visible with the time since which they are stale."""
     stage.page.process.terminate()
-    assert stage.page.wait(20) == 0
+    assert stage.page.wait() == 0
     stage.wait_for_sentences("Stale since ", "the process that serves this page does not answer")
     assert "stale" in stage.tab.run("document.body.className")

@@ -7,8 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from harness import programs
-from playground.running_playground import RunningPlayground
+from playground.running_playground import RunningPlayground, playgrounds
 from support import ci_or_full, eventually, is_running
 from web.browser.chrome import Tab, browser
 from web.browser.layout import check_layout
@@ -95,7 +94,7 @@ def pid_in(reply: str) -> int:
 @pytest.fixture(scope="module")
 def opened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     folder = tmp_path_factory.mktemp("playground")
-    with browser(folder / "profile") as chrome, programs(folder) as start:
+    with browser(folder / "profile") as chrome, playgrounds(folder) as start:
         playground = RunningPlayground(start("playground", "--json", "--round-seconds", 5))
         page = Page(playground, chrome.tab())
         page.tab.size(1280, 900)

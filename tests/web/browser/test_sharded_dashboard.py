@@ -13,13 +13,12 @@ from harness import programs
 from shards.memory_groups import keys_of
 from shards.running_hosts import free_host, sharded_hosts
 from shards.running_store import connect_controller, sharded_store
-from support import eventually
+from store_checks import statuses_of
+from support import WATCHDOG, eventually
 from web.browser.chrome import Tab, browser
 from web.browser.layout import check_latency_charts, check_layout
 
-from engine.kv.admin.cluster_control import get_statuses
 from engine.kv.client.store import Store
-from engine.kv.cluster_config import load_cluster
 from engine.shards.deployments.local_store import group_folder
 
 pytestmark = pytest.mark.processes
@@ -53,7 +52,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     folder = tmp_path_factory.mktemp("p")
     flags = ("--groups", "2", "--replicas", "1", "--shards", str(SHARDS))
     with browser(folder / "browser") as chrome, sharded_store(folder / "store", *flags) as store:
-        with Store(store) as client:
+        with Store(store, timeout=WATCHDOG) as client:
             for shard in range(SHARDS):
                 client.put(*keys_of(shard, SHARDS, 1), b"v" * (1000 * shard + 1050))
         with programs(folder) as start:
@@ -92,7 +91,7 @@ def test_move_is_shown_live(stage: Stage) -> None:
     """The next owner is stopped, so the move lasts until it continues."""
     with connect_controller(stage.folder) as controller:
         shard = controller.query().owners.index(1)
-    (receiver,) = get_statuses(load_cluster(group_folder(stage.folder, 2))).values()
+    (receiver,) = statuses_of(group_folder(stage.folder, 2)).values()
     os.kill(receiver.pid, signal.SIGSTOP)
     try:
         with connect_controller(stage.folder) as controller:

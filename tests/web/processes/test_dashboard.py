@@ -15,12 +15,14 @@ from typing import Any
 
 import pytest
 from curve_keys import KeyFolders
+from fixed_leader import FIXED_TIMING
 from harness import Program, programs
-from kv.running_cluster import Cluster, cluster, make_slow_put
+from kv.running_cluster import Cluster, cluster, complete_status, make_slow_put
 from shards.running_store import sharded_store
-from support import engine, eventually, import_or_skip, scaled_timeout
+from store_checks import statuses_of
+from support import WATCHDOG, engine, eventually, import_or_skip
 
-from engine.kv.admin.cluster_control import get_statuses, stop_cluster
+from engine.kv.admin.cluster_control import stop_cluster
 from engine.kv.admin.metrics import (
     HOST_INFO,
     PREFIX,
@@ -40,7 +42,7 @@ pytestmark = pytest.mark.processes
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("k")) as made:
+    with cluster(tmp_path_factory.mktemp("k"), *FIXED_TIMING) as made:
         yield made
 
 
@@ -56,15 +58,19 @@ class MetricsServer:
 
     def get(self, path: str) -> str:
         base = self.address.rpartition("/")[0]
-        with urllib.request.urlopen(base + path, timeout=scaled_timeout(10)) as answer:
+        with urllib.request.urlopen(base + path, timeout=WATCHDOG) as answer:
             return str(answer.read().decode())
 
     def status(self) -> Any:
         return json.loads(self.get("/status.json"))
 
+    def good_status(self) -> Any:
+        """Return the first status of a poll that all replicas have answered in time."""
+        return eventually(lambda: (status := self.status())["level"] == "good" and status)
+
     def end(self) -> None:
         self.program.process.terminate()
-        assert self.program.wait(20) == 0
+        assert self.program.wait() == 0
         assert self.program.stderr() == ""
 
 
@@ -75,6 +81,17 @@ def serve(tmp_path: Path) -> Iterator[Callable[..., MetricsServer]]:
         yield lambda verb, *words: MetricsServer(start("kv", verb, "--json", *words))
 
 
+def metrics_of(cluster: str) -> str:
+    """Return the metrics once all replicas have answered in time."""
+
+    def complete() -> str:
+        ran = engine("kv", "metrics", "--cluster", cluster)
+        assert (ran.code, ran.err) == (0, "")
+        return "" if re.search(r"^engine_kv_up\{.*\} 0$", ran.out, re.M) else ran.out
+
+    return eventually(complete, "the metrics of all replicas")
+
+
 def names_in(text: str) -> set[str]:
     parser = import_or_skip("prometheus_client.parser", "test")
     families = parser.text_string_to_metric_families(text)
@@ -83,18 +100,17 @@ def names_in(text: str) -> set[str]:
 
 def test_all_metrics_come_from_a_real_cluster(three: Cluster) -> None:
     """Every documented metric is exported, and no others are."""
-    ran = engine("kv", "metrics", "--cluster", three.dir)
-    assert (ran.code, ran.err) == (0, "")
+    text = metrics_of(three.dir)
     others = {PREFIX + name for name in (HOST_INFO, REFUSED_TOTAL, *SHARD_GAUGES)}
-    assert names_in(ran.out) == metric_names() - others
-    assert ran.out.count("engine_kv_up{") == 3
+    assert names_in(text) == metric_names() - others
+    assert text.count("engine_kv_up{") == 3
 
 
 def histogram_counts(folder: str) -> Counter[str]:
     """Return the counts of the histograms and of answered requests, summed over a store's groups.
     The parser of OpenMetrics checks the buckets of each histogram, and its count."""
     parser = import_or_skip("prometheus_client.openmetrics.parser", "test")
-    text = engine("kv", "metrics", "--cluster", folder).out
+    text = metrics_of(folder)
     wanted = re.findall(r"^.*(?:_duration_seconds|(?:write|read)_requests_total\{).*\n", text, re.M)
     counts = Counter[str]()
     for family in parser.text_string_to_metric_families("".join(wanted) + "# EOF\n"):
@@ -114,16 +130,14 @@ def test_histograms_count_each_request_of_both_protocols(tmp_path: Path, sharded
             folder = stack.enter_context(sharded_store(tmp_path / "s", "--groups", "2", *flags))
         else:
             folder = stack.enter_context(cluster(tmp_path, *flags)).dir
-        with Store(folder) as store:
+        with Store(folder, timeout=WATCHDOG) as store:
             for number in range(20):
                 store.put(f"k{number}", "v")
                 store.get(f"k{number}")
         native = histogram_counts(folder)
-        (status,) = get_statuses(
-            load_cluster(group_folder(folder, 1) if sharded else folder)
-        ).values()
+        (status,) = statuses_of(group_folder(folder, 1) if sharded else folder).values()
         host, _, port = status.redis.rpartition(":")
-        with redis.Redis(host, int(port), socket_timeout=scaled_timeout(30)) as client:
+        with redis.Redis(host, int(port), socket_timeout=WATCHDOG) as client:
             for command in (("SET", "v"), ("GET",)):
                 pipeline = client.pipeline(transaction=False)
                 for number in range(100):
@@ -145,20 +159,19 @@ def test_metrics_and_data_of_a_sharded_store(
     """All groups and the controller are included, and so are groups that join later."""
     flags = ("--groups", "2", "--replicas", "1", "--shards", "4")
     with sharded_store(tmp_path / "store", *flags) as folder:
-        with Store(folder) as store:
+        with Store(folder, timeout=WATCHDOG) as store:
             for number in range(50):
                 store.put(f"k{number}", "v")
-        ran = engine("kv", "metrics", "--cluster", folder)
-        assert (ran.code, ran.err) == (0, "")
+        text = metrics_of(folder)
         names = {PREFIX + name for name in SHARD_GAUGES}
-        assert names <= names_in(ran.out)
+        assert names <= names_in(text)
         for series in ('up{group="2"', 'up{group="controller"', 'shards{group="1"'):
-            assert f'engine_kv_{series},replica="1"}} ' in ran.out
+            assert f'engine_kv_{series},replica="1"}} ' in text
         page = serve("page", "--cluster", folder)
         sentences = ["2 groups serve all 4 shards."]
         eventually(lambda: page.status()["sentences"] == sentences, description="all shards")
-        state = page.status()
-        assert (state["level"], state["figures"]["keys"]) == ("good", 50)
+        state = page.good_status()
+        assert state["figures"]["keys"] == 50
         assert [row["served"] for row in state["shards"]["groups"]] == [2, 2]
         assert [row["group"] for row in state["replicas"]] == ["1", "2", "controller"]
         by_endpoints = ["--cluster", load_cluster(controllers_folder(folder))[0].admin]
@@ -204,8 +217,9 @@ def test_replicas_on_other_hosts(tmp_path: Path, serve: Callable[..., MetricsSer
         both = f"{admin},tcp://127.0.0.3:{unused.getsockname()[1]}"
         page = serve("page", "--cluster", both, "--keys", keys.path("operator"))
         sentences = ["The only voter reachable; replica 1 leads term 1; replica 2 does not answer."]
-        eventually(lambda: page.status()["sentences"] == sentences, description="a leader")
-        rows = page.status()["replicas"]
+        rows = eventually(lambda: (now := page.status())["sentences"] == sentences and now)[
+            "replicas"
+        ]
         assert [(row["host"], row["member"], row["seat"]) for row in rows] == [
             ("127.0.0.2", member, "voter"),
             ("127.0.0.3", None, "unknown"),
@@ -234,12 +248,12 @@ def test_metrics_are_collected_on_request(
 
     def turns() -> float:
         found = re.findall(r'^engine_kv_turns_total\{replica="1"\} (\d+)$', text(), re.MULTILINE)
-        return int(found[0])
+        return int(found[0]) if found else 0
 
     def text() -> str:
         return served.get("/metrics")
 
-    before = turns()
+    before = eventually(turns)
     eventually(lambda: turns() > before, description="more turns")
     with pytest.raises(urllib.error.HTTPError, match="404"):
         served.get("/status.json")
@@ -250,8 +264,8 @@ def test_page(three: Cluster, serve: Callable[..., MetricsServer]) -> None:
     served = serve("page", "--cluster", three.dir)
     assert "<title>store</title>" in served.get("/")
     assert "engine_kv_up{" in served.get("/metrics")
-    status = served.status()
-    assert (status["cluster"], status["level"]) == ("store", "good")
+    status = served.good_status()
+    assert status["cluster"] == "store"
     assert status["leader"] == three.leader()
     assert {one["id"]: one["pid"] for one in status["replicas"]} == three.pids()
     served.end()
@@ -274,21 +288,19 @@ def test_slow_write_waiting_for_majority_is_shown(
     status = eventually(slow_request, description="the request")
     assert status["key"] == r"<b>slow</b> \xff\x00" + "x" * 50 + "…"
     assert (status["verb"], status["waited"]) == ("put", "a majority")
-    assert status["ended"] in ("done", "unknown"), "a leader without a quorum steps down"
-    assert 100 < status["took_ms"] < scaled_timeout(30) * 1000
-    assert status["seconds_ago"] < scaled_timeout(30)
+    assert status["ended"] == "done"
+    assert 100 < status["took_ms"] < WATCHDOG * 1000
+    assert status["seconds_ago"] < WATCHDOG
     assert re.fullmatch(r"client \d+", status["client"])
     assert re.fullmatch("[0-9a-f]{8}", status["session"]), (
         "only part of the session id, so it cannot be misused"
     )
     assert status["replica"] in (1, 2, 3)
-    counted = re.findall(
-        r"^engine_kv_slow_requests_total\{.*\} (\d+)$", served.get("/metrics"), re.M
-    )
-    assert sum(map(int, counted)) >= 1
+    counted = r"^engine_kv_slow_requests_total\{.*\} [1-9]"
+    eventually(lambda: re.search(counted, served.get("/metrics"), re.M))
     assert all(one["key"] is None for one in without_keys.status()["slow"])
     assert "slow</b>" not in without_keys.get("/status.json")
-    ran = engine("kv", "status", "--cluster", three.dir, "--json")
+    ran = complete_status(three.dir, "--json")
     slow = [one for row in json.loads(ran.out)["replicas"] for one in row["slow"]]
     assert status["key"] in [one["key"] for one in slow]
     admins = ",".join(replica.admin for replica in load_cluster(three.dir))
@@ -307,7 +319,7 @@ def test_slow_write_waiting_for_disk_is_shown(
         for name, value in power.environment().items():
             monkeypatch.setenv(name, value)
         alone = cluster(tmp_path, "--replicas", "1")
-        with alone as made, Store(made.dir, timeout=scaled_timeout(30)) as store:
+        with alone as made, Store(made.dir, timeout=WATCHDOG) as store:
             store.put("k", "v")
             power.delay_syncs(400)
             store.put("slow", "v")
@@ -341,12 +353,12 @@ def test_dashboard_reports_stopped_and_removed_cluster(
 ) -> None:
     with cluster(tmp_path) as made:
         served = serve("page", "--cluster", made.dir)
-        assert served.status()["level"] == "good"
+        served.good_status()
         made.down()
         eventually(lambda: "No replica answers" in served.status()["sentences"][0])
         assert engine("kv", "metrics", "--cluster", made.dir).out.count(" 0\n") == 3
         made.up()
-        eventually(lambda: served.status()["level"] == "good", description="all to be well")
+        served.good_status()
         made.down()
         shutil.rmtree(made.dir)
         eventually(lambda: "has no store" in served.status()["sentences"][0])
