@@ -1,4 +1,4 @@
-"""Test cases of the KV labs, for any lab with the interface of `KvLab`.
+"""Test cases of the KV labs, for any lab with the interface of `kv_lab.Lab`.
 
 They are those of MIT's lab 3 of 2021 (`3A`, `3B`: a replicated store with put, append and get), of
 the single servers of 2024 (`kvsrv`) and 2025 (`kvsrv1`, values with versions), its `lock`, and
@@ -17,13 +17,12 @@ import random
 import re
 import threading
 from collections.abc import Callable, Sequence
-from time import monotonic
 from typing import Any
 
-from support import check_speed, scaled_timeout
-
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
+from engine.kv.client.core import RETRY_AFTER
 from engine.kv.locks.fenced import FencedLock
+from engine.sansio import SECOND
 from engine.verify.history import Operation
 
 Make = Callable[..., Any]
@@ -31,15 +30,11 @@ Make = Callable[..., Any]
 
 LIMIT = 1000
 """The labs' maxraftstate."""
-LOG_BYTES_MAX = 8 * LIMIT
 SNAPSHOT_BYTES_MAX = 500
 OPERATION_SECONDS_MAX = 0.1 / 3
 """Three operations in a heartbeat interval."""
 HEAL_SECONDS = 3.0
-"""Limit for requests that waited in a minority to finish after the network healed; checked by a
-soak."""
-SETTLE_SECONDS = 10.0
-"""Limit for an idle replica to truncate its log and take a snapshot."""
+"""Limit for requests that waited in a minority to finish after the network healed."""
 STUCK_SECONDS = 1.0
 """Time for which requests to a minority must not finish."""
 ROUND_SIZE = 1_000_000
@@ -62,8 +57,8 @@ class Load:
     of twenty is a put. `values` has the expected values of clients with keys of their own. Requests
     may time out only with `may_fail`."""
 
-    def __init__(self, keys: int, *, own: bool, pause: float, may_fail: bool, tag: int) -> None:
-        self.keys, self.own, self.pause, self.may_fail, self.tag = keys, own, pause, may_fail, tag
+    def __init__(self, keys: int, *, own: bool, may_fail: bool, tag: int) -> None:
+        self.keys, self.own, self.may_fail, self.tag = keys, own, may_fail, tag
         self.values: dict[int, str] = {}
 
     def work(self, clerk: Any, me: int, over: threading.Event) -> int:
@@ -87,9 +82,9 @@ class Load:
                     found = clerk.get(key)
                     assert not self.own or found == expected, f"{found!r} is not {expected!r}"
             except (OutcomeUnknown, ConnectionFailed):
-                assert self.may_fail, f"no answer: {clerk.lab.describe()}"
-            if self.pause:
-                over.wait(self.pause)
+                if not self.may_fail:
+                    raise
+            over.wait(clerk.lab.pause)
         self.values[me] = expected
         return number
 
@@ -106,18 +101,18 @@ def inject_faults(lab: Any, seconds: float, *, restarts: bool, partitions: bool)
     """Inject faults for so many seconds: a new partition every 1.0 to 1.2 s, and in the middle a
     crash and restart of all replicas. All are connected at the end."""
     lab.leader()
-    end, crash_at = monotonic() + seconds, monotonic() + seconds / 2 if restarts else None
-    split_at = monotonic() + min(0.2, seconds / 5) if partitions else None
-    while (now := monotonic()) < end:
+    end, crash_at = lab.now() + seconds, lab.now() + seconds / 2 if restarts else None
+    split_at = lab.now() + min(0.2, seconds / 5) if partitions else None
+    while (now := lab.now()) < end:
         if crash_at is not None and now >= crash_at:
             crash_at = None
             lab.kill(*range(lab.servers))
             lab.restart(*range(lab.servers))
             lab.leader()
-            end = max(end, monotonic() + seconds / 3)
+            end = max(end, lab.now() + seconds / 3)
         elif split_at is not None and now >= split_at:
             lab.partition_at_random()
-            split_at = monotonic() + 1 + lab.rng.randrange(200) / 1000
+            split_at = lab.now() + 1 + lab.rng.randrange(200) / 1000
         else:
             times = [t for t in (end, crash_at, split_at) if t is not None]
             lab.run_for(max(0.0, min(times) - now))
@@ -137,7 +132,6 @@ def generic(
     short_timeouts: bool = False,
     rounds: int = 3,
     seconds: float = 5.0,
-    pause: float = 0.0,
 ) -> None:
     """Clients use a key of their own, or random ones, while faults of these kinds occur. Each
     append is present once and in order; logs are short if there are snapshots, and no snapshots are
@@ -148,7 +142,7 @@ def generic(
     clerks = [lab.clerk(0.3) if short_timeouts else lab.clerk() for _ in range(clients)]
     observer = lab.clerk()
     for turn in range(rounds):
-        load = Load(clients, own=not random_keys, pause=pause, may_fail=short_timeouts, tag=turn)
+        load = Load(clients, own=not random_keys, may_fail=short_timeouts, tag=turn)
         threads = lab.start_threads(clerks, load.work)
         inject_faults(lab, seconds, restarts=restarts, partitions=partitions)
         threads.stop()
@@ -179,13 +173,12 @@ def check_sizes(lab: Any, limit: int) -> None:
     if limit:
         if not lab.snapshots():  # on a busy machine the clients may have written too little
             lab.clerk().put("k", "." * limit)
-        began = monotonic()
-        small = lab.until(lambda: lab.log_bytes() <= 8 * limit, SETTLE_SECONDS)
-        assert small, f"{lab.log_bytes()} bytes of log"
-        check_speed(monotonic() - began, 2.0, "cutting the log")
-        began = monotonic()
-        assert lab.until(lambda: len(lab.snapshots()) > 0, SETTLE_SECONDS), "no snapshot was taken"
-        check_speed(monotonic() - began, 1.0, "taking a snapshot")
+        began = lab.now()
+        lab.until(lambda: lab.log_bytes() <= 8 * limit, "short logs")
+        lab.check_time(began, 2.0, "cutting the log")
+        began = lab.now()
+        lab.until(lab.snapshots, "a snapshot")
+        lab.check_time(began, 1.0, "taking a snapshot")
     else:
         assert not lab.snapshots(), "a snapshot was taken, and none was to be"
 
@@ -209,9 +202,9 @@ def heal_partition(lab: Any, threads: Any) -> None:
     """Connect all replicas, and check that the pending put and get of the minority end soon."""
     assert not threads.results, f"a minority has answered: {threads.results}"
     lab.connect_all()
-    healed = monotonic()
+    healed = lab.now()
     assert threads.stop()[1] in ("15", "16")
-    check_speed(monotonic() - healed, HEAL_SECONDS, "an answer after the heal")
+    lab.check_time(healed, HEAL_SECONDS, "an answer after the heal")
 
 
 def speed(make: Make, limit: int = 0, operations: int = 1000) -> None:
@@ -219,13 +212,11 @@ def speed(make: Make, limit: int = 0, operations: int = 1000) -> None:
     lab = make(3, snapshot_bytes=limit)
     clerk = lab.clerk()
     clerk.get("x")
-    expected, began = [], monotonic()
+    began = lab.now()
     for number in range(operations):
         clerk.append("x", unique_text(0, number))
-        expected.append(number)
-    took = (monotonic() - began) / operations
-    check_order(clerk.get("x"), 0, expected)
-    check_speed(took, OPERATION_SECONDS_MAX, "an operation")
+    lab.check_time(began, operations * OPERATION_SECONDS_MAX, f"{operations} operations")
+    check_order(clerk.get("x"), 0, range(operations))
     check_sizes(lab, limit)
 
 
@@ -239,9 +230,7 @@ def unreliable_one_key(make: Make, clients: int = 5, appends: int = 10, servers:
         for number in range(appends):
             clerk.append("k", unique_text(me, number))
 
-    threads = lab.start_clients(clients, work)
-    assert lab.until(lambda: threads.ended, 60), "no end"
-    threads.stop()
+    lab.start_clients(clients, work).stop()
     value = observer.get("k")
     for me in range(clients):
         check_order(value, me, range(appends))
@@ -286,8 +275,7 @@ def snapshot_rpc(make: Make) -> None:
         majority.put(f"{number}", f"{number}")
     lab.run_for(1.0)
     majority.put("b", "B")
-    small = lab.until(lambda: lab.log_bytes() <= LOG_BYTES_MAX, SETTLE_SECONDS)
-    assert small, f"{lab.log_bytes()} bytes of log"
+    check_sizes(lab, LIMIT)
     lab.partition([0, 2], [1])
     for key, value in (("c", "C"), ("d", "D")):
         majority.put(key, value)
@@ -313,12 +301,12 @@ def snapshot_size(make: Make, rounds: int = 200, seconds: float = 20.0) -> None:
     lab = make(3, snapshot_bytes=LIMIT)
     disable_history(lab)
     clerk = lab.clerk()
-    began = monotonic()
+    began = lab.now()
     for _ in range(rounds):
         for value in ("0", "1"):
             clerk.put("x", value)
             assert clerk.get("x") == value
-    check_speed(monotonic() - began, seconds, "the load")
+    lab.check_time(began, seconds, "the load")
     check_sizes(lab, LIMIT)
     assert max(lab.snapshots()) <= SNAPSHOT_BYTES_MAX, f"{lab.snapshots()} bytes of snapshot"
 
@@ -332,7 +320,7 @@ def retry_across_snapshot(make: Make) -> None:
     clerk.append("k", unique_text(0, 0))
     lab.proxy.cut(clerk.name, "*", "reply")
     threads = lab.start_threads([clerk], lambda one, me, over: one.append("k", unique_text(0, 1)))
-    assert lab.until(lambda: unique_text(0, 1) in other.get("k"), 10.0), "it is not done"
+    lab.until(lambda: unique_text(0, 1) in other.get("k"), "the append")
     before = lab.statuses()[lab.leader()].applied
     number = 0
     while min(s.snapshot for s in lab.statuses().values()) <= before:
@@ -370,14 +358,14 @@ def deposed_leader(make: Make) -> None:
     definite failure. This is beyond the labs."""
     lab = make(3)
     observer = lab.clerk()
-    for number in range(10):  # on a busy computer the leader may step down before the request comes
-        observer.put("k", "")
-        error = append_to_deaf_leader(lab, unique_text(0, number))
-        observer.append("k", ".")  # commits or replaces every earlier entry
-        if unique_text(0, number) in observer.get("k"):
-            assert isinstance(error, OutcomeUnknown), repr(error)
-            return
-    raise AssertionError("no request reached a leader before it stepped down")
+    observer.put("k", "")
+    error = append_to_deaf_leader(lab, unique_text(0, 0))
+    observer.append("k", ".")  # commits or replaces every earlier entry
+    if unique_text(0, 0) in observer.get("k"):
+        assert isinstance(error, OutcomeUnknown), repr(error)
+    else:  # a real leader may step down before the request arrives
+        assert not lab.is_simulated, f"the successor has not executed the request: {error!r}"
+        assert error is not None, "an acknowledged append is lost"
 
 
 # --- kvsrv: one server ---------------------------------------------------------------------------
@@ -436,18 +424,15 @@ def _check_append_order(results: Sequence[tuple[int, str, str]], whole: str) -> 
 # --- kvsrv1: values with versions ----------------------------------------------------------------
 
 
-def check_put(clerk: Any, key: str, value: str, version: int) -> None:
-    """Check that a put of the only writer succeeds. A client also retries on a reliable network if
-    the response is slow, and then reports "maybe"."""
+def check_put(clerk: Any, key: str, value: str, version: int, expected: str = "ok") -> None:
+    """Check the result of a put of the only writer. A client also retries on a reliable network if
+    the response is slow, and may then report "maybe"."""
+    began = clerk.lab.now()
     result = clerk.put_version(key, value, version)
-    if result != "ok":
-        assert (result, clerk.get_version(key)) == ("maybe", (value, version + 1))
-
-
-def refusal_of_put(clerk: Any, key: str, value: str, version: int) -> str:
-    """Return the answer to a put that must fail, from the first call that needs no retry."""
-    results = (clerk.put_version(key, value, version) for _ in range(100))
-    return next((result for result in results if result != "maybe"), "maybe")
+    if result != expected:
+        assert result == "maybe", f"{result} instead of {expected}"
+        assert clerk.lab.now() - began >= RETRY_AFTER / SECOND, "maybe, without a retry"
+        assert expected != "ok" or clerk.get_version(key) == (value, version + 1)
 
 
 def reliable_put(make: Make) -> None:
@@ -456,8 +441,9 @@ def reliable_put(make: Make) -> None:
     clerk = lab.clerk()
     check_put(clerk, "k", "6.824", 0)
     assert clerk.get_version("k") == ("6.824", 1)
-    assert refusal_of_put(clerk, "k", "6.824", 0) == "version"
-    assert refusal_of_put(clerk, "y", "6.824", 1) == "nokey"
+    check_put(clerk, "k", "6.824", 0, "version")
+    check_put(clerk, "y", "6.824", 1, "nokey")
+    assert clerk.get_version("k") == ("6.824", 1)
     assert clerk.get_version("y") == ("", 0)
 
 
@@ -554,7 +540,6 @@ def versions_linearizable(
     limit: int = 0,
     rounds: int = 3,
     seconds: float = 1.0,
-    pause: float = 0.0,
     keys: int = 100,
 ) -> None:
     """15 clients, seven replicas, an unreliable network, partitions, crashes of all replicas. The
@@ -567,7 +552,7 @@ def versions_linearizable(
             15,
             lambda: inject_faults(lab, seconds, restarts=True, partitions=True),
             keys=keys,
-            pause=pause,
+            pause=lab.pause,
         )
         ok, maybe = ok + won["ok"], maybe + won["maybe"]
         check_sizes(lab, limit)
@@ -589,8 +574,7 @@ def snapshot_rpc_versions(make: Make) -> None:
         put_at_least_once(majority, f"{number % 25}", f"{number}", number // 25)
     lab.run_for(1.0)
     put_at_least_once(majority, "b", "B", 0)
-    small = lab.until(lambda: lab.log_bytes() <= LOG_BYTES_MAX, SETTLE_SECONDS)
-    assert small, f"{lab.log_bytes()} bytes of log"
+    check_sizes(lab, LIMIT)
     lab.partition([0, 2], [1])
     put_at_least_once(majority, "c", "C", 0)
     for key, found in (("a", ("A", 1)), ("b", ("B", 1)), ("1", ("26", 2)), ("24", ("49", 2))):
@@ -618,12 +602,11 @@ def speed_versions(make: Make, limit: int = 0, operations: int = 1000) -> None:
     """The same as `speed`, with versions."""
     lab = make(3, snapshot_bytes=limit)
     clerk = lab.clerk()
-    began = monotonic()
+    began = lab.now()
     for number in range(operations):
         check_put(clerk, "x", f"{number}", number)
-    took = (monotonic() - began) / operations
+    lab.check_time(began, operations * OPERATION_SECONDS_MAX, f"{operations} operations")
     assert clerk.get_version("x") == (f"{operations - 1}", operations)
-    check_speed(took, OPERATION_SECONDS_MAX, "an operation")
 
 
 # --- locks ---------------------------------------------------------------------------------------
@@ -642,7 +625,7 @@ class VersionLock:
             holder, version = self.clerk.get_version(self.name)
             if holder != self.me:
                 if holder:
-                    self.clerk.lab.over.wait(0.01)
+                    self.clerk.lab.run_for(0.01)
                     continue
                 results = self.clerk.put_version(self.name, self.me, version)
                 if results == "ok":
@@ -662,11 +645,7 @@ class VersionLock:
 
 def fenced_lock(clerk: Any, name: str) -> Any:
     """Return a lock whose renewals are so rare that they do not make up for a lost watch."""
-    return FencedLock(clerk.store, name, ttl=scaled_timeout(600))
-
-
-def version_lock(clerk: Any, name: str) -> Any:
-    return VersionLock(clerk, name)
+    return FencedLock(clerk.store, name, ttl=3600)
 
 
 def lock_basic(make: Make, lock: Callable[..., Any] = fenced_lock) -> None:

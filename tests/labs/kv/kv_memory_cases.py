@@ -9,16 +9,15 @@ simulated by as many sessions over one connection, which the server cannot disti
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from time import monotonic
 from typing import Any
 
 import pytest
 from labs.kv import heap_probe
 from labs.kv.kv_cases import Make, disable_history
-from support import IN_CI, ci_or_full, scaled_timeout
+from support import IN_CI, ci_or_full
 
 from engine.errors import RefusedError
 from engine.kv import commands
@@ -36,8 +35,6 @@ CACHE_BYTES = 16 * MEGABYTE
 FRAME = 256
 WINDOW = 4
 """Frames in flight."""
-ANSWER_SECONDS = 60.0
-SETTLE_SECONDS = 10.0
 CACHE_SLACK_BYTES = ci_or_full(MEGABYTE, 0)
 """Tolerance for the log cache, which evicts whole entries. A soak uses the labs' limits."""
 
@@ -48,8 +45,8 @@ class RequestSender:
     AssertionError for every response other than `OK`.
     """
 
-    def __init__(self, address: str) -> None:
-        self._link = peer(address)
+    def __init__(self, lab: Any) -> None:
+        self._lab, self._link = lab, peer(lab.endpoints()[0])
         self._environment = SocketEnvironment()
         self._number = 0
         self.birth = 0
@@ -57,7 +54,7 @@ class RequestSender:
 
     def __enter__(self) -> RequestSender:
         self._environment.keep_connected([self._link.principal])
-        self._until(lambda: self.birth, lambda: self._send(GetTime(0)))
+        self._lab.until(self._knows_time, "the time of the store")
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -72,7 +69,7 @@ class RequestSender:
         the order may change."""
         frames, going, total = _frames(requests, self.frame), {}, 0
         more = True
-        deadline = monotonic() + scaled_timeout(ANSWER_SECONDS)
+        deadline = self._lab.now() + self._lab.wait_seconds
         while more or going:
             while more and len(going) < self.window:
                 part = next(frames, None)
@@ -86,10 +83,10 @@ class RequestSender:
                 if number in going and good:
                     assert count == len(going.pop(number))
                     total += count
-                    deadline = monotonic() + scaled_timeout(ANSWER_SECONDS)
+                    deadline = self._lab.now() + self._lab.wait_seconds
                 elif number in going:
                     self._send(ClientRequest(how, commands.pack_frame(number, *going[number])))
-            assert monotonic() < deadline, "no answer"
+            assert self._lab.now() < deadline, "no answer"
         return total
 
     def _receive(self) -> Iterator[tuple[int, int, bool]]:
@@ -108,13 +105,10 @@ class RequestSender:
                 assert codes == {commands.OK}, answers[:3]
                 yield number, len(answers), True
 
-    def _until(self, there: Callable[[], Any], again: Callable[[], None]) -> None:
-        deadline = monotonic() + scaled_timeout(ANSWER_SECONDS)
-        while not there():
-            assert monotonic() < deadline, "no answer"
-            again()
-            for _ in self._receive():
-                raise AssertionError("an answer to nothing")
+    def _knows_time(self) -> bool:
+        self._send(GetTime(0))
+        assert not list(self._receive()), "an answer to nothing"
+        return self.birth > 0
 
     def _send(self, message: Any) -> None:
         self._environment.send([Send(self._link, message)])
@@ -136,7 +130,7 @@ def connect_sender(lab: Any) -> RequestSender:
     lab.leader()
     disable_history(lab)
     lab.configure(value_bytes=11 * MEGABYTE, request_bytes=12 * MEGABYTE)
-    return RequestSender(lab.endpoints()[0])
+    return RequestSender(lab)
 
 
 def fill_log_cache(sender: RequestSender) -> None:
@@ -159,14 +153,9 @@ class Heap:
         """Check that the heap gets to at most `limit` bytes over `before`. That may take a moment:
         retries of slow requests may still be in flight."""
         limit += CACHE_SLACK_BYTES
-        growth = 0
-
-        def within_limit() -> bool:
-            nonlocal growth
-            growth = self.size() - before
-            return growth <= limit
-
-        self._lab.until(within_limit, SETTLE_SECONDS)
+        deadline = self._lab.now() + self._lab.wait_seconds
+        while (growth := self.size() - before) > limit and self._lab.now() < deadline:
+            self._lab.run_for(0.1)
         assert growth <= limit, f"{growth:,} bytes more for {what}; the limit is {limit:,}"
         self._lab.measurements.append(f"{what}: {growth:,} bytes more, of {limit:,}")
 

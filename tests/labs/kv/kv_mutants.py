@@ -1,7 +1,6 @@
 """Mutants for the KV labs' tests: those of the store's simulation and the Raft labs, and more.
 
-`SERVER_BUGS` are bugs of replicas (`kv_mutant_server`), `CLERK_BUGS` of clients. The latter are
-planted in the client core of each clerk of one lab, because other labs run in the same process.
+`SERVER_BUGS` are bugs of replicas (`kv_mutant_server`), `CLERK_BUGS` of clients.
 """
 
 from __future__ import annotations
@@ -17,6 +16,7 @@ from engine.kv.server import request_handler
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.sessions import SessionTable
 from engine.kv.state.state_machine import KvStateMachine
+from engine.sansio import SECOND
 from engine.testing.simulations.kv.mutants import MUTANTS
 from engine.testing.simulator.mutation import Patch
 
@@ -82,6 +82,16 @@ def _forget_send_count(original: Any) -> Any:
     return end
 
 
+def _pause_after_response(original: Any) -> Any:
+    """Wait for half a heartbeat interval before the next request."""
+
+    def end(self: ClientCore, request: PendingRequest) -> None:
+        original(self, request)
+        self._backoff_until = self.now + SECOND // 20
+
+    return end
+
+
 _CLERKS = (
     "retry_with_new_sequence_number",
     "session_ends_with_connection",
@@ -91,6 +101,8 @@ CLERK_BUGS: dict[str, tuple[Patch, ...]] = {name: MUTANTS[name] for name in _CLE
     "reads_locally": (Patch(ClientCore, "add_request", _read_locally),),
     "watches_once": (Patch(ClientCore, "_send", _register_watch_once),),
     "send_count_forgotten": (Patch(ClientCore, "_finish", _forget_send_count),),
+    "pause_after_response": (Patch(ClientCore, "_finish", _pause_after_response),),
+    "late_retry": (Patch(ClientCore, "_retry_timeout", lambda _: lambda *_: 10 * SECOND),),
 }
 SERVER_BUGS: dict[str, tuple[Patch, ...]] = {
     **CORE_BUGS,
