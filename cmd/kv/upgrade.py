@@ -46,7 +46,7 @@ def upgrade(argv: list[str]) -> int:
 
     groups = _groups(flags)
     # A command that restarts a host restarts the replicas of later groups too.
-    earlier = {name: one.statuses() for name, one in groups.items() if command and name}
+    earlier = {name: one.statuses(DOWN_SECONDS) for name, one in groups.items() if command and name}
     restarted: list[dict[str, object]] = []
     for name, endpoints in groups.items():
         prefix = f"{name}: " if name else ""

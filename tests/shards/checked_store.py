@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from shards.memory_groups import keys_of
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.kv.client import Store
 from engine.kv.sharding import shard_of
@@ -23,18 +23,33 @@ KEYS_PER_SHARD = 5
 
 
 class CheckedStore:
-    """Store in a folder or with a cluster file, and the `expected` value of each key."""
+    """Store in a folder or with a cluster file, and the `expected` value of each key.
+
+    As a context manager, it checks at the end the keys of all shards that a group serves, whatever
+    the block raised. The other shards may be lost, and requests for them would wait."""
 
     def __init__(self, location: str, shard_count: int) -> None:
         self.location, self.shard_count = location, shard_count
         self.expected: dict[bytes, bytes] = {}
+
+    def __enter__(self) -> CheckedStore:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        answers = filter(None, self.deployment.group_shards().values())
+        served = {one.shard for group in answers for one in group.shards if one.state == "serving"}
+        keys = [key for key in self.expected if shard_of(key, self.shard_count) in served]
+        if keys:
+            with self.connect() as client:
+                values = {key: (found := client.get(key)) and found.value for key in keys}
+            assert values == {key: self.expected[key] for key in keys}
 
     @property
     def deployment(self) -> Deployment:
         return open_deployment(self.location)
 
     def connect(self) -> Store:
-        return Store(self.location, timeout=scaled_timeout(60))
+        return Store(self.location, timeout=WATCHDOG)
 
     def write(self, value: str, shards: Iterable[int] | None = None) -> dict[bytes, bytes]:
         """Write a value to all keys of these shards, by default of all; return `expected`."""
@@ -57,7 +72,7 @@ class CheckedStore:
 
     def assign(self, *owners: int) -> None:
         """Assign the first shards to these groups, without waiting for them."""
-        with self.deployment.connect_controller() as controller:
+        with self.deployment.connect_controller(WATCHDOG) as controller:
             for shard, group in enumerate(owners):
                 controller.move(shard, group)
 
@@ -66,7 +81,7 @@ class CheckedStore:
 
         def settled() -> tuple[int, ...]:
             store = self.deployment
-            with store.connect_controller(scaled_timeout(60)) as controller:
+            with store.connect_controller(WATCHDOG) as controller:
                 newest = controller.query()
             answers = {group: one for group, one in store.group_shards().items() if one}
             stored = [
@@ -84,15 +99,14 @@ class CheckedStore:
         """Move a shard to a stopped group, and let its holder hand it over, as if that group had
         been lost just after its last request."""
         store = self.deployment
-        with store.connect_controller() as controller:
+        with store.connect_controller(WATCHDOG) as controller:
             since, registry = controller.move(shard, receiver).since[shard], controller.registry()
         assert registry is not None
         request = FetchShard(TAKES_EFFECTS, receiver, shard, since, 0, 0, None)
         message = Addressed(registry.groups[holder], receiver, registry.groups[receiver], request)
-        with closing(CallRunner(role="replica", timeout=scaled_timeout(60))) as runner:
+        with closing(CallRunner(role="replica", timeout=WATCHDOG)) as runner:
             runner.run(_Fetch(store.endpoints(holder).peers[0], message, runner.timeout_ns))
-        report = store.group_reports([holder])[holder]
-        assert report is not None
+        report = eventually(lambda: store.group_reports([holder])[holder])
         assert shard in shards_in_state({holder: report}, "frozen")
 
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from shards.memory_groups import keys_of
-from support import eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.client.store import Store
@@ -22,7 +22,6 @@ from engine.testing.chaos.replica_group import ReplicaGroup
 SHARDS = 4
 KEYS = [keys_of(shard, SHARDS, 1)[0] for shard in range(SHARDS)]
 """One key of each shard."""
-SECONDS = scaled_timeout(60)
 PLACES = "controller", "one", "two", "three", "other"
 """Names of the addresses at which parts may run."""
 
@@ -30,10 +29,14 @@ PLACES = "controller", "one", "two", "three", "other"
 class Part:
     """Group or controller with one replica, which has a disk of its own and runs at `place`."""
 
+    is_up = False
+
     def __init__(self, cluster: Cluster, folder: Path, place: str) -> None:
         folder.mkdir()
         flags = "--segment-bytes", "65536", "--redis", "0"
-        self.replicas = ReplicaGroup(folder, 1, flags=flags, cluster=cluster, prefix=place)
+        self.replicas = ReplicaGroup(
+            folder, 1, flags=flags, cluster=cluster, prefix=place, admin_seconds=WATCHDOG
+        )
         (self.name,) = self.replicas.names
         self.folder = self.replicas.data_dir(self.name)
         clients = self.replicas.client_address(self.name)
@@ -41,9 +44,11 @@ class Part:
 
     def start(self) -> Part:
         self.replicas.start(self.name)
+        self.is_up = True
         return self
 
     def stop(self) -> None:
+        self.is_up = False
         self.replicas.kill(self.name)
 
     def log(self) -> str:
@@ -71,7 +76,7 @@ class Part:
     def become_group(self, number: int, controller: Part, *, holds_all: bool = False) -> None:
         store = resolve_cluster(",".join(self.replicas.admin_addresses()))
         eventually(store.statuses)
-        store.wait_for_leader(SECONDS)
+        store.wait_for_leader(WATCHDOG)
         enable_sharding(store, number, SHARDS, controller.endpoints.peers, holds_all=holds_all)
 
 
@@ -80,14 +85,14 @@ class Machine:
 
     def __init__(self, cluster: Cluster, folder: Path, stack: ExitStack) -> None:
         self._cluster, self._folder, self.stack = cluster, folder, stack
-        self._disks = 0
+        self.parts: list[Part] = []
         for place in PLACES:  # a process can reach only those that have a name when it starts
             cluster.address(f"{place}0")
 
     def new_part(self, place: str) -> Part:
         """Start a store with an empty disk."""
-        self._disks += 1
-        part = Part(self._cluster, self._folder / f"disk-{self._disks}", place)
+        part = Part(self._cluster, self._folder / f"disk-{len(self.parts)}", place)
+        self.parts.append(part)
         self.stack.callback(part.replicas.close)
         return part.start()
 
@@ -103,10 +108,12 @@ class HandStartedStore:
         *,
         has_identities: bool = True,
     ) -> None:
-        self.has_identities = has_identities
+        self.has_identities, self._machine = has_identities, machine
+        self.expected = [value] * SHARDS
+        """Value that each of `KEYS` must have."""
         self.controller_part, *groups = map(machine.new_part, places)
         self.groups = dict(enumerate(groups, 1))
-        controller = ShardController(self.controller_part.endpoints.clients, timeout=SECONDS)
+        controller = ShardController(self.controller_part.endpoints.clients, timeout=WATCHDOG)
         self.controller = machine.stack.enter_context(controller)
         controller.create(SHARDS, self.controller_part.endpoints.peers, {1: groups[0].endpoints})
         for number, group in self.groups.items():
@@ -117,7 +124,7 @@ class HandStartedStore:
                 client.put(key, value)
         self.settle()
 
-    def connect(self, *groups: int, timeout: float = SECONDS) -> Store:
+    def connect(self, *groups: int, timeout: float = WATCHDOG) -> Store:
         """Return a new client that knows these groups, by default all."""
         parts = [self.groups[number] for number in groups or self.groups]
         return Store(ShardedEndpoints(part.endpoints.clients[0] for part in parts), timeout=timeout)
@@ -128,6 +135,19 @@ class HandStartedStore:
     def values(self) -> list[bytes | None]:
         with self.connect() as client:
             return [found and found.value for found in map(client.get, KEYS)]
+
+    def heal(self) -> None:
+        """Stop all other parts of the machine, start those of this store that were stopped, and
+        settle. Fails at once if a replica has crashed."""
+        own = [self.controller_part, *self.groups.values()]
+        for part in self._machine.parts:
+            if part.is_up and part not in own:
+                part.stop()
+        for part in own:
+            if not part.is_up or not part.replicas.running():
+                part.start()
+        assert not (crashes := self.controller_part.replicas.cluster.crashes()), crashes
+        self.settle()
 
     def wait_until_adopted(self, group: int) -> None:
         number, part = self.controller.query().number, self.groups[group]
@@ -156,5 +176,5 @@ class HandStartedStore:
 @contextmanager
 def new_machine(folder: Path) -> Iterator[Machine]:
     """Run the processes that the block starts until its end."""
-    with Cluster(folder, factor=scaled_timeout(1)) as cluster, ExitStack() as stack:
+    with Cluster(folder) as cluster, ExitStack() as stack:
         yield Machine(cluster, folder, stack)

@@ -5,16 +5,19 @@ from __future__ import annotations
 import json
 import random
 import shutil
+import signal
 import socket
 import subprocess
+from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import psutil
 from network_namespaces import PROGRAM
-from support import CommandResult, engine, eventually, is_running, scaled_timeout
+from shards.running_store import FAILURE
+from support import WATCHDOG, CommandResult, engine, eventually, is_running
 
 from engine.kv.client import Store
 from engine.kv.cluster_file import ClusterFile, read_cluster_file
@@ -23,7 +26,6 @@ from engine.shards.deployments.deployment import Deployment
 from engine.shards.deployments.lookup import open_deployment
 
 SHARDS = 4
-TIMEOUT = scaled_timeout(60)
 HOST_PORTS = 20
 CANDIDATE_PORTS = iter(random.SystemRandom().sample(range(2000, 10_000, HOST_PORTS), 400))
 """First ports of hosts, below those of other tests and those that the system assigns."""
@@ -46,6 +48,7 @@ class ShardedHosts:
     def __init__(self, root: Path, *serve_flags: str) -> None:
         self.root, self.folder, self.serve_flags = root, str(root / "cluster"), serve_flags
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._failures: list[str] = []
 
     def init(self, host_count: int, *flags: str) -> None:
         hosts = ",".join(free_host() for _ in range(host_count))
@@ -61,7 +64,7 @@ class ShardedHosts:
     def deployment(self) -> Deployment:
         return open_deployment(self.folder)
 
-    def client(self, folder: str = "client", timeout: float = TIMEOUT) -> Store:
+    def client(self, folder: str = "client", timeout: float = WATCHDOG) -> Store:
         return Store(f"{self.folder}/{folder}", timeout=timeout)
 
     def run(self, *words: str) -> CommandResult:
@@ -70,6 +73,13 @@ class ShardedHosts:
 
     def json(self, *words: str) -> dict[str, Any]:
         ran = self.run(*words, "--json")
+        assert ran.code == 0, ran
+        result: dict[str, Any] = json.loads(ran.out)
+        return result
+
+    def report(self, *words: str) -> dict[str, Any]:
+        """Return the JSON of a command that only reads, once no part lacks a leader."""
+        ran = eventually(lambda: (one := self.run(*words, "--json")).code != 4 and one)
         assert ran.code == 0, ran
         result: dict[str, Any] = json.loads(ran.out)
         return result
@@ -134,7 +144,7 @@ class ShardedHosts:
         """Wait until all replicas answer, and each part has a leader."""
         store = self.deployment
         for part in (0, *store.group_numbers()):
-            admin = store.admin(part).with_timeout(TIMEOUT)
+            admin = store.admin(part).with_timeout(WATCHDOG)
             eventually(lambda admin=admin: len(admin.statuses()) == len(admin.replicas))
             admin.wait_for_leader()
 
@@ -149,11 +159,22 @@ class ShardedHosts:
                 with suppress(psutil.NoSuchProcess):
                     replica.kill()
             process.kill()
-            process.wait()
+            if process.wait() not in (0, 6, -signal.SIGKILL) or FAILURE.search(self.log(number)):
+                self._failures.append(f"host {number}, {process}:\n{self.log(number)[-4000:]}")
             eventually(lambda replicas=replicas: not any(map(is_running, replicas)))
 
     def close(self) -> None:
-        self.stop(*self.processes)
+        """Stop all hosts. Check that no process has crashed, and that the replicas of a part have
+        equal digests where they have applied the same entries."""
+        digests = defaultdict(set)
+        try:
+            for part in (0, *self.file.groups) if self.processes else ():
+                for status in self.deployment.admin(part).statuses().values():
+                    digests[part, status.applied].add(status.digest)
+        finally:
+            self.stop(*self.processes)
+        self._failures += [f"digests: {digests}" for one in digests.values() if len(one) > 1]
+        assert not self._failures, "\n".join(self._failures)
 
 
 @contextmanager
@@ -161,11 +182,8 @@ def sharded_hosts(
     root: Path, host_count: int, *flags: str, serve_flags: tuple[str, ...] = ()
 ) -> Iterator[ShardedHosts]:
     """Run a new store during the block; `flags` are those of `engine shards init`."""
-    hosts = ShardedHosts(root, *serve_flags)
-    try:
+    with closing(ShardedHosts(root, *serve_flags)) as hosts:
         hosts.init(host_count, *flags)
         hosts.start_copies(*range(1, host_count + 1))
         hosts.wait_until_complete()
         yield hosts
-    finally:
-        hosts.close()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
-from support import CommandResult, engine, eventually
+from support import WATCHDOG, CommandResult, engine, eventually
 
 from engine.errors import EngineError
 from engine.shards.controller import ShardController
@@ -22,6 +23,17 @@ from engine.shards.deployments.local_store import (
 from engine.shards.group_client import GroupClient
 from engine_cmd import main as program
 
+FAILURE = re.compile(r"ended with (code 1\b|signal (?!(9|15)\b))|^Traceback|in quarantine", re.M)
+"""Crash of a replica, or a digest that differs from that of its group, in a supervisor's log."""
+
+
+def check_logs(folder: Path | str) -> None:
+    """Check that no replica has failed. Its supervisor restarts it, which hides that from
+    clients."""
+    for path in Path(folder).rglob("*.log"):
+        text = path.read_text(errors="replace")
+        assert not FAILURE.search(text), f"a replica has failed; see {path}:\n{text[-4000:]}"
+
 
 def start(folder: Path, *flags: str) -> None:
     """Start the sharded store in a folder, which is created if missing."""
@@ -30,19 +42,27 @@ def start(folder: Path, *flags: str) -> None:
 
 
 @contextmanager
-def sharded_store(folder: Path, *flags: str) -> Iterator[str]:
-    """Run the sharded store in a folder during the block."""
+def stopped_and_checked(folder: Path) -> Iterator[str]:
+    """Stop the store in a folder after the block and check its logs, whatever the block raised."""
     try:
-        start(folder, *flags)
         yield str(folder)
     finally:
         with suppress(EngineError):  # it is not up
             stop_stores(str(folder))
+        check_logs(folder)
+
+
+@contextmanager
+def sharded_store(folder: Path, *flags: str) -> Iterator[str]:
+    """Run the sharded store in a folder during the block."""
+    with stopped_and_checked(folder) as path:
+        start(folder, *flags)
+        yield path
 
 
 def connect_controller(folder: str) -> ShardController:
     """Return a client of a store's shard controller."""
-    return ShardController(endpoints_of(controllers_folder(folder)).clients)
+    return ShardController(endpoints_of(controllers_folder(folder)).clients, timeout=WATCHDOG)
 
 
 def move_shard(folder: str, shard: int, group: int) -> None:
@@ -80,7 +100,7 @@ class Commands:
         """Wait until each group serves its shards, and return the rows of `status`."""
 
         def settled() -> list[dict[str, Any]]:
-            rows: list[dict[str, Any]] = self.json("status")["shards"]
+            rows = json.loads(self.run("status", "--json").out).get("shards", [])
             return rows if {row["state"] for row in rows} == {"serving"} else []
 
         return eventually(settled, description="shards to move")

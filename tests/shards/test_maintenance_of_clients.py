@@ -16,8 +16,14 @@ import pytest
 from harness import programs
 from kv.client_suite.adapter import LoopThread
 from kv.running_cluster import cluster
-from shards.running_store import connect_controller, move_shard, sharded_store, start
-from support import engine, eventually, scaled_timeout
+from shards.running_store import (
+    connect_controller,
+    move_shard,
+    sharded_store,
+    start,
+    stopped_and_checked,
+)
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import ConnectionFailed
 from engine.kv.admin.cluster_control import get_statuses, stop_cluster
@@ -28,11 +34,10 @@ from engine.kv.locks.fenced import FencedLock, NotAcquired, tagged_prefix
 from engine.kv.locks.fenced_aio import AsyncFencedLock
 from engine.kv.sharding import shard_of
 from engine.kv.state.limits import Limits
-from engine.shards.deployments.local_store import group_folder, stop_stores
+from engine.shards.deployments.local_store import group_folder
 
 pytestmark = pytest.mark.processes
 
-SECONDS = scaled_timeout(60)
 SHARDS, HISTORY = 4, 64
 FLAGS = "--groups", "2", "--replicas", "1", "--shards", str(SHARDS)
 QUIET = "{app}config"
@@ -50,7 +55,7 @@ def heavy_writes(folder: str) -> Iterator[None]:
         while not has_ended.wait(0.01):
             store.run_all(batch)
 
-    with Store(folder, timeout=SECONDS) as store, ThreadPoolExecutor() as pool:
+    with Store(folder, timeout=WATCHDOG) as store, ThreadPoolExecutor() as pool:
         store.run(operations.configure(limits))
         store.run_all(2 * batch)
         writing = pool.submit(write)
@@ -69,9 +74,9 @@ def quiet_watches(folder: str, output: Path) -> Iterator[None]:
         command = stack.enter_context(programs(output))(
             "kv", "watch", QUIET, "--limit", "2", "--cluster", folder
         )
-        blocking = stack.enter_context(Store(folder, timeout=SECONDS))
+        blocking = stack.enter_context(Store(folder, timeout=WATCHDOG))
         loop = stack.enter_context(LoopThread())
-        stores = blocking, stack.enter_context(loop.call(AsyncStore, folder, timeout=SECONDS))
+        stores = blocking, stack.enter_context(loop.call(AsyncStore, folder, timeout=WATCHDOG))
         watches = [
             stack.enter_context(store.watch(QUIET, prefix=prefix))
             for store in stores
@@ -79,12 +84,12 @@ def quiet_watches(folder: str, output: Path) -> Iterator[None]:
         ]
         eventually(lambda: "watching" in command.stderr())
         blocking.put(QUIET, "old")
-        assert all(watch.wait(SECONDS) for watch in watches)
+        assert all(watch.wait(WATCHDOG) for watch in watches)
         eventually(command.stdout)
         yield
         blocking.put(QUIET, "new")
-        assert [watch.wait(SECONDS).value for watch in watches] == [b"new"] * 4
-        assert (command.wait(SECONDS), command.stdout()[-4:]) == (0, "new\n"), command.stderr()
+        assert [watch.wait(WATCHDOG).value for watch in watches] == [b"new"] * 4
+        assert (command.wait(), command.stdout()[-4:]) == (0, "new\n"), command.stderr()
 
 
 def test_quiet_watches_survive_an_upgrade(tmp_path: Path) -> None:
@@ -117,8 +122,8 @@ def test_locks_and_watches_need_only_their_group(tmp_path: Path) -> None:
     folder = str(tmp_path / "store")
     assert engine("kv", "up", "--dir", folder, "--replicas", "1", "--detach").code == 0
     with ExitStack() as stack:
-        stack.callback(stop_stores, folder)
-        store = stack.enter_context(Store(folder, timeout=SECONDS))
+        stack.enter_context(stopped_and_checked(Path(folder)))
+        store = stack.enter_context(Store(folder, timeout=WATCHDOG))
         held = [FencedLock(store, f"old{number}", ttl=3600) for number in range(24)]
         for lock in held:
             lock.acquire()
@@ -140,11 +145,13 @@ def test_locks_and_watches_need_only_their_group(tmp_path: Path) -> None:
         (status,) = eventually(lambda: get_statuses(load_cluster(folder))).values()
         os.kill(status.pid, signal.SIGKILL)
 
-        with store.watch(free) as watch, FencedLock(store, free) as token:
+        with store.watch(free) as watch, FencedLock(store, free, ttl=3600) as token:
             assert FencedLock(store, free).holder().created == token
             assert store.put(free, "") == next(watch).revision
         assert asyncio.run(lock_and_watch(folder, free)) > token
-        assert engine("kv", "lock", free, "--cluster", folder, "--", "true").code == 0
+        assert (
+            engine("kv", "lock", free, "--ttl", "3600", "--cluster", folder, "--", "true")[0] == 0
+        )
         with pytest.raises(NotAcquired):
             FencedLock(store, old[1].name).acquire(0)
         with Store(folder, timeout=0.5) as hurried, pytest.raises(ConnectionFailed):
@@ -153,9 +160,9 @@ def test_locks_and_watches_need_only_their_group(tmp_path: Path) -> None:
 
 async def lock_and_watch(folder: str, key: str) -> int:
     """Return the token of a lock. A watch of all shards that cannot start delays no write."""
-    async with AsyncStore(folder, timeout=SECONDS) as store:
+    async with AsyncStore(folder, timeout=WATCHDOG) as store:
         everything, watch = store.watch("", prefix=True), store.watch(key)
         assert await store.put(key, "") == (await anext(watch)).revision
-        async with AsyncFencedLock(store, key) as token:
+        async with AsyncFencedLock(store, key, ttl=3600) as token:
             assert everything.after is None
             return token

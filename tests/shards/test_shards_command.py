@@ -6,19 +6,18 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 from harness import programs
-from shards.running_store import Commands, start
-from support import CommandResult, engine, eventually, scaled_timeout
+from shards.running_store import Commands, start, stopped_and_checked
+from support import WATCHDOG, CommandResult, engine, eventually
 
-from engine.errors import EngineError
 from engine.kv.admin.cluster_control import supervisor_pid
 from engine.kv.client.store import Store
-from engine.shards.deployments.local_store import group_folder, stop_stores
+from engine.shards.deployments.local_store import group_folder
 from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes
@@ -39,7 +38,7 @@ class Writer(threading.Thread):
 
     def run(self) -> None:
         try:
-            with Store(self._folder, timeout=scaled_timeout(60)) as client:
+            with Store(self._folder, timeout=WATCHDOG) as client:
                 while not self._stopped.is_set():
                     key = KEYS[self.written.total() % len(KEYS)]
                     client.append(key, b"x")
@@ -68,10 +67,11 @@ class GrownStore(NamedTuple):
 def grown_store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GrownStore]:
     folder = str(tmp_path_factory.mktemp("shards") / "store")
     writer = Writer(folder)
-    try:
+    with stopped_and_checked(Path(folder)), ExitStack() as stack:
         ran = engine("kv", "up", "--dir", folder, "--replicas", "1", "--detach")
         assert ran.code == 0, ran.err
         writer.start()
+        stack.callback(writer.stop)
         eventually(lambda: writer.written.total() > len(KEYS) or writer.error, description="writes")
         up = "shards", "up", "--dir", folder, "--detach", "--groups", "2", "--replicas", "1"
         refusal = engine(*up)
@@ -81,10 +81,6 @@ def grown_store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GrownStore
         eventually(lambda: writer.written.total() > count + len(KEYS) or writer.error)
         writer.stop()
         yield GrownStore(folder, refusal, writer.written)
-    finally:
-        writer.stop()
-        with suppress(EngineError):  # it is not up
-            stop_stores(folder)
 
 
 @pytest.fixture
@@ -102,7 +98,7 @@ def commands(store: str, capsys: pytest.CaptureFixture[str]) -> Commands:
 
 def check_content(store: GrownStore) -> None:
     """Check that every write was carried out once."""
-    with Store(store.folder, timeout=scaled_timeout(30)) as client:
+    with Store(store.folder, timeout=WATCHDOG) as client:
         found = {row.key: (len(row.value), row.version) for row in client.range()}
     assert found == {key: (count, count) for key, count in store.written.items()}
 
@@ -122,10 +118,8 @@ def test_replicas_of_an_older_release_are_not_sharded(
     """They report their status, but ignore the request for their shards."""
     assert engine("kv", "up", "--dir", str(tmp_path), "--replicas", "1", "--detach").code == 0
     monkeypatch.setattr("engine.shards.group_client.GroupClient.shards", lambda _: None)
-    try:
-        ran = Commands(str(tmp_path), capsys).run("up", "--groups", "2", "--detach", "--yes")
-    finally:
-        stop_stores(str(tmp_path))
+    with stopped_and_checked(tmp_path) as folder:
+        ran = Commands(folder, capsys).run("up", "--groups", "2", "--detach", "--yes")
     assert ran.code == 6
     assert "runs a release without shards" in ran.err
     assert not (tmp_path / "shards").exists()

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from kv.client_suite.test_forks import in_children
 from shards.memory_groups import keys_of
-from shards.running_store import connect_controller, move_shard, start
-from support import engine, eventually, scaled_timeout
+from shards.running_store import connect_controller, move_shard, start, stopped_and_checked
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import RefusedError
 from engine.kv.admin.cluster_control import stop_cluster
@@ -22,34 +22,25 @@ from engine.kv.aio import AsyncStore
 from engine.kv.client.store import Store
 from engine.kv.locks.fenced import FencedLock, tagged_prefix
 from engine.kv.sharding import shard_of
-from engine.shards.deployments.local_store import (
-    controllers_folder,
-    endpoints_of,
-    group_folder,
-    stop_stores,
-)
+from engine.shards.deployments.local_store import controllers_folder, endpoints_of, group_folder
 
 pytestmark = pytest.mark.processes
 
 SHARDS = 4
 KEYS = [keys_of(shard, SHARDS, 1)[0] for shard in range(SHARDS)]
-SECONDS = scaled_timeout(60)
 TTL = 3600
 
 
 @pytest.fixture(scope="module")
 def old_lock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, FencedLock]]:
     """Return the folder of a store, and a lock that is held since before it was sharded."""
-    folder = str(tmp_path_factory.mktemp("shards") / "store")
-    assert engine("kv", "up", "--dir", folder, "--replicas", "1", "--detach").code == 0
-    try:
-        with Store(folder, timeout=SECONDS) as client:
+    with stopped_and_checked(tmp_path_factory.mktemp("shards") / "store") as folder:
+        assert engine("kv", "up", "--dir", folder, "--replicas", "1", "--detach").code == 0
+        with Store(folder, timeout=WATCHDOG) as client:
             lock = FencedLock(client, "old", ttl=TTL)
             lock.acquire()
             start(Path(folder), "--groups", "2", "--replicas", "1", "--shards", "4", "--yes")
             yield folder, lock
-    finally:
-        stop_stores(folder)
 
 
 @pytest.fixture
@@ -59,7 +50,7 @@ def folder(old_lock: tuple[str, FencedLock]) -> str:
 
 @pytest.fixture
 def client(folder: str) -> Iterator[Store]:
-    with Store(folder, timeout=SECONDS) as store:
+    with Store(folder, timeout=WATCHDOG) as store:
         yield store
 
 
@@ -75,7 +66,7 @@ def check_handover(held: FencedLock, client: Store) -> None:
     with pytest.raises(RefusedError):
         second.acquire(timeout=0)
     held.release()
-    assert second.acquire(SECONDS) > token
+    assert second.acquire(WATCHDOG) > token
     second.release()
 
 
@@ -105,7 +96,7 @@ def test_watch_resumes_at_one_token(folder: str, client: Store) -> None:
 
     async def watch_by_client(after: int) -> tuple[bytes, int]:
         async with (
-            AsyncStore(folder, timeout=SECONDS) as store,
+            AsyncStore(folder, timeout=WATCHDOG) as store,
             aclosing(store.watch("key", prefix=True, after=after)) as events,
         ):
             return (await anext(events)).key, events.after
@@ -125,7 +116,7 @@ def test_group_serves_without_the_controller_and_the_first_group(folder: str) ->
     try:
         stop_cluster(controllers_folder(folder))
         stop_cluster(folder)
-        with Store(folder, timeout=SECONDS) as client:
+        with Store(folder, timeout=WATCHDOG) as client:
             assert client.put(KEYS[0], "served") > 0
         status = json.loads(engine("shards", "status", "--json", "--dir", folder).out)
         assert (status["controller_answers"], status["shards"][0]["owner"]) == (False, 2)
@@ -137,7 +128,7 @@ def test_group_serves_without_the_controller_and_the_first_group(folder: str) ->
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_further_connections_of_a_client_need_not_reach_its_first_endpoints(folder: str) -> None:
     move_shard(folder, 0, 2)
-    with Store(list(endpoints_of(folder).clients), timeout=SECONDS) as client:
+    with Store(list(endpoints_of(folder).clients), timeout=WATCHDOG) as client:
         eventually(lambda: client.put(KEYS[0], "") and client.configuration.owners[0] == 2)
         try:
             stop_cluster(folder)

@@ -116,7 +116,7 @@ class Deployment(ABC):
     def leader_status(self, group: int) -> Status | None:
         """Return the status of a group's leader; None if there is none. Raises EngineError without
         the admin key."""
-        statuses = {} if self.known_problem(group) else self.admin(group).statuses()
+        statuses = {} if self.known_problem(group) else self.admin(group).statuses(ANSWER_SECONDS)
         return statuses.get(current_leader(statuses))
 
     def adopted_configuration(self) -> ShardConfiguration | None:

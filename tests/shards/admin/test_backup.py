@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from shards.memory_groups import adopt, first_configurations, keys_of, run_writes
 from shards.running_store import connect_controller, move_shard, sharded_store
-from support import engine
+from support import WATCHDOG, engine
 
 from engine.errors import DamagedData
 from engine.kv import commands as c
@@ -60,7 +60,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def backup(store: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a backup of a store with a key in each shard."""
     path = tmp_path_factory.mktemp("b") / "backup"
-    with Store(store) as client:
+    with Store(store, timeout=WATCHDOG) as client:
         for shard in range(SHARDS):
             client.put(*keys_of(shard, SHARDS, 1), b"v")
     save(store, str(path))
@@ -94,7 +94,7 @@ def moving_shards(folder: str) -> Iterator[None]:
 def test_moving_shards_are_saved_once(store: str, tmp_path: Path) -> None:
     """Each backup has all writes that were acknowledged before it, and at most later ones."""
     keys = [key for shard in range(SHARDS) for key in keys_of(shard, SHARDS, 5)]
-    with Store(store) as client, moving_shards(store):
+    with Store(store, timeout=WATCHDOG) as client, moving_shards(store):
         for number in range(8):
             for key in keys:
                 client.put(key, b"%d" % number)
@@ -112,7 +112,7 @@ def test_restored_store_has_everything(store: str, tmp_path: Path) -> None:
     the old one."""
     path, folder = tmp_path / "backup", tmp_path / "new"
     limits: list[int | None] = [None, 5000, *[None] * 8]
-    with Store(store) as client:
+    with Store(store, timeout=WATCHDOG) as client:
         client.run(operations.configure(limits))
         lease = client.lease(LEASE_SECONDS)
         for number in range(100):
@@ -125,7 +125,7 @@ def test_restored_store_has_everything(store: str, tmp_path: Path) -> None:
         "shards", "restore", str(path), "--dir", str(folder), "--groups", "3", "--replicas", "1"
     )
     assert ran == (0, f"engine shards up --dir {folder}\n", "")
-    with sharded_store(folder) as new, Store(new) as client:
+    with sharded_store(folder) as new, Store(new, timeout=WATCHDOG) as client:
         assert [*client.range()] == before
         assert client.run(operations.limits()) == before_limits
         assert before_limits[1] == 5000

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from shards.memory_groups import keys_of
 from shards.running_store import Commands, connect_controller, sharded_store
-from support import engine, scaled_timeout
+from support import WATCHDOG, engine
 
 from engine.errors import RefusedError
 from engine.kv.admin.cluster_control import stop_cluster
@@ -24,14 +24,14 @@ pytestmark = pytest.mark.processes
 
 SHARDS = 4
 KEYS = [keys_of(shard, SHARDS, 1)[0] for shard in range(SHARDS)]
-WAIT = "--wait", "--timeout", str(scaled_timeout(30))
+WAIT = "--wait", "--timeout", str(WATCHDOG)
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     flags = "--groups", "2", "--replicas", "1", "--shards", str(SHARDS)
     with sharded_store(tmp_path_factory.mktemp("operations") / "store", *flags) as path:
-        with Store(path, timeout=scaled_timeout(30)) as client:
+        with Store(path, timeout=WATCHDOG) as client:
             for key in KEYS:
                 client.put(key, key)
         yield path
@@ -48,8 +48,16 @@ def commands(folder: str, capfd: pytest.CaptureFixture[str]) -> Iterator[Command
     check_keys(folder, SHARDS)
 
 
+@pytest.fixture
+def short_wait(monkeypatch: pytest.MonkeyPatch) -> tuple[str, ...]:
+    """Return flags that give up on a move soon. The controller keeps its time to answer."""
+    connect = LocalDeployment.connect_controller
+    monkeypatch.setattr(LocalDeployment, "connect_controller", lambda it, *_: connect(it, WATCHDOG))
+    return "--wait", "--timeout", "0.5"
+
+
 def check_keys(folder: str, count: int) -> None:
-    with Store(folder, timeout=scaled_timeout(30)) as client:
+    with Store(folder, timeout=WATCHDOG) as client:
         assert [client.get(key).value for key in KEYS[:count]] == KEYS[:count]
 
 
@@ -104,15 +112,17 @@ def test_move_to_a_group_that_has_stopped_is_called_off(commands: Commands) -> N
     check_keys(folder, 2)
 
 
-def test_move_to_a_full_group_is_reported_as_stuck(commands: Commands) -> None:
+def test_move_to_a_full_group_is_reported_as_stuck(
+    commands: Commands, short_wait: tuple[str, ...]
+) -> None:
     """A shard that fits into one part arrives nevertheless."""
     large = [b"{%s}%d" % (KEYS[2], number) for number in range(6)]
-    with Store(commands.folder, timeout=scaled_timeout(30)) as client:
+    with Store(commands.folder, timeout=WATCHDOG) as client:
         for key in large:
             client.put(key, bytes(100_000))
         assert engine("kv", "quota", "1", "--cluster", commands.folder).code == 0
         commands.json("move", "3", "1", *WAIT)
-        ran = commands.run("leave", "2", "--wait", "--timeout", str(scaled_timeout(1)))
+        ran = commands.run("leave", "2", *short_wait)
         status = commands.run("status")
         for one, code in ((ran, 6), (status, 0)):
             assert one.code == code, one
@@ -125,9 +135,11 @@ def test_move_to_a_full_group_is_reported_as_stuck(commands: Commands) -> None:
             client.delete(key)
 
 
-def test_group_that_is_down_with_shards_is_not_removed(commands: Commands) -> None:
+def test_group_that_is_down_with_shards_is_not_removed(
+    commands: Commands, short_wait: tuple[str, ...]
+) -> None:
     stop_cluster(group_folder(commands.folder, 2))
-    ran = commands.run("leave", "2", "--wait", "--timeout", "0.5", "--json")
+    ran = commands.run("leave", "2", *short_wait, "--json")
     assert "Its shards move once it is back." in ran.err
     assert (ran.code, len(json.loads(ran.out)["moves"])) == (4, 2)
     assert "group 2: down, with shards 2-3; has left\n" in commands.run("status").out
@@ -176,7 +188,7 @@ def test_store_goes_on_without_the_files_of_a_removed_first_group(
 ) -> None:
     with sharded_store(tmp_path / "store", "--replicas", "1", "--shards", str(SHARDS)) as path:
         commands = Commands(path, capfd)
-        with Store(path, timeout=scaled_timeout(30)) as client:
+        with Store(path, timeout=WATCHDOG) as client:
             client.put(KEYS[0], KEYS[0])
         commands.json("leave", "1", *WAIT)
         commands.json("remove", "1")

@@ -10,7 +10,7 @@ import pytest
 from shards.checked_store import CheckedStore
 from shards.memory_groups import CONTROLLER, MemoryNetwork, Message, keys_of
 from shards.running_store import Commands, sharded_store, start
-from support import ci_or_full, engine
+from support import ci_or_full, engine, first_seed
 
 from engine.kv.admin.cluster_control import stop_cluster
 from engine.kv.format_level import CURRENT_LEVEL
@@ -41,8 +41,11 @@ def test_running_store_goes_on_with_a_rebuilt_controller(
 ) -> None:
     """Group 3 lags behind, is the target of a move, and cannot be started during the rebuild."""
     root, old = tmp_path / "store", tmp_path / "old"
-    with sharded_store(root, "--groups", "4", *SMALL) as folder:
-        store, shards = CheckedStore(folder, SHARDS), Commands(folder, capsys)
+    with (
+        sharded_store(root, "--groups", "4", *SMALL) as folder,
+        CheckedStore(folder, SHARDS) as store,
+    ):
+        shards = Commands(folder, capsys)
         store.write("first")
         shards.json("leave", "4", "--wait")
         shards.json("remove", "4")
@@ -88,8 +91,8 @@ def test_old_copy_and_damaged_logs_count_as_lost(
 ) -> None:
     root = tmp_path / "store"
     controllers = root / "shards/controllers"
-    with sharded_store(root, *SMALL) as folder:
-        store, shards = CheckedStore(folder, SHARDS), Commands(folder, capsys)
+    with sharded_store(root, *SMALL) as folder, CheckedStore(folder, SHARDS) as store:
+        shards = Commands(folder, capsys)
         store.write("first")
         stop_cluster(str(controllers))
         assert shards.json("backup", str(tmp_path / "backup"))["shards"] == SHARDS
@@ -171,7 +174,7 @@ def change_at_random(network: RebuiltNetwork, rng: random.Random) -> None:
 @pytest.mark.parametrize("block", range(ci_or_full(1, 10)))
 def test_rebuild_at_any_moment_keeps_all_keys(block: int) -> None:
     """Groups that are down may lag behind, or know configurations that no other group knows."""
-    for seed in range(40 * block, 40 * block + 40):
+    for seed in range(first_seed() + 40 * block, first_seed() + 40 * (block + 1)):
         rng, network = random.Random(seed), RebuiltNetwork(SHARDS, 4)
         network.join(*network.groups)
         network.settle()

@@ -13,7 +13,7 @@ from kv.effects import AS_PYTHON, import_records, sample
 from shards.checked_store import CheckedStore
 from shards.memory_groups import MemoryNetwork, endpoints, keys_of
 from shards.running_store import Commands, sharded_store, start
-from support import engine, eventually, scaled_timeout
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv.admin.cluster_control import stop_cluster
@@ -47,13 +47,14 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CheckedStore]:
 
 
 @pytest.fixture
-def store(running: CheckedStore, tmp_path: Path) -> CheckedStore:
+def store(running: CheckedStore, tmp_path: Path) -> Iterator[CheckedStore]:
     """Return a store with two shards in each group, whose backup is in `tmp_path`."""
     running.assign(1, 1, 2, 2, 3, 3)
     running.settle()
     running.write(f"backup of {tmp_path.name}")
     save(running.location, str(tmp_path / "backup"))
-    return running
+    with running:
+        yield running
 
 
 @pytest.fixture
@@ -97,7 +98,7 @@ def test_connected_client_goes_on_with_greater_revisions_and_tokens(
 ) -> None:
     saved, (key,) = dict(store.expected), keys_of(2, SHARDS, 1)
     with store.connect() as client:
-        with FencedLock(client, key.decode()) as token:
+        with FencedLock(client, key.decode(), ttl=3600) as token:
             revision = client.put(key, "lost")
         watch, (lease, _) = client.watch(key), client.run(operations.lease_grant(3600))
         stop_cluster(f"{store.location}/shards/2")
@@ -107,8 +108,8 @@ def test_connected_client_goes_on_with_greater_revisions_and_tokens(
         assert Path(done["former"][0], "cluster.json").exists()
         assert client.put(key, saved[key]) > revision
         with pytest.raises(Compacted):
-            watch.wait(scaled_timeout(60))
-        with FencedLock(client, key.decode()) as later:
+            watch.wait(WATCHDOG)
+        with FencedLock(client, key.decode(), ttl=3600) as later:
             assert later > token
         with pytest.raises(NotFoundError, match=r"exists in only 4 of 6 shards.*revoke it"):
             client.run(operations.lease_time_to_live(lease))

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 from shards.memory_groups import keys_of
-from shards.running_hosts import SHARDS, TIMEOUT, ShardedHosts, free_host
-from support import engine, eventually, scaled_timeout
+from shards.running_hosts import SHARDS, ShardedHosts, free_host
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import ConnectionFailed
 
@@ -48,8 +48,10 @@ def assert_has_all_keys(hosts: ShardedHosts) -> None:
 
 def holders(hosts: ShardedHosts) -> set[int]:
     """Return the groups that serve shards; 0 while one moves."""
-    answers = hosts.deployment.group_shards().items()
-    rows = [(group, row) for group, answer in answers if answer for row in answer.shards]
+    rows = []
+    for group in hosts.file.groups:
+        with hosts.deployment.connect_group(group, WATCHDOG) as client:
+            rows += [(group, row) for row in client.shards().shards]
     return {group if row.state == "serving" else 0 for group, row in rows}
 
 
@@ -112,7 +114,7 @@ def test_data_of_another_store_is_refused(hosts: ShardedHosts, tmp_path: Path) -
         other.copy(1)
         shutil.copytree(hosts.host(1) / "data", other.host(1) / "data")
         other.start(1)
-        assert other.processes[1].wait(TIMEOUT) == 6
+        assert other.processes[1].wait() == 6
         assert "data/1 has the data of a replica that was removed or belongs to" in other.log(1)
 
 
@@ -120,15 +122,20 @@ def test_group_joins_leaves_and_is_removed(hosts: ShardedHosts) -> None:
     ran = hosts.run("shards", "join", "--hosts", address := free_host())
     assert "Start replica 4 of group 3" in ran.out
     assert "`engine shards join 3 --cluster" in ran.out
-    assert hosts.run("kv", "status").code == 0
-    ran = hosts.run("shards", "join", "3", "--timeout", str(scaled_timeout(1)))
-    assert ran.code == 4
-    assert f"Group 3 has not joined. It has no leader. Start replica 4 at {address} " in ran.err
+    hosts.report("kv", "status")
+
+    def refusal() -> str:
+        ran = hosts.run("shards", "join", "3", "--timeout", "0.5")  # also that of the controller
+        assert ran.code == 4
+        return ran.err
+
+    words = f"Group 3 has not joined. It has no leader. Start replica 4 at {address} "
+    eventually(lambda: words in refusal())
     ran = engine("shards", "status", "--cluster", f"{hosts.folder}/client")
     assert "the folder that `engine shards init` has created" in ran.err
     hosts.copy_cluster_file()
     hosts.start_copies(4)
-    assert hosts.json("shards", "join", "3", "--wait", "--timeout", str(TIMEOUT))["moves"]
+    assert hosts.json("shards", "join", "3", "--wait", "--timeout", str(WATCHDOG))["moves"]
     assert holders(hosts) == {1, 2, 3}
     assert_copy_is_refused(hosts, 4, "group 3")
     assert_has_all_keys(hosts)
@@ -151,7 +158,7 @@ def test_all_parts_move_to_other_addresses_at_once(hosts: ShardedHosts) -> None:
     hosts.copy_cluster_file()
     hosts.start(1, 2, 3)
     assert_has_all_keys(hosts)
-    with hosts.deployment.connect_controller(TIMEOUT) as controller:
+    with hosts.deployment.connect_controller(WATCHDOG) as controller:
         eventually(lambda: controller.query().controllers == hosts.deployment.endpoints(0).peers)
 
 
@@ -172,7 +179,7 @@ def test_lost_controller_and_lost_group_are_replaced(hosts: ShardedHosts, tmp_pa
     """The new folders must not be served twice either."""
     hosts.json("shards", "backup", backup := str(tmp_path / "backup"))
     controller = replace_host(hosts, 3, "rebuild-controller", "--hosts", free_host())
-    eventually(lambda: hosts.run("shards", "status").code == 0)
+    hosts.report("shards", "status")
     group = replace_host(hosts, 2, "restore", backup, "--group", "2")
     assert_has_all_keys(hosts)
     assert hosts.json("shards", "leave", "1", "--wait")["moves"]

@@ -24,12 +24,12 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShardedHosts]:
 
 
 @pytest.fixture
-def store(hosts: ShardedHosts) -> CheckedStore:
-    checked = CheckedStore(hosts.folder, SHARDS)
-    checked.assign(1, 1, 2, 2)
-    checked.settle()
-    checked.write("saved")
-    return checked
+def store(hosts: ShardedHosts) -> Iterator[CheckedStore]:
+    with CheckedStore(hosts.folder, SHARDS) as checked:
+        checked.assign(1, 1, 2, 2)
+        checked.settle()
+        checked.write("saved")
+        yield checked
 
 
 def test_lost_group_is_restored_on_its_host(

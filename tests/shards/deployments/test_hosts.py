@@ -23,8 +23,8 @@ import pytest
 from raw_redis_client import encode_command
 from service_manager import NotifySocket, wait_for_probe
 from shards.memory_groups import keys_of
-from shards.running_hosts import SHARDS, TIMEOUT, ShardedHosts, sharded_hosts
-from support import ci_or_full, engine, eventually, is_running
+from shards.running_hosts import SHARDS, ShardedHosts, sharded_hosts
+from support import WATCHDOG, ci_or_full, engine, eventually, is_running
 
 from engine.errors import RefusedError
 from engine.kv.admin.upgrade import GroupUpgrade, has_restarted
@@ -52,7 +52,17 @@ def values(hosts: ShardedHosts) -> list[bytes]:
 
 def statuses(hosts: ShardedHosts) -> dict[int, Any]:
     store = hosts.deployment
-    return {n: one for part in (0, 1, 2) for n, one in store.admin(part).statuses(TIMEOUT).items()}
+    return {n: one for part in (0, 1, 2) for n, one in store.admin(part).statuses(WATCHDOG).items()}
+
+
+def lead_second_group(hosts: ShardedHosts, replica: int) -> None:
+    """Make a replica the leader. A transfer to a replica that is slow is abandoned."""
+
+    def leads() -> bool:
+        code = hosts.run("kv", "member", "lead", str(replica), "--timeout", "5").code
+        return code == 0 and hosts.report("kv", "status", "--group", "2")["leader"] == replica
+
+    eventually(leads)
 
 
 @contextmanager
@@ -63,7 +73,7 @@ def appending(hosts: ShardedHosts, name: str) -> Iterator[None]:
     def append() -> int:
         count = 0
         with hosts.client() as store:
-            while not done.wait(0.02):
+            while not count or not done.wait(0.02):
                 for key in keys:
                     store.append(key, ".")
                 count += 1
@@ -75,19 +85,20 @@ def appending(hosts: ShardedHosts, name: str) -> Iterator[None]:
             yield
         finally:
             done.set()
-    with hosts.client() as store:
-        assert [len(store.get(key).value) for key in keys] == [rounds.result()] * SHARDS
+            count = rounds.result()
+            with hosts.client() as store:
+                assert [len(store.get(key).value) for key in keys] == [count] * SHARDS
 
 
 def test_clients_use_their_folders(hosts: ShardedHosts) -> None:
     async def read() -> list[bytes]:
-        async with AsyncStore(f"{hosts.folder}/client/cluster.toml", timeout=TIMEOUT) as store:
+        async with AsyncStore(f"{hosts.folder}/client/cluster.toml", timeout=WATCHDOG) as store:
             return [(await store.get(key)).value for key in KEYS]
 
     assert asyncio.run(read()) == values(hosts) == [b"first"] * SHARDS
     with hosts.client("reader") as store, pytest.raises(RefusedError):
         store.put(KEYS[0], "reader")
-    shards = hosts.json("shards", "status")["shards"]
+    shards = hosts.report("shards", "status")["shards"]
     assert Counter(row["holder"] for row in shards if row["state"] == "serving") == {1: 2, 2: 2}
     for words in (("kv", "status"), ("shards", "join", "--hosts", "db1")):
         ran = engine(*words, "--cluster", f"{hosts.folder}/client")
@@ -101,7 +112,7 @@ def test_each_group_serves_redis_clients_and_each_replica_probes(hosts: ShardedH
             assert ("redis" in replica) == (replica["group"] != "controller")
             if "redis" in replica:
                 host, _, port = replica["redis"].rpartition(":")
-                with socket.create_connection((host, int(port)), TIMEOUT) as connection:
+                with socket.create_connection((host, int(port)), WATCHDOG) as connection:
                     for key in (KEYS[0], KEYS[-1]):
                         connection.sendall(encode_command("STRLEN", key.decode()))
                         assert connection.recv(100) == b":5\r\n"
@@ -109,14 +120,13 @@ def test_each_group_serves_redis_clients_and_each_replica_probes(hosts: ShardedH
 
 def test_operator_sees_all_parts(hosts: ShardedHosts) -> None:
     for verb in ("status", "hash"):
-        groups = hosts.json("kv", verb)["groups"]
+        groups = hosts.report("kv", verb)["groups"]
         ids = {
             one["group"]: [row["id"] for row in one["replicas"] if row["reachable"]]
             for one in groups
         }
         assert ids == {1: [1, 2, 3], 2: [4, 5, 6], "controller": [7, 8, 9]}
-    assert hosts.run("kv", "member", "lead", "6").code == 0
-    assert hosts.json("kv", "status", "--group", "2")["leader"] == 6
+    lead_second_group(hosts, 6)
     listed = hosts.run("kv", "member", "list", "--group", "controller").out.splitlines()
     assert [line.split("\t")[::2] for line in listed] == [[n, "controller"] for n in "789"]
     metrics = hosts.run("kv", "metrics").out
@@ -167,13 +177,18 @@ def test_upgrade_command_runs_once_for_each_host(hosts: ShardedHosts) -> None:
 
 
 def test_host_is_not_restarted_while_another_group_lacks_a_replica(hosts: ShardedHosts) -> None:
-    pid = statuses(hosts)[5].pid
+    """The refusal names the first problem, which may be an election in the controller."""
+
+    def refusal() -> str:
+        upgrade = GroupUpgrade(store.admin(0), ["false"], 0.1, print, {"group 2": store.admin(2)})
+        with pytest.raises(RefusedError) as caught:
+            next(upgrade.run())
+        return str(caught.value)
+
+    pid, store = statuses(hosts)[5].pid, hosts.deployment
     os.kill(pid, signal.SIGSTOP)
     try:
-        store = hosts.deployment
-        upgrade = GroupUpgrade(store.admin(0), ["false"], 0.1, print, {"group 2": store.admin(2)})
-        with pytest.raises(RefusedError, match="in group 2, replica 5 does not answer"):
-            next(upgrade.run())
+        eventually(lambda: "in group 2, replica 5 does not answer" in refusal())
     finally:
         os.kill(pid, signal.SIGCONT)
 
@@ -197,10 +212,11 @@ def test_swapped_data_is_refused_until_it_is_put_back(hosts: ShardedHosts) -> No
         assert engine("kv", "serve", "--dir", str(hosts.host(1))).code == 6
         replicas = psutil.Process(hosts.processes[1].pid).children()
         hosts.processes[1].terminate()
-        assert hosts.processes.pop(1).wait(TIMEOUT) == 0
+        assert hosts.processes[1].wait() == 0
         assert "STOPPING=1" in systemd.fields()
         assert not any(map(is_running, replicas))
         assert systemd.fields().count("READY=1") == 1
+    hosts.stop(1)
     hosts.start(1)
 
 
@@ -236,7 +252,7 @@ def test_replica_is_replaced_on_a_running_host(hosts: ShardedHosts) -> None:
     hosts.merge(10, 3)
     eventually(lambda: not is_running(old))
     hosts.wait_until_complete()
-    with store.connect_controller(TIMEOUT) as controller:
+    with store.connect_controller(WATCHDOG) as controller:
         eventually(lambda: controller.query().groups[2] == hosts.deployment.endpoints(2))
-    eventually(lambda: hosts.run("kv", "member", "lead", "10", "--timeout", "5").code == 0)
+    lead_second_group(hosts, 10)
     assert values(hosts) == [b"first"] * SHARDS

@@ -8,14 +8,14 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 from shards.memory_groups import keys_of
-from shards.running_store import Commands, sharded_store
-from support import ci_or_full, engine, scaled_timeout
+from shards.running_store import Commands, check_logs, sharded_store, stopped_and_checked
+from support import WATCHDOG, ci_or_full, engine
 
 from engine.errors import EngineError
 from engine.kv.admin.supervisor import ReplicaSupervisor
@@ -50,13 +50,13 @@ def stop(folder: Path) -> None:
 
 
 def write_keys(folder: Path) -> None:
-    with Store(str(folder), timeout=scaled_timeout(30)) as client:
+    with Store(str(folder), timeout=WATCHDOG) as client:
         for key in KEYS:
             client.put(key, key)
 
 
 def read_keys(folder: Path, shards: range | list[int] = range(SHARDS)) -> None:
-    with Store(str(folder), timeout=scaled_timeout(30)) as client:
+    with Store(str(folder), timeout=WATCHDOG) as client:
         assert [client.get(KEYS[shard]).value for shard in shards] == [KEYS[n] for n in shards]
 
 
@@ -135,6 +135,7 @@ def disks(stores: list[Path], tmp_path: Path) -> Iterator[Disks]:
     disks = Disks(*stores, tmp_path)
     yield disks
     disks.undo()
+    check_logs(disks.store)
 
 
 @pytest.fixture
@@ -331,8 +332,7 @@ def test_up_continues_after_a_crash_at_any_step(
     """A store with keys is sharded, and a group joins. `up` needs none of their flags again."""
     folder = tmp_path / "store"
     commands, crashed = Commands(str(folder), capfd), crash_after_each_step(monkeypatch)
-    with ExitStack() as cleanup:
-        cleanup.callback(stop, folder)
+    with stopped_and_checked(folder):
         assert engine("kv", "up", "--detach", "--replicas", "1", "--dir", str(folder)).code == 0
         write_keys(folder)
         for words in (("up", "--detach", "--yes", *FLAGS), ("join", "--replicas", "1")):

@@ -1,5 +1,5 @@
 """Empty, foreign and old groups and controllers at the addresses of the right ones, as real
-processes. Each test puts the right part back, and the tests share one store."""
+processes. The tests share one store, whose parts are put back after each."""
 
 from __future__ import annotations
 
@@ -9,13 +9,12 @@ from collections.abc import Iterator
 import pytest
 from raw_redis_client import RawRedisClient
 from shards.hand_started import KEYS, SHARDS, HandStartedStore, Machine, new_machine
-from support import eventually, scaled_timeout
+from support import eventually
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.sharding import GroupEndpoints
 
 OURS = [b"ours"] * SHARDS
-NO_ANSWER_SECONDS = scaled_timeout(0.5)
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +32,7 @@ def shared(machine: Machine) -> HandStartedStore:
 def store(shared: HandStartedStore) -> Iterator[HandStartedStore]:
     """Return the store, which must have all its keys after the test."""
     yield shared
-    shared.settle()
+    shared.heal()
     assert shared.values() == OURS
 
 
@@ -41,7 +40,7 @@ def wait_for_error(store: HandStartedStore, key: bytes, words: str, *groups: int
     """Read a key with new clients, which must fail, until the error has these words."""
 
     def has_words() -> bool:
-        with store.connect(*groups, timeout=NO_ANSWER_SECONDS) as client:
+        with store.connect(*groups, timeout=0.5) as client:
             with pytest.raises(ConnectionFailed) as caught:
                 client.get(key)
             return words in str(caught.value)
@@ -56,11 +55,9 @@ def test_wiped_group_serves_nothing(machine: Machine, store: HandStartedStore) -
     empty.become_group(2, store.controller_part)
     report = empty.wait_for_refusal("this is not the group that has the number 2")
     assert (report.is_admitted, report.configuration, report.shards.shards) == (False, None, ())
-    assert "group 2 is not admitted" in store.controller_part.log()
+    eventually(lambda: "group 2 is not admitted" in store.controller_part.log())
     words = f"in group 2, for shard {shard}; the group does not serve the shard"
     wait_for_error(store, KEYS[shard], words)
-    empty.stop()
-    real.start()
 
 
 def test_wiped_first_group_takes_no_shards(machine: Machine, store: HandStartedStore) -> None:
@@ -73,8 +70,6 @@ def test_wiped_first_group_takes_no_shards(machine: Machine, store: HandStartedS
     wait_for_error(store, KEYS[mine], "none belongs to a group of the sharded store", 1)
     with store.connect() as client:
         assert client.get(KEYS[other]).value == b"ours"
-    empty.stop()
-    real.start()
 
 
 def test_number_is_never_used_twice(machine: Machine, store: HandStartedStore) -> None:
@@ -118,9 +113,7 @@ def test_group_of_another_store_is_not_used(machine: Machine, store: HandStarted
         one.controller.move(shard, 1)
     foreign.settle()
     assert foreign.values() == [b"theirs"] * SHARDS
-    for part in (foreign.controller_part, *foreign.groups.values()):
-        part.stop()
-    real.start()
+    store.heal()
     store.controller.rebalance()
 
 
@@ -138,8 +131,6 @@ def test_empty_or_foreign_controller_is_not_followed(
         report = group.wait_for_refusal("the shard controller belongs to another store")
         assert report.configuration == adopted
     assert store.values() == OURS
-    empty.stop()
-    real.start()
 
 
 def test_old_copy_of_the_controller_is_not_followed(store: HandStartedStore) -> None:

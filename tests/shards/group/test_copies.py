@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from shards.running_store import connect_controller, move_shard, sharded_store, start
-from support import engine
+from shards.running_store import check_logs, connect_controller, move_shard, sharded_store, start
+from support import WATCHDOG, engine
 
 from engine.errors import EngineError
 from engine.kv.client.store import Store
@@ -25,13 +25,14 @@ def store(tmp_path: Path) -> Iterator[Path]:
     """Return the folder of a sharded store that is down."""
     folder = tmp_path / "store"
     flags = ("--groups", "2", "--replicas", "1", "--shards", "4")
-    with sharded_store(folder, *flags) as path, Store(path) as client:
+    with sharded_store(folder, *flags) as path, Store(path, timeout=WATCHDOG) as client:
         for key in KEYS:
             client.put(key, key * 2)
     yield folder
     for path in tmp_path.iterdir():
         with suppress(EngineError):  # it is not up
             stop_stores(str(path))
+    check_logs(tmp_path)
 
 
 def check_content(folder: Path) -> None:
@@ -39,7 +40,7 @@ def check_content(folder: Path) -> None:
     with connect_controller(str(folder)) as controller:
         owner = controller.query().owners[0]
     move_shard(str(folder), 0, 3 - owner)
-    with Store(str(folder)) as client:
+    with Store(str(folder), timeout=WATCHDOG) as client:
         assert {found.key: found.value for found in client.range()} == {k: k * 2 for k in KEYS}
 
 

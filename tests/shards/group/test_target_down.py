@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 from raw_redis_client import RawRedisClient
-from shards.hand_started import KEYS, SECONDS, SHARDS, HandStartedStore, new_machine
-from support import eventually, scaled_timeout
+from shards.hand_started import KEYS, SHARDS, HandStartedStore, new_machine
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.client.store import Store
@@ -24,13 +24,15 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HandStartedStor
 
 
 @pytest.fixture
-def store(shared: HandStartedStore) -> HandStartedStore:
+def store(shared: HandStartedStore) -> Iterator[HandStartedStore]:
     """Return the store with all its shards in group 1, and two more groups."""
     shared.controller.join({number: part.endpoints for number, part in shared.groups.items()})
     for shard in range(SHARDS):
         shared.controller.move(shard, 1)
     shared.settle()
-    return shared
+    yield shared
+    shared.heal()
+    assert shared.values() == shared.expected
 
 
 def test_group_that_has_left_serves_until_its_moves_are_called_off(store: HandStartedStore) -> None:
@@ -41,14 +43,16 @@ def test_group_that_has_left_serves_until_its_moves_are_called_off(store: HandSt
     store.wait_until_adopted(3)
     # Group 3 holds nothing, and its configuration does not name the holder.
     seeds = [*target.endpoints.clients, *store.groups[3].endpoints.clients]
-    with Store(seeds, timeout=SECONDS) as client, store.connect(3) as watcher:
+    with Store(seeds, timeout=WATCHDOG) as client, store.connect(3) as watcher:
         watch = watcher.watch(KEYS[0], after=client.put(KEYS[0], b"first"))
+        store.expected[0] = b"second"
         client.put(KEYS[0], b"second")
-        assert watch.wait(SECONDS).value == b"second"
+        assert watch.wait(WATCHDOG).value == b"second"
     with store.connect(2, 3) as client:
         assert [found.key for found in client.range()] == sorted(KEYS)
     with RawRedisClient(store.groups[3].redis_address()) as redis:
         assert redis.call("append", KEYS[0], "!") == b":7\r\n"
+    store.expected[0] += b"!"
     one = controller.call_off(0)
     assert (one.shards, one.configuration.owners) == ({0: 1}, (1, 2, 2, 2))
     rest = controller.call_off()
@@ -57,7 +61,6 @@ def test_group_that_has_left_serves_until_its_moves_are_called_off(store: HandSt
     assert controller.call_off() == (rest.configuration, {}, ())
     target.start()
     store.settle()
-    assert store.values()[0] == b"second!"
     assert "shard 0 called off: no move from group 1 to group 2 (1 keys, " in store.groups[1].log()
 
 
@@ -72,7 +75,7 @@ def test_move_that_was_handed_over_is_not_called_off(
     store: HandStartedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The moment of a handover is too short to stop a process in, so the report is altered."""
-    report = store.groups[1].report()
+    report = eventually(store.groups[1].report)
     frozen = report.shards.shards[0]._replace(state="frozen", group=2)
     shards = report.shards._replace(shards=(frozen, *report.shards.shards[1:]))
     reports = {1: report._replace(shards=shards), 2: None}
@@ -102,25 +105,22 @@ def test_shard_moves_on_to_a_third_group_and_is_logged(store: HandStartedStore) 
         "deleted in group 1: group 3 has stored it (size)",
     ]
     assert lines(3)[-1] == "taken over from group 1 by group 3 (size)"
-    store.groups[2].start()
 
 
 def test_groups_start_and_serve_without_controller_and_first_group(store: HandStartedStore) -> None:
     store.controller.move(3, 2)
     store.settle()
-    stopped = store.controller_part, store.groups[1]
-    for part in (*stopped, store.groups[2]):
+    for part in (store.controller_part, store.groups[1], store.groups[2]):
         part.stop()
     store.groups[2].start()
     with store.connect() as client:
         assert client.put(KEYS[3], b"alone")
+    store.expected[3] = b"alone"
 
     def error() -> str:
-        with store.connect(timeout=scaled_timeout(0.5)) as client:
+        with store.connect(timeout=0.5) as client:
             with pytest.raises(ConnectionFailed) as caught:
                 client.get(KEYS[0])
             return str(caught.value)
 
     eventually(lambda: "0 of 1 replicas reachable in group 1, for shard 0." in error())
-    for part in stopped:
-        part.start()
