@@ -11,6 +11,7 @@ import subprocess
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -141,12 +142,16 @@ class ShardedHosts:
             raise
 
     def wait_until_complete(self) -> None:
-        """Wait until all replicas answer, and each part has a leader."""
+        """Wait until all replicas of each part answer, and follow the same leader."""
+
+        def is_complete(part: int) -> bool:
+            admin = store.admin(part)
+            leaders = [(one.term, one.leader) for one in admin.statuses().values() if one.leader]
+            return len(leaders) == len(admin.replicas) and len(set(leaders)) == 1
+
         store = self.deployment
         for part in (0, *store.group_numbers()):
-            admin = store.admin(part).with_timeout(WATCHDOG)
-            eventually(lambda admin=admin: len(admin.statuses()) == len(admin.replicas))
-            admin.wait_for_leader()
+            eventually(partial(is_complete, part), f"the replicas of part {part}")
 
     def stop(self, *numbers: int) -> None:
         """Kill the supervisors and the replicas of these hosts."""

@@ -20,6 +20,7 @@ from typing import Any
 
 import psutil
 import pytest
+from fixed_leader import FIXED_TIMING
 from raw_redis_client import encode_command
 from service_manager import NotifySocket, wait_for_probe
 from shards.memory_groups import keys_of
@@ -37,7 +38,7 @@ KEYS = [keys_of(shard, SHARDS, 1)[0] for shard in range(SHARDS)]
 
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShardedHosts]:
-    flags = ("--redis", "0", "--health", "0")
+    flags = ("--redis", "0", "--health", "0", *FIXED_TIMING)
     with sharded_hosts(tmp_path_factory.mktemp("hosts"), 3, serve_flags=flags) as hosts:
         with hosts.client() as store:
             for key in KEYS:
@@ -53,16 +54,6 @@ def values(hosts: ShardedHosts) -> list[bytes]:
 def statuses(hosts: ShardedHosts) -> dict[int, Any]:
     store = hosts.deployment
     return {n: one for part in (0, 1, 2) for n, one in store.admin(part).statuses(WATCHDOG).items()}
-
-
-def lead_second_group(hosts: ShardedHosts, replica: int) -> None:
-    """Make a replica the leader. A transfer to a replica that is slow is abandoned."""
-
-    def leads() -> bool:
-        code = hosts.run("kv", "member", "lead", str(replica), "--timeout", "5").code
-        return code == 0 and hosts.report("kv", "status", "--group", "2")["leader"] == replica
-
-    eventually(leads)
 
 
 @contextmanager
@@ -126,7 +117,8 @@ def test_operator_sees_all_parts(hosts: ShardedHosts) -> None:
             for one in groups
         }
         assert ids == {1: [1, 2, 3], 2: [4, 5, 6], "controller": [7, 8, 9]}
-    lead_second_group(hosts, 6)
+    assert hosts.run("kv", "member", "lead", "6").code == 0
+    assert hosts.json("kv", "status", "--group", "2")["leader"] == 6
     listed = hosts.run("kv", "member", "list", "--group", "controller").out.splitlines()
     assert [line.split("\t")[::2] for line in listed] == [[n, "controller"] for n in "789"]
     metrics = hosts.run("kv", "metrics").out
@@ -177,7 +169,7 @@ def test_upgrade_command_runs_once_for_each_host(hosts: ShardedHosts) -> None:
 
 
 def test_host_is_not_restarted_while_another_group_lacks_a_replica(hosts: ShardedHosts) -> None:
-    """The refusal names the first problem, which may be an election in the controller."""
+    """The refusal names the first problem, which may be a controller that lags behind."""
 
     def refusal() -> str:
         upgrade = GroupUpgrade(store.admin(0), ["false"], 0.1, print, {"group 2": store.admin(2)})
@@ -254,5 +246,5 @@ def test_replica_is_replaced_on_a_running_host(hosts: ShardedHosts) -> None:
     hosts.wait_until_complete()
     with store.connect_controller(WATCHDOG) as controller:
         eventually(lambda: controller.query().groups[2] == hosts.deployment.endpoints(2))
-    lead_second_group(hosts, 10)
+    eventually(lambda: hosts.run("kv", "member", "lead", "10").code == 0, "a new voter")
     assert values(hosts) == [b"first"] * SHARDS
