@@ -4,7 +4,7 @@ Every server and worker is a separate process. Protocol logic has no I/O (`sansi
 on real sockets and disks and in a simulator. The packages, lowest layer first; `tests/` check that
 imports run downwards only:
 
-0. `errors`; `record`: named tuples; `static_typing`; `json_text`; `closed_streams`;
+0. `errors`; `record`: named tuples; `static_typing`; `json_text`; `closed_streams`; `waiting`;
    `kernels`: compiled loops, from `ext/`; `interpreted`: the source of compiled modules;
    `old_names` and `deprecation`: names of earlier releases
 1. `sansio`: core and environment; `sansio_server`: their loop; `wire.codec`, `wire.envelope`:

@@ -13,7 +13,6 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -177,15 +176,6 @@ def parse_names(known: Sequence[str], text: str) -> tuple[str, ...]:
         if name not in known:
             raise argparse.ArgumentTypeError(f"there is no {name!r}; there are {', '.join(known)}")
     return names
-
-
-def wait_until(what: str, condition: Callable[[], Any], seconds: float = 60.0) -> Any:
-    """Return the first true result of `condition`. AssertionError after so many seconds."""
-    deadline = time.monotonic() + seconds
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.01)
-    return found
 
 
 def progress(text: str) -> None:

@@ -34,13 +34,13 @@ from harness.workload import (
     make_parser,
     print_machine,
     run_and_report,
-    wait_until,
     warm_bytecode,
 )
 
 from engine.errors import EngineError
 from engine.mapreduce.scheduling.job_state import JobState
 from engine.storage.journal import Journal
+from engine.waiting import wait_until
 from jobs.inputs import Corpus, generated, parse_size
 from jobs.worker_failure import find_workers
 
@@ -160,7 +160,7 @@ class JobUnderFaults:
 
         quiet = subprocess.DEVNULL  # the workers report that their coordinator has exited
         with subprocess.Popen(command, stdout=quiet, stderr=quiet, env=environment()) as process:
-            wait_until("a third of the splits", lambda: process.poll() is not None or is_due())
+            assert wait_until(lambda: process.poll() is not None or is_due(), 60, poll=0.01)
             process.kill()
         state = read_job_state(out, folder / "journal", self._splits)
         if state is None:

@@ -44,13 +44,13 @@ from harness.workload import (
     progress,
     run_workload,
     save_report,
-    wait_until,
     work_folder,
 )
 
 from engine.bench.stopwatch import rotated
 from engine.kv.admin.cluster_control import get_statuses
 from engine.kv.cluster_config import load_cluster
+from engine.waiting import wait_until
 from store.servers.engine_store import EngineStore
 
 CLIENT_PROGRAM = HERE / "store" / "many_watches_client.py"
@@ -217,7 +217,7 @@ class ProbeSeries:
             def registered() -> dict[str, Any]:
                 begin = time.monotonic()
                 clients.call(**request, after=group.leader_status().commands)
-                wait_until("all watches", lambda: group.figure("watchers") >= count)
+                self._await_watchers(lambda found: found >= count)
                 return {"a_second": count / (time.monotonic() - begin)}
 
             row = self.phase("watches: registered", registered)
@@ -258,16 +258,19 @@ class ProbeSeries:
         took = result["last"] - started_at
         return {"a_second": hot / took, "took_ms": took * 1e3}
 
+    def _await_watchers(self, fits: Callable[[int], bool]) -> None:
+        assert wait_until(lambda: fits(self.group.figure("watchers")), 60, poll=0.01)
+
     def _cancel_watches(self, clients: ClientProcess, count: int) -> dict[str, Any]:
         before, begin = self.group.figure("watchers"), time.monotonic()
         clients.call(do="cancel", count=count, pace=self.options.pace)
-        wait_until("their end", lambda: self.group.figure("watchers") <= before - count)
+        self._await_watchers(lambda found: found <= before - count)
         return {"a_second": count / (time.monotonic() - begin)}
 
     def _disconnect_watchers(self, clients: ClientProcess) -> dict[str, Any]:
         clients.kill()
         begin = time.monotonic()
-        wait_until("their end", lambda: self.group.figure("watchers") == 0)
+        self._await_watchers(lambda found: found == 0)
         took = (time.monotonic() - begin) * 1e3
         time.sleep(1.0)  # include the cost of delayed cleanup
         return {"took_ms": took}

@@ -43,12 +43,12 @@ from harness.workload import (
     print_machine,
     progress,
     save_report,
-    wait_until,
     work_folder,
 )
 
 from engine.bench.stopwatch import rotated
 from engine.testing import TemporaryStore
+from engine.waiting import wait_until
 from store.servers.base import PEERS, VALUE_BYTES, WAIT_SECONDS, build_c, cpu_of, free_ports
 
 T = TypeVar("T")
@@ -108,7 +108,7 @@ def redis_server(folder: Path, *flags: str) -> Iterator[Server]:
             return False
 
         try:
-            wait_until("redis-server", is_listening)
+            assert wait_until(is_listening, WAIT_SECONDS), "redis-server does not start"
             yield server
         finally:
             os.killpg(process.pid, signal.SIGKILL)  # with a child that rewrites its log
@@ -122,7 +122,7 @@ def servers(options: Options, work: Path, *, replicated: bool) -> Iterator[list[
         if replicated:
             flags = "--replicaof", "127.0.0.1", str(redis.port)
             replica = stack.enter_context(redis_server(work / "replica", *flags))
-            wait_until("the replica of Redis", lambda: "state=online" in redis.call(["INFO"])[0])
+            assert wait_until(lambda: "state=online" in redis.call(["INFO"])[0], WAIT_SECONDS)
             redis = Server(redis.port, redis.pids + replica.pids, encode("WAIT", "1", "0"))
         store = stack.enter_context(TemporaryStore(redis=True, proxy=False, dir=work))
         used = store.leader() % 3 + 1 if options.follower else store.leader()

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from engine import __version__
+from engine.waiting import pause
 
 if TYPE_CHECKING:
     from http.client import HTTPResponse
@@ -102,10 +103,8 @@ class PoliteClient:
         return self._request(url, limit)
 
     def _request(self, url: str, limit: int) -> bytes:
-        import time
-
         if not self._first:
-            time.sleep(self.pause)
+            pause(self.pause)
         self._first = False
         return get(url, limit=limit)
 

@@ -32,9 +32,7 @@ from __future__ import annotations
 
 import json
 import os
-import select
 from collections.abc import Sequence
-from time import monotonic
 
 from engine.bounded_input import cause, parse_json, read_limited
 from engine.errors import (
@@ -49,6 +47,7 @@ from engine.kv.socket_directory import SocketDirectory, create_socket_directory
 from engine.record import Record
 from engine.storage.files import DirectoryLock, write_atomically
 from engine.storage.member_dir import create_member_dir, read_member_id
+from engine.waiting import Deadline
 
 FILE_BYTES_MAX = 1 << 20
 VERSION = 1
@@ -352,15 +351,14 @@ def _is_copy(folder: str, recorded_identity: DirectoryIdentity | None) -> bool:
 def wait_for_old_replicas(folders: Sequence[str]) -> None:
     """Wait until the replicas of a killed supervisor have stopped, which they do by themselves.
     Raises RefusedError if one keeps running."""
-    deadline, poll = monotonic() + SHUTDOWN_SECONDS, select.poll()
+    deadline = Deadline(SHUTDOWN_SECONDS, poll=0.02)
     for folder in folders:
         while True:
             try:
                 DirectoryLock(folder).close()
             except RefusedError:
-                if monotonic() > deadline:
+                if not deadline.wait():
                     raise
-                poll.poll(20)
                 continue
             except OSError:
                 pass  # the replica will report the problem with its folder

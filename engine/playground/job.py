@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.inputs.splits import SPLIT_BYTES_MIN
 from engine.mapreduce.job import Pair
+from engine.waiting import pause
 
 BYTES_PER_SECOND = SPLIT_BYTES_MIN
 """Speed of a worker: one task per second, so that the progress is steady."""
@@ -26,6 +26,6 @@ class SlowWordCount(WordCount):
         """Yield each word of a line, with 1."""
         self._bytes_since_pause += len(record) + 1
         if self._bytes_since_pause >= STEP_BYTES:
-            time.sleep(self._bytes_since_pause / BYTES_PER_SECOND)
+            pause(self._bytes_since_pause / BYTES_PER_SECOND)
             self._bytes_since_pause = 0
         return super().map(document, record)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import select
 from collections.abc import Sequence
 from contextlib import suppress
-from time import monotonic
 from typing import Unpack
 
 from engine.errors import ConnectionFailed, RefusedError
@@ -19,8 +17,8 @@ from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner, Client, ClientOptions
 from engine.sansio import Link, Nanos
 from engine.shards.messages import GetShards, GroupShards, RequestSharding
+from engine.waiting import Deadline, wait_until
 
-POLL_MS = 50
 WAIT_SECONDS = 30.0
 
 
@@ -83,11 +81,12 @@ class GroupClient(Client):
     def wait_for_configuration(self, number: int) -> None:
         """Wait until the group follows this configuration or has no leader, for at most
         `WAIT_SECONDS`."""
-        deadline = monotonic() + WAIT_SECONDS
-        while (answer := self.shards()) and answer.leads and answer.configuration < number:
-            if monotonic() > deadline:
-                return
-            select.poll().poll(POLL_MS)
+
+        def is_done() -> bool:
+            answer = self.shards()
+            return not answer or not answer.leads or answer.configuration >= number
+
+        wait_until(is_done, WAIT_SECONDS)
 
     def _call(self, request: GetShards | GetConfiguration) -> _GroupCall:
         request = request._replace(number=self._next_number())
@@ -122,13 +121,12 @@ def enable_sharding(
     With `holds_all` it keeps its keys and has all shards; otherwise it must be empty. `controllers`
     are the controller's endpoints for replicas. Raises RefusedError or ConnectionFailed.
     """
-    deadline = monotonic() + WAIT_SECONDS
+    deadline = Deadline(WAIT_SECONDS)
     while True:
         leader, _ = store.wait_for_leader()
         with _ShardingClient(leader.admin, **store.connection_options) as client:
             reply = client.request_sharding(group, shard_count, controllers, holds_all=holds_all)
         if not reply.reason:
             return
-        if reply.reason != NOT_LEADER or monotonic() > deadline:
+        if reply.reason != NOT_LEADER or not deadline.wait():
             raise RefusedError(f"Group {group} was not added: {reply.reason}.")
-        select.poll().poll(POLL_MS)

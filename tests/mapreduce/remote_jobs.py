@@ -24,7 +24,7 @@ from engine.mapreduce import client
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.listing import find_inputs
-from engine.mapreduce.inputs.remote import remote_requests
+from engine.mapreduce.inputs.remote import remote_listing, remote_requests
 from engine.mapreduce.inputs.remote.remote_files import RemoteFile
 from engine.mapreduce.messages import Map, Split
 from engine.mapreduce.outputs.output_committer import OutputDirectory
@@ -96,7 +96,7 @@ def serve() -> None:
         folder, function, arguments, options = literal_eval(line)
         os.chdir(folder)
         value, error, pauses = None, "", []
-        remote_requests.sleep = pauses.append
+        remote_requests.pause = remote_listing.pause = pauses.append
         _warnings.clear()
         try:
             value = globals()[function](*arguments, **options)

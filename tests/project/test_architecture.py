@@ -21,6 +21,7 @@ LAYERS = (
         "engine.json_text",
         "engine.record",
         "engine.static_files",
+        "engine.waiting",
     ),
     ("engine.bounded_input",),
     ("engine.sansio", "engine.wire.codec", "engine.wire.schema"),

@@ -91,7 +91,49 @@ def syncs(source: Source) -> Found:
 def sleeps(source: Source) -> Found:
     for node in source.nodes(ast.Call):
         if called(node).split(".")[-1] == "sleep":
-            yield node.lineno, "sleeping is not synchronisation: wait for what you wait for"
+            yield node.lineno, "sleeping is not synchronisation: see engine.waiting"
+
+
+NEW_WAITABLE = re.compile(r"(\w+\.)?(Event|Condition|\w*Selector|Poller)\(\)|select\.e?poll\(\)")
+
+
+def unreachable_waitables(source: Source) -> set[str]:
+    """Return the variables and private attributes that hold a new event or poller, and are used
+    only to wait."""
+    names = set()
+    for node in source.nodes(ast.Assign):
+        sides = [getattr(side, "elts", [side]) for side in (node.targets[0], node.value)]
+        for target, value in zip(*sides, strict=False):
+            if isinstance(value, ast.Call) and NEW_WAITABLE.fullmatch(ast.unparse(value)):
+                names.add(ast.unparse(target))
+    uses = {name: len(re.findall(rf"{re.escape(name)}\b(?!\()", source.text)) for name in names}
+    return {
+        name
+        for name in names
+        if re.fullmatch(r"(self\._)?\w+", name)
+        and uses[name]
+        == 1 + len(re.findall(rf"{re.escape(name)}\.(wait|poll|select)", source.text))
+    }
+
+
+def disguised_sleeps(source: Source) -> Found:
+    """Reject a wait with a timeout on something that nothing can signal."""
+    if not re.search(r"(Event|Condition|Selector|Poller|poll)\(\)|select\(", source.text):
+        return
+    unreachable = unreachable_waitables(source)
+    for node in source.nodes(ast.Call):
+        method = getattr(node.func, "attr", None) or getattr(node.func, "id", None)
+        if method in ("poll", "wait", "select") and (node.args or node.keywords):
+            owner = ast.unparse(getattr(node.func, "value", node.func))
+            selects_nothing = [*map(ast.unparse, node.args[:3])] in (["[]"] * 3, ["()"] * 3)
+            if NEW_WAITABLE.fullmatch(owner) or owner in unreachable or selects_nothing:
+                yield node.lineno, "this is a sleep that no search finds: see engine.waiting"
+
+
+def pauses(source: Source) -> Found:
+    for line, module, names in imports(source):
+        if module == "engine.waiting" and "pause" in names:
+            yield line, "a pause is not synchronisation: use wait_until"
 
 
 OPTIONAL_NAMES = re.compile(
@@ -157,8 +199,8 @@ def not_storage(path: str) -> bool:
     return python_files("engine")(path) and not path.startswith("engine/storage/")
 
 
-BACKOFF = "engine/mapreduce/inputs/remote/remote_requests.py"
-"""The module that pauses between requests to servers of others, which signal nothing."""
+BACKOFF = "engine/mapreduce/inputs/remote/"
+"""The package that pauses between requests to servers of others, which signal nothing."""
 NOT_PRODUCTION = (
     "engine/bench/",
     "engine/playground/",
@@ -211,9 +253,21 @@ RULES = [
     ),
     Rule(
         "no sleep",
-        lambda path: is_production(path) and path != BACKOFF,
+        lambda path: python_files("engine", "cmd")(path) and path != "engine/waiting.py",
         sleeps,
         sample("engine/x.py", "import time\ntime.sleep(1)\n"),
+    ),
+    Rule(
+        "no disguised sleep",
+        python_files(*FOLDERS),
+        disguised_sleeps,
+        sample("engine/x.py", "select.poll().poll(50)\n"),
+    ),
+    Rule(
+        "production does not pause",
+        lambda path: is_production(path) and not path.startswith(BACKOFF),
+        pauses,
+        sample("engine/x.py", "from engine.waiting import pause\n"),
     ),
     Rule(
         "kernels have no mutable globals",
@@ -288,6 +342,25 @@ def test_rule_holds(rule: Rule) -> None:
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name.replace(" ", "-"))
 def test_rule_detects_its_sample(rule: Rule) -> None:
     assert list(rule.find(rule.offending_sample)), rule.offending_sample.text
+
+
+@pytest.mark.parametrize(
+    ("line", "is_sleep"),
+    [
+        ("Event().wait(0.1)", True),
+        ("threading.Event().wait(timeout=SECONDS)", True),
+        ("select.select([], [], [], 0.01)", True),
+        ("selectors.DefaultSelector().select(1)", True),
+        ("end, poll = 1, select.poll()\npoll.poll(20)", True),
+        ("self._timer = Event()\nself._timer.wait(1)", True),
+        ("poll = select.poll()\npoll.register(3)\npoll.poll(20)", False),
+        ("stopped = Event()\nstart(stopped)\nstopped.wait(0.1)", False),
+        ("Event().wait()", False),
+        ("select.select([pipe], [], [], 1)", False),
+    ],
+)
+def test_disguised_sleep_is_told_from_a_wait(line: str, is_sleep: bool) -> None:
+    assert bool([*disguised_sleeps(sample("engine/x.py", line))]) == is_sleep
 
 
 # --- package registries --------------------------------------------------------------------------

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
 import psutil
-from harness.workload import wait_until
 
 from engine.bench.stopwatch import last_lines, rotated
+from engine.waiting import wait_until
 
 WAIT_SECONDS = 60.0
 SOCKETS_MAX = 100
@@ -222,7 +222,7 @@ class Servers(Store):
             self.at = -1 if at is None else at
             return self.at >= 0
 
-        wait_until(f"a leader of {self.name}", found)
+        assert wait_until(found, WAIT_SECONDS, poll=0.01), f"{self.name} has no leader"
 
     def check_running(self) -> None:
         """Check that all three servers run: two alone might even be faster."""
@@ -251,7 +251,7 @@ class Servers(Store):
         self.processes.pop(self.at).wait()
         self.start()
         self.find_leader()
-        wait_until(f"three of {self.name}", self.all_members_ready)
+        assert wait_until(self.all_members_ready, WAIT_SECONDS), f"{self.name} lacks a member"
 
     def all_addresses(self) -> str:
         """Return all addresses, the leader first, for a client that will lose the leader."""

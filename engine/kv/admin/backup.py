@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import select
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import chain
@@ -51,9 +50,9 @@ from engine.storage.files import sync_directory, sync_file, unlink_if_exists, wr
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.segments import WalConfig
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks, read_header
+from engine.waiting import wait_until
 
 ATTEMPTS = 5
-POLL_MS = 20
 
 
 class StoreAdminClient(AdminClient):
@@ -327,8 +326,8 @@ def _wait_for_listener(endpoints: ClusterEndpoints, replica: AnyReplica, deadlin
     """Return whether a replica listens; wait for it while it is starting."""
     if isinstance(replica, AdminEndpoint):
         return not replica.is_unreachable
-    while not is_listening(replica):
-        if monotonic() > deadline or not is_starting(endpoints.folder, replica):
-            return is_listening(replica)
-        select.poll().poll(POLL_MS)
-    return True
+    wait_until(
+        lambda: is_listening(replica) or not is_starting(endpoints.folder, replica),
+        deadline - monotonic(),
+    )
+    return is_listening(replica)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 from collections.abc import Mapping, Sequence
-from time import monotonic
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
@@ -14,6 +12,7 @@ from engine.kv.cluster_config import SHUTDOWN_SECONDS, ReplicaInfo, lock_directo
 from engine.kv.messages import VERSION_PREFIX
 from engine.kv.socket_directory import has_listener
 from engine.replica.client import AdminClient
+from engine.waiting import wait_until
 
 if TYPE_CHECKING:
     from engine.replica.client_messages import Status
@@ -76,11 +75,12 @@ def stop_cluster(folder: str) -> int:
     if not pid:
         raise NotFoundError(f"No store is up in {folder}.")
     _send_signal(pid, signal.SIGTERM)
-    deadline, poll = monotonic() + 2 * SHUTDOWN_SECONDS, select.poll()
-    while supervisor_pid(folder) == pid or _is_alive(pid):  # it releases the lock before it exits
-        if monotonic() > deadline:
-            raise RefusedError(f"Process {pid} supervises {folder} and does not stop.")
-        poll.poll(20)
+
+    def has_exited() -> bool:
+        return supervisor_pid(folder) != pid and not _is_alive(pid)  # it releases the lock first
+
+    if not wait_until(has_exited, 2 * SHUTDOWN_SECONDS, poll=0.02):
+        raise RefusedError(f"Process {pid} supervises {folder} and does not stop.")
     return pid
 
 

@@ -4,11 +4,9 @@ replicas' admin endpoints."""
 from __future__ import annotations
 
 import os
-import select
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
-from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
@@ -17,13 +15,13 @@ from engine.kv.cluster_config import ReplicaInfo, has_cluster_file, load_cluster
 from engine.kv.socket_directory import has_listener
 from engine.record import Record
 from engine.replica.client import AdminClient
+from engine.waiting import Deadline
 
 if TYPE_CHECKING:
     from engine.kv.cluster_file import ClusterFile
     from engine.replica.client_messages import Status
 
 ELECTION_SECONDS = 5.0
-POLL_MS = 50
 
 Answer = TypeVar("Answer")
 
@@ -116,7 +114,7 @@ class ClusterEndpoints(Record):
     def wait_for_leader(self, seconds: float = ELECTION_SECONDS) -> tuple[AnyReplica, Status]:
         """Return the leader and its status, and wait for it while a majority answers, or runs on
         this machine and is only slow. Raises ConnectionFailed."""
-        began = monotonic()
+        deadline = Deadline(self.leader_timeout or seconds)
         while True:
             statuses = self.statuses()
             number = current_leader(statuses)
@@ -124,13 +122,12 @@ class ClusterEndpoints(Record):
                 leader = next(replica for replica in self.replicas if replica.id == number)
                 return leader, statuses[number]
             running = [one for one in self.replicas if one.id in statuses or _listens_here(one)]
-            election_seconds = seconds if 2 * len(running) > len(self.replicas) else 0.0
-            if monotonic() >= began + (self.leader_timeout or election_seconds):
+            may_elect = self.leader_timeout or 2 * len(running) > len(self.replicas)
+            if not may_elect or not deadline.wait():
                 raise ConnectionFailed(
                     f"No leader, so nothing was changed: {len(statuses)} of "
                     f"{len(self.replicas)} replicas reachable."
                 )
-            select.poll().poll(POLL_MS)
 
 
 def _listens_here(replica: AnyReplica) -> bool:

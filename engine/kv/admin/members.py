@@ -4,19 +4,18 @@ the members of any cluster, and transfer leadership."""
 from __future__ import annotations
 
 import re
-import select
 from collections.abc import Callable, Collection, Mapping, Sequence
-from time import monotonic
 from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv.admin.cluster_control import current_leader, reload_cluster
-from engine.kv.admin.endpoints import POLL_MS, AnyReplica, ClusterEndpoints, resolve_cluster
+from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints, resolve_cluster
 from engine.kv.cluster_config import ReplicaInfo, load_cluster, new_replica, write_cluster
 from engine.raft.membership import LEARNER
 from engine.raft.messages import NO_QUORUM
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import Status
+from engine.waiting import Deadline
 
 Replica = TypeVar("Replica", ReplicaInfo, AnyReplica)
 
@@ -149,14 +148,12 @@ class _Deadline:
     """Deadline of an operation that is retried."""
 
     def __init__(self, timeout: float | None) -> None:
-        self._timeout = timeout
-        self._began = monotonic()
+        self._deadline = Deadline(timeout)
 
     def wait(self, reason: str) -> None:
         """Wait a moment, or raise EngineError with the reason if the deadline has passed."""
-        if self._timeout is not None and monotonic() > self._began + self._timeout:
-            raise EngineError(f"After {self._timeout:g} s: {reason.rstrip('.')}.")
-        select.poll().poll(POLL_MS)
+        if not self._deadline.wait():
+            raise EngineError(f"After {self._deadline.timeout:g} s: {reason.rstrip('.')}.")
 
 
 def _change_members(

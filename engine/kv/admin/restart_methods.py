@@ -7,22 +7,20 @@ restarts the replica. Both steps raise EngineError with the end of a sentence ab
 from __future__ import annotations
 
 import os
-import select
 import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
-from math import inf
-from time import monotonic
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
 from engine.kv.admin.cluster_control import supervisor_pid
-from engine.kv.admin.endpoints import POLL_MS, AnyReplica, ClusterEndpoints
+from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints
 from engine.kv.messages import STARTED_MS
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import PrepareRestart, Restart, Status
 from engine.runtime.self_restart import DOES_NOT_START, StartCheck
+from engine.waiting import Deadline
 from engine.wire.addresses import tcp_host
 
 Method = AbstractContextManager[Callable[[], None]]
@@ -104,10 +102,11 @@ def _by_supervisor(pid: int, timeout: float | None) -> Iterator[Callable[[], Non
     try:
         process = psutil.Process(pid)
         check = StartCheck([*process.cmdline(), "--check"], process.cwd(), process.environ())
-        deadline = inf if timeout is None else monotonic() + timeout
+        deadline = Deadline(timeout)
         try:
-            while (problem := check.problem()) is None and monotonic() < deadline:
-                select.poll().poll(POLL_MS)
+            while (problem := check.problem()) is None:
+                if not deadline.wait():
+                    break
         finally:
             check.cancel()
         if problem != "":

@@ -6,7 +6,6 @@ any time. No state is kept: an interrupted upgrade is simply run again.
 
 from __future__ import annotations
 
-import select
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from time import monotonic
@@ -14,12 +13,13 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, RefusedError
 from engine.kv.admin.cluster_control import current_leader, version_of
-from engine.kv.admin.endpoints import POLL_MS, AnyReplica, ClusterEndpoints
+from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints
 from engine.kv.admin.restart_methods import Method, choose_method
 from engine.kv.messages import RESTART_PENDING, STARTED_MS
 from engine.raft.membership import LEARNER
 from engine.record import Record
 from engine.replica.client import AdminClient
+from engine.waiting import Deadline
 
 if TYPE_CHECKING:
     from engine.replica.client_messages import Status
@@ -177,19 +177,18 @@ class GroupUpgrade:
     def _wait(self, condition: Callable[[Statuses], str]) -> tuple[Statuses, str]:
         """Wait until neither `condition` nor `CatchUpCheck` finds a problem. Return the statuses,
         and the problem if the time is up."""
-        began = reported_at = monotonic()
+        deadline, reported_at = Deadline(self._timeout), monotonic()
         catch_up = CatchUpCheck(self._endpoints.replicas)
         others = {name: CatchUpCheck(one.replicas) for name, one in self._neighbours.items()}
         while True:
             statuses = self._endpoints.statuses(STATUS_SECONDS)
             problem = condition(statuses) or catch_up.problem(statuses)
             problem, now = problem or self._neighbour_problem(others), monotonic()
-            if not problem or (self._timeout is not None and now > began + self._timeout):
+            if not problem or not deadline.wait():
                 return statuses, problem
             if now > reported_at + MESSAGE_SECONDS:
                 reported_at = now
                 self._report(f"waiting: {problem}")
-            select.poll().poll(POLL_MS)
 
     def _neighbour_problem(self, checks: Mapping[str, CatchUpCheck]) -> str:
         for name, check in checks.items():

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 import os
 import re
-import select
-from contextlib import suppress
-from time import monotonic
 
 from engine.errors import RefusedError
 from engine.kv.cluster_file import ClusterFile, HostReplica
 from engine.storage.files import DirectoryLock, write_atomically
+from engine.waiting import Deadline
 from engine.wire import keyring
 from engine.wire.keyring import Allowed
 from engine.wire.read_only import READER
@@ -103,12 +101,13 @@ def _updated_text(cluster: ClusterFile, path: str) -> str:
 
 def _lock(folder: str) -> DirectoryLock:
     """Lock a key folder; clients that start together wait for each other."""
-    deadline = monotonic() + LOCK_SECONDS
-    while monotonic() < deadline:
-        with suppress(RefusedError):
+    deadline = Deadline(LOCK_SECONDS, poll=0.01)
+    while True:
+        try:
             return DirectoryLock(folder)
-        select.poll().poll(10)
-    return DirectoryLock(folder)
+        except RefusedError:
+            if not deadline.wait():
+                raise
 
 
 def _entry(replica: HostReplica) -> Allowed:

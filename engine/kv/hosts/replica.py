@@ -5,7 +5,6 @@ from __future__ import annotations
 import ipaddress
 import os
 import socket
-import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -20,6 +19,7 @@ from engine.replica.reporting import reporting
 from engine.runtime.health import start_thread
 from engine.runtime.stderr_log import log_info, log_warning
 from engine.runtime.termination import Termination
+from engine.waiting import Deadline
 from engine.wire.keyring import file_fingerprint
 
 RELOAD_SECONDS = 0.25
@@ -127,8 +127,8 @@ def _follow_cluster_file(path: str, on_loaded: Callable[[ClusterFile], None]) ->
     """Update the allowed keys whenever the cluster file changes, so that a running replica accepts
     replicas that were added or moved."""
     loaded: tuple[int, ...] = ()
-    previous, problem, timer = loaded, "", threading.Event()
-    while not timer.wait(RELOAD_SECONDS):
+    previous, problem, unlimited = loaded, "", Deadline(None, RELOAD_SECONDS)
+    while unlimited.wait():
         before, previous = previous, file_fingerprint(path)
         # A file that is being copied may end after any replica, so it must have stopped changing.
         if previous != before or previous == loaded:

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import select
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from math import inf
@@ -59,10 +58,10 @@ from engine.shards.group.group_snapshot import read_served_shards, store_chunks
 from engine.storage.files import remove_tree, sync_directory
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks
+from engine.waiting import Deadline
 
 VERSION = 1
 HEAD, SHARD, END, ORIGIN = 32, 33, 34, 35
-POLL_MS = 50
 READ_SECONDS = 10.0
 """Time after which a backup checks why a shard does not answer."""
 
@@ -181,7 +180,7 @@ def _collect_shards(
     timeout: float | None,
 ) -> None:
     """Take snapshots of the groups until no shard is missing. Raises EngineError."""
-    deadline, reports = monotonic() + WAIT_SECONDS, records.reports
+    deadline, reports = Deadline(WAIT_SECONDS), records.reports
     while True:
         count = len(collector.missing)
         for group, report in reports.items():
@@ -196,10 +195,9 @@ def _collect_shards(
         if not collector.missing:
             return
         if len(collector.missing) < count:
-            deadline = monotonic() + WAIT_SECONDS
-        elif monotonic() > deadline:
+            deadline.renew()
+        if not deadline.wait():
             raise _unserved_error(store, collector.missing)
-        select.poll().poll(POLL_MS)
         reports = collect_records(store).reports
 
 

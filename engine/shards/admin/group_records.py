@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import select
 from collections.abc import Iterable, Mapping
 from functools import partial, reduce
-from time import monotonic
 
 from engine.errors import ConnectionFailed, RefusedError
-from engine.kv.admin.endpoints import POLL_MS
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.record import Record
 from engine.shards.admin.group_reports import GroupReport
 from engine.shards.deployments.deployment import Deployment
 from engine.shards.registry import Registry, merge_registries
+from engine.waiting import Deadline
 
 WAIT_SECONDS = 60.0
 """Time limit for a step that groups take by themselves."""
@@ -67,11 +65,10 @@ def has_leader(store: Deployment, part: int) -> bool:
     earlier state. Raises RefusedError without the key of an operator."""
     if store.known_problem(part):
         return False
-    admin, deadline = store.admin(part), monotonic() + WAIT_SECONDS
+    admin, deadline = store.admin(part), Deadline(WAIT_SECONDS)
     try:
         status = first = admin.wait_for_leader()[1]
-        while status.applied < min(first.last, status.last) and monotonic() < deadline:
-            select.poll().poll(POLL_MS)
+        while status.applied < min(first.last, status.last) and deadline.wait():
             status = admin.wait_for_leader()[1]
     except ConnectionFailed:
         return False

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -15,8 +14,10 @@ from engine.shards.admin.overview import Overview, group_problems, survey
 from engine.shards.admin.shard_map import SERVING, UNREACHABLE, ShardPlace, format_shards
 from engine.shards.deployments.deployment import Deployment
 from engine.shards.registry import Registry
+from engine.waiting import Deadline
 
-POLL_MS = 100
+SURVEY_SECONDS = 0.1
+"""Interval at which all groups are asked for their state."""
 PROGRESS_SECONDS = 2.0
 """Shortest interval between two lines about the progress of moves."""
 
@@ -38,13 +39,12 @@ def check_groups(
     no leader yet."""
     targets = {*joining, *[new for _, new in moves.values()]}
     sources = {old for old, _ in moves.values()} - {NO_GROUP}
-    deadline = monotonic() + ELECTION_SECONDS
+    deadline = Deadline(ELECTION_SECONDS, SURVEY_SECONDS)
     while True:
         reports = store.group_reports(sorted(targets | sources))
         problems = group_problems(store, reports, registry)
-        if monotonic() > deadline or not any(reports[group] for group in problems):
+        if not any(reports[group] for group in problems) or not deadline.wait():
             break
-        select.poll().poll(POLL_MS)
     if failing := [problems[group] for group in problems if group in targets]:
         raise ConnectionFailed(f"{' '.join(failing)} Nothing was changed.")
     return [f"{problem} Its shards move once it is back." for problem in problems.values()]
@@ -119,6 +119,7 @@ def follow_moves(
     last_line, line_at, working_at, total = "", 0.0, monotonic(), len(targets or ())
     last_copied: dict[int, int | None] = {}
     copied_at, last_stuck = working_at, ""
+    unlimited = Deadline(None, SURVEY_SECONDS)
     while True:
         overview, now = survey(store), monotonic()
         pending = _unsettled(overview, targets)
@@ -146,7 +147,7 @@ def follow_moves(
             if stuck and not last_stuck:
                 report(stuck)
             copied_at, last_stuck = monotonic(), stuck
-        select.poll().poll(POLL_MS)
+        unlimited.wait()
 
 
 def _lack_of_room(store: Deployment, overview: Overview, pending: list[ShardPlace]) -> str:

@@ -16,13 +16,10 @@ Shards change hands only by the protocol of moves, so reports that are out of da
 from __future__ import annotations
 
 import os
-import select
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
-from time import monotonic
 
 from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError
-from engine.kv.admin.endpoints import POLL_MS
 from engine.kv.cluster_file import HostAddress
 from engine.kv.sharding import ShardConfiguration
 from engine.kv.store_parts import CONTROLLER
@@ -41,6 +38,7 @@ from engine.shards.deployments.deployment import Deployment
 from engine.shards.deployments.first_snapshots import FIRST_TERM, endpoints_of_new, write_controller
 from engine.shards.group_client import enable_sharding
 from engine.shards.registry import RESERVED, UNKNOWN, Registry, merge_registries, new_identity
+from engine.waiting import Deadline
 
 NUMBER_GAP = 1000
 """Least distance between the configurations of the old and the new controller."""
@@ -172,17 +170,17 @@ def connect_groups(
 ) -> None:
     """Send the endpoints of the controller to the leaders of groups; with `wait`, until they follow
     a configuration. Raises ConnectionFailed."""
-    deadline = monotonic() + WAIT_SECONDS
+    deadline = Deadline(WAIT_SECONDS)
     while groups:
         for group in groups:
             with suppress(ConnectionFailed, OutcomeUnknown):  # its next leader is asked
                 enable_sharding(store.admin(group), group, len(newest.owners), newest.controllers)
         if not wait:
             return
-        select.poll().poll(POLL_MS)
+        is_in_time = deadline.wait()
         answers = store.group_shards(groups).items()
         groups = [n for n, one in answers if one is None or one.configuration < newest.number]
-        if groups and monotonic() > deadline:
+        if groups and not is_in_time:
             raise ConnectionFailed(
                 f"The shard controller is rebuilt, but not followed by {format_groups(groups)}: "
                 "start all replicas there with this release, and repeat the command."

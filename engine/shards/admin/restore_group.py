@@ -13,15 +13,13 @@
 from __future__ import annotations
 
 import os
-import select
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from itertools import chain
-from time import monotonic, time_ns
+from time import time_ns
 
 from engine.errors import ConnectionFailed, NotFoundError, RefusedError
 from engine.kv.admin.backup import fetch_snapshot, open_backup
-from engine.kv.admin.endpoints import POLL_MS
 from engine.kv.admin.revision_bump import CLOCK_MIN, bump_revisions
 from engine.kv.cluster_file import HostAddress
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
@@ -56,6 +54,7 @@ from engine.shards.deployments.first_snapshots import (
 from engine.shards.group.group_snapshot import read_stored_shards
 from engine.shards.group.group_state import GroupState
 from engine.shards.registry import Registry, new_identity
+from engine.waiting import Deadline, wait_until
 
 BACKUP = 0
 """Source of a shard that is not a group."""
@@ -165,14 +164,12 @@ class _Restore:
 
     def _registry(self) -> Registry:
         """Return the registry, which an upgraded store of release 0.2 gets within moments."""
-        deadline = monotonic() + WAIT_SECONDS * bool(self._others)
-        while (registry := self._controller.registry()) is None:
-            if monotonic() > deadline:
-                raise RefusedError(
-                    "The store has no identities yet: start its controller and another group with "
-                    "this release, or restore the whole store."
-                )
-            select.poll().poll(POLL_MS)
+        registry = wait_until(self._controller.registry, WAIT_SECONDS * bool(self._others))
+        if registry is None:
+            raise RefusedError(
+                "The store has no identities yet: start its controller and another group with "
+                "this release, or restore the whole store."
+            )
         return registry
 
     def check_groups(self, replacement: Replacement) -> None:
@@ -239,7 +236,7 @@ class _Restore:
         The groups answer at different moments, so a moving shard may be in no answer. But it moves
         only once in a configuration, so it is in the next round. Raises ConnectionFailed.
         """
-        deadline, previous = monotonic() + WAIT_SECONDS, None
+        deadline, previous = Deadline(WAIT_SECONDS), None
         while True:
             answers = self._store.group_reports(self._others).items()
             reports = {group: one for group, one in answers if one and one.shards.leads}
@@ -252,13 +249,12 @@ class _Restore:
             view = None if waiting else (numbers, shards_in_state(reports, "serving"))
             if view is not None and view == previous and len(numbers) <= 1:
                 return reports
-            if monotonic() > deadline:
+            if not deadline.wait():
                 raise ConnectionFailed(
                     f"The moves of {format_groups(waiting or self._others)} do not end: see "
                     "`engine shards status`, and repeat the command."
                 )
             previous = view
-            select.poll().poll(POLL_MS)
 
     def _is_settled(self, report: GroupReport, number: int) -> bool:
         """Return whether a group follows a configuration, and hands no shard to a living group."""

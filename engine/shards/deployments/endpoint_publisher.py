@@ -8,7 +8,6 @@ the leader accepts no other replicas than those in its own copy anyway.
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
@@ -20,6 +19,7 @@ from engine.runtime.stderr_log import log_info
 from engine.shards.controller import ShardController
 from engine.shards.deployments.host_deployment import HostDeployment
 from engine.shards.group_client import GroupClient
+from engine.waiting import Deadline
 
 CHECK_SECONDS = 1.0
 
@@ -34,11 +34,11 @@ class EndpointPublisher:
         own_replicas: Callable[[], Mapping[int, HostReplica]],
     ) -> None:
         self._current_file, self._own_replicas = current_file, own_replicas
-        self._timer = threading.Event()
+        self._unlimited = Deadline(None, CHECK_SECONDS)
 
     def run(self) -> None:
         """Publish changes for as long as the process lives."""
-        while not self._timer.wait(CHECK_SECONDS):
+        while self._unlimited.wait():
             with suppress(EngineError):  # the controller is down, or the store has not started
                 self._follow(self._current_file(), self._own_replicas())
 
@@ -52,7 +52,7 @@ class EndpointPublisher:
             while (self._current_file(), self._own_replicas()) == (cluster, own):
                 for replica in own.values():
                     _publish(store, controller, replica)
-                self._timer.wait(CHECK_SECONDS)
+                self._unlimited.wait()
 
 
 def _publish(store: HostDeployment, controller: ShardController, replica: HostReplica) -> None:

@@ -7,14 +7,13 @@ A part goes through the states of `engine.kv.part_list`. Each step can be repeat
 
 from __future__ import annotations
 
-import select
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from operator import not_
-from time import monotonic
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv.admin.cluster_control import stop_cluster
-from engine.kv.admin.endpoints import POLL_MS, ClusterEndpoints, resolve_cluster
+from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
 from engine.kv.cluster_config import has_log, load_cluster, mark_as_sharded
 from engine.kv.part_list import (
     JOINING,
@@ -45,6 +44,7 @@ from engine.shards.deployments.store_folders import (
 )
 from engine.shards.deployments.store_process import is_running, start_stores
 from engine.shards.group_client import WAIT_SECONDS, GroupClient, enable_sharding
+from engine.waiting import wait_until
 
 __all__ = ["controllers_folder", "group_folder", "group_numbers", "is_sharded", "start_stores"]
 
@@ -279,16 +279,20 @@ def _prepare_group(folder: str, group: int, shard_count: int) -> None:
 def _record_new_folder(folder: str, part: int) -> None:
     """Record the folder of a new part once all its replicas have run, since from then on an empty
     log counts as lost. An interrupted command may have left it while it was starting."""
-    path, deadline = part_folder(folder, part), monotonic() + WAIT_SECONDS
-    while list_parts(folder)[part].state == NEW:
-        try:
-            if all(map(has_log, load_cluster(path))) or monotonic() > deadline:
+    path = part_folder(folder, part)
+
+    def is_recorded() -> bool:
+        if list_parts(folder)[part].state != NEW:
+            return True
+        with suppress(EngineError):
+            if all(map(has_log, load_cluster(path))):
                 record_part(folder, part, JOINING)
-                break
-        except EngineError:
-            if monotonic() > deadline:
-                raise
-        select.poll().poll(POLL_MS)
+                return True
+        return False
+
+    if not wait_until(is_recorded, WAIT_SECONDS):
+        load_cluster(path)  # raises the reason if the folder is unusable
+        record_part(folder, part, JOINING)
 
 
 def publish_endpoints(folder: str) -> ShardConfiguration:

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import json
 import os
-import select
 import sys
 from collections.abc import Mapping, Sequence
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed
 from engine.kv.admin.cluster_control import is_listening, stop_cluster, supervisor_pid
-from engine.kv.admin.endpoints import POLL_MS
 from engine.kv.admin.supervisor import replica_environment
 from engine.kv.cluster_config import SHUTDOWN_SECONDS, check_copy, create_directory, read_cluster
 from engine.shards.deployments.store_folders import has_cluster
+from engine.waiting import Deadline
 
 if TYPE_CHECKING:
     import subprocess
@@ -29,16 +27,15 @@ def is_running(path: str) -> bool:
 def _is_up(folder: str) -> bool:
     """Return whether a store is up. An interrupted command may have left it while it starts or
     stops, which is waited for. Raises ConnectionFailed if only its supervisor runs."""
-    deadline = monotonic() + SHUTDOWN_SECONDS
+    deadline = Deadline(SHUTDOWN_SECONDS)
     while is_running(folder):
         if has_cluster(folder) and any(map(is_listening, read_cluster(folder)[0])):
             return True
-        if monotonic() > deadline:
+        if not deadline.wait():
             raise ConnectionFailed(
                 f"The supervisor of {folder} runs, but none of its replicas: see the logs there, "
                 f"and stop it with `engine kv down --cluster {folder}`."
             )
-        select.poll().poll(POLL_MS)
     return False
 
 

@@ -13,11 +13,10 @@ from __future__ import annotations
 import os
 import resource
 import socket
-from threading import Event
-from time import monotonic
 
 from engine.runtime.limits import raise_descriptor_limit
 from engine.testing.chaos.process_cluster import Process
+from engine.waiting import Deadline
 
 FREE_DESCRIPTORS_MIN = 64
 """Number of descriptors that the server has left for files and connections when this begins."""
@@ -52,12 +51,13 @@ class DescriptorExhaustion:
             self.limit = min(soft, self.limit)
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (self.limit, hard))
         count = _connections_possible(self.limit - open_before + EXTRA_CONNECTIONS)
-        deadline = monotonic() + OPEN_SECONDS
-        while len(self._sockets) < count and monotonic() < deadline:
+        deadline = Deadline(OPEN_SECONDS, POLL_SECONDS)
+        while len(self._sockets) < count:
             try:
                 self._connect()
             except BlockingIOError:  # the backlog is full: the server accepts late, or not at all
-                Event().wait(POLL_SECONDS)
+                if not deadline.wait():
+                    return
             except OSError:  # the server refuses, or has exited
                 return
 

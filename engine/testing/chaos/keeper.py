@@ -27,13 +27,13 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from threading import Event, Lock
-from time import monotonic
+from threading import Lock
 from typing import IO, Any
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, UsageError
 from engine.runtime.systemd import without_systemd
+from engine.waiting import wait_until
 
 EXIT_SECONDS = 60.0
 POLL_SECONDS = 0.002
@@ -177,11 +177,9 @@ class KeptProcess:
 
     def wait(self, timeout: float | None = None) -> int:
         """Return the exit code once there is one. Raises `subprocess.TimeoutExpired`."""
-        started_at = monotonic()
-        while (code := self.poll()) is None:
-            if timeout is not None and monotonic() - started_at > timeout:
-                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout)
-            Event().wait(POLL_SECONDS)
+        wait_until(lambda: self.poll() is not None, timeout, POLL_SECONDS)
+        if (code := self.poll()) is None:
+            raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0.0)
         return code
 
     def send_signal(self, number: int) -> None:

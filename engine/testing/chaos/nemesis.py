@@ -27,6 +27,7 @@ from engine.testing.chaos.replica_group import POLL_SECONDS, ReplicaGroup
 from engine.testing.chaos.shard_faults import ShardFaults
 from engine.testing.chaos.sharded_store import ShardedStore
 from engine.testing.simulator.message_faults import LABRPC_UNRELIABLE, NO_FAULTS
+from engine.waiting import Deadline, pause, wait_until
 
 VOTERS_MIN = 3
 """Minimum number of voters: a group of two tolerates no failure, and could not change its members.
@@ -163,11 +164,8 @@ class Nemesis:
     def _await_exit(self, name: str) -> None:
         """Wait for the exit of a replica whose sync has failed, and check its exit code."""
         node = self.group.cluster.node(name)
-        deadline = monotonic() + EXIT_SECONDS * self.group.factor
-        while node.running:
-            if monotonic() > deadline:
-                raise EngineError(f"{name} continues after a failed sync: it must exit.")
-            Event().wait(POLL_SECONDS)
+        if not wait_until(lambda: not node.running, EXIT_SECONDS * self.group.factor, POLL_SECONDS):
+            raise EngineError(f"{name} continues after a failed sync: it must exit.")
         code = node.process.returncode
         if code != 1:
             raise EngineError(f"{name} exited with code {code} after a failed sync, not 1.")
@@ -178,15 +176,14 @@ class Nemesis:
         """Wait until replicas with a damaged log or a lost disk have received the missing data
         from the others."""
         self.group.await_disk_recovery()
-        deadline = monotonic() + REPAIR_SECONDS * self.group.factor
+        deadline = Deadline(REPAIR_SECONDS * self.group.factor, POLL_SECONDS)
         while self._corrupted:
             for name, status in self.group.statuses(list(self._corrupted)).items():
                 if not status.lost:
                     self._corrupted.discard(name)
-            if self._corrupted and monotonic() > deadline:
+            if self._corrupted and not deadline.wait():
                 names = ", ".join(sorted(self._corrupted))
                 raise EngineError(f"{names}: the damaged data was not recovered from the others.")
-            Event().wait(POLL_SECONDS if self._corrupted else 0)
 
     def _replace_unstartable(self, name: str, reason: str) -> None:
         """Replace a replica that refuses to start because its files are damaged, as an operator
@@ -246,7 +243,7 @@ class Nemesis:
         for _ in range(RECOVERY_KILLS):
             for name in names:
                 self.group.start(name, wait=False)
-            Event().wait(self.rng.uniform(0, 0.4))
+            pause(self.rng.uniform(0, 0.4))
             self.group.kill(*names, power=self.rng.random() < 0.7)
 
     def pause(self, target: str) -> None:
@@ -351,12 +348,12 @@ class Nemesis:
             power.fail_writes()
             if logs:
                 power.fail_stderr()
-        deadline = monotonic() + DISK_FULL_SECONDS
-        while [power.injected.failed_writes for power in powers] == failed_before:
-            if monotonic() > deadline:
-                self.notes.append("no write was attempted")
-                break
-            Event().wait(POLL_SECONDS)
+
+        def has_failed() -> bool:
+            return [power.injected.failed_writes for power in powers] != failed_before
+
+        if not wait_until(has_failed, DISK_FULL_SECONDS, POLL_SECONDS):
+            self.notes.append("no write was attempted")
 
     def flip_log(self, target: str) -> None:
         for name in self._kill_for_corruption(target):

@@ -14,7 +14,6 @@ import shutil
 import signal
 import sys
 import tempfile
-import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
@@ -25,6 +24,7 @@ import psutil
 from engine.errors import EngineError, UsageError
 from engine.kernels.process import set_title
 from engine.kv.admin.lifecycle import SignalReceiver
+from engine.waiting import Deadline
 
 STOP_SECONDS = 5.0
 """Time that the child has to stop by itself, and that killed processes have to exit."""
@@ -117,14 +117,13 @@ def _is_closed(pipe: int, seconds: float) -> bool:
 
 def _clean_up(group: int, folder: str) -> None:
     """Kill the other processes of a group, and remove the folder when they have exited."""
-    deadline = time.monotonic() + STOP_SECONDS
+    deadline = Deadline(STOP_SECONDS, poll=0.01)
     while members := [process for process in psutil.process_iter() if is_member(process, group)]:
         for process in members:
             with suppress(psutil.NoSuchProcess):
                 process.kill()
-        if time.monotonic() > deadline:
+        if not deadline.wait():
             break
-        time.sleep(0.01)
     shutil.rmtree(folder, ignore_errors=True)
 
 

@@ -17,7 +17,6 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from threading import Event
 from time import monotonic
 from typing import Any
 
@@ -36,6 +35,7 @@ from engine.testing.chaos.keeper import Keeper
 from engine.testing.chaos.power_loss.controller import Loss, PowerLoss
 from engine.testing.chaos.process_cluster import Cluster
 from engine.testing.chaos.proxy.client import Proxy
+from engine.waiting import Deadline
 
 ADMIN_SECONDS = 5.0
 PROGRAM = "engine_cmd.main"
@@ -360,7 +360,7 @@ class ReplicaGroup(Closeable):
     def change_members(self, change: Callable[[MemberMap], Any]) -> None:
         """Change the membership, and retry while another change is in progress or the leader
         changes."""
-        deadline = monotonic() + MEMBER_CHANGE_SECONDS * self.factor
+        deadline = Deadline(MEMBER_CHANGE_SECONDS * self.factor, POLL_SECONDS)
         while True:
             try:
                 self.request_member_change(change)
@@ -392,7 +392,7 @@ class ReplicaGroup(Closeable):
         Raises EngineError if the leader agrees.
         """
         number = self.ids[name]
-        deadline = monotonic() + MEMBER_CHANGE_SECONDS * self.factor
+        deadline = Deadline(MEMBER_CHANGE_SECONDS * self.factor, POLL_SECONDS)
         while True:
             try:
                 self.request_member_change(lambda members: members.pop(number))
@@ -408,7 +408,7 @@ class ReplicaGroup(Closeable):
         raise EngineError(f"The leader agreed to remove {name}, though too few others run.")
 
     def _await_membership(self, number: int, *, votes: bool) -> None:
-        deadline = monotonic() + MEMBER_CHANGE_SECONDS * self.factor
+        deadline = Deadline(MEMBER_CHANGE_SECONDS * self.factor, POLL_SECONDS)
         while True:
             leader = self.current_leader()
             status = self.status(leader) if leader else None
@@ -419,8 +419,6 @@ class ReplicaGroup(Closeable):
             state = "does not vote" if votes else "is still a member"
             self._retry_until(deadline, f"member {number} {state}")
 
-    def _retry_until(self, deadline: float, reason: str) -> None:
-        if monotonic() > deadline:
-            seconds = MEMBER_CHANGE_SECONDS * self.factor
-            raise EngineError(f"After {seconds:.0f} s {reason.rstrip('.')}.")
-        Event().wait(POLL_SECONDS)
+    def _retry_until(self, deadline: Deadline, reason: str) -> None:
+        if not deadline.wait():
+            raise EngineError(f"After {deadline.timeout:.0f} s {reason.rstrip('.')}.")

@@ -45,6 +45,7 @@ from engine.testing.chaos.power_loss.controller import check_folder
 from engine.testing.chaos.replica_group import PROGRAM, ReplicaGroup
 from engine.testing.chaos.sharded_store import SHARDS, ShardedStore
 from engine.testing.chaos.workload import SharedState, Watcher, WorkloadClient, client_group_count
+from engine.waiting import Deadline
 
 UNPINNED_CLIENTS = 5
 """Number of clients that may use every replica."""
@@ -229,15 +230,15 @@ class ChaosRun:
 
         Raises Violation if no further operation is acknowledged within the recovery timeout.
         """
-        acknowledged, deadline = 0, monotonic() + self._recovery_timeout()
+        acknowledged, deadline = 0, Deadline(self._recovery_timeout(), POLL_SECONDS)
         while acknowledged < WARMUP_OPERATIONS and not self.shared.stop_event.is_set():
             if (now := sum(self.shared.acknowledged.values())) > acknowledged:
-                acknowledged, deadline = now, monotonic() + self._recovery_timeout()
-            elif monotonic() > deadline:
+                acknowledged = now
+                deadline.renew()
+            elif not deadline.wait():
                 raise Violation(
                     f"Only {acknowledged} operations were acknowledged before the first fault."
                 )
-            Event().wait(POLL_SECONDS)
 
     def _inject_faults(self) -> None:
         started_at = monotonic()
@@ -368,24 +369,24 @@ class ChaosRun:
                 self._await_events(checker, revision)
 
     def _await_events(self, checker: WatchChecker, expected: int) -> None:
-        previous, deadline = -1, 0.0
+        previous, deadline = -1, Deadline(self._recovery_timeout(), POLL_SECONDS / 10)
         while checker.revision < expected and not (self.shared.violations or self.stopped):
             if checker.revision > previous:
-                previous, deadline = checker.revision, monotonic() + self._recovery_timeout()
-            elif monotonic() > deadline:
+                previous = checker.revision
+                deadline.renew()
+            elif not deadline.wait():
                 raise Violation(
                     f"{checker.name} received no event after revision {checker.revision} for "
                     f"{self._recovery_timeout():.0f} s, and {expected} was acknowledged; "
                     f"{self._describe_replicas()}."
                 )
-            Event().wait(POLL_SECONDS / 10)
 
     def _check_convergence(self) -> None:
         """Wait until all members have applied the same entries and have equal data. Raises
         Violation."""
         members, difference, unresponsive = self.nemesis.members, "", ""
-        deadline = monotonic() + CONVERGENCE_SECONDS * self.config.factor
-        while monotonic() < deadline:
+        deadline = Deadline(CONVERGENCE_SECONDS * self.config.factor, POLL_SECONDS)
+        while True:
             statuses = self._compare_replicas()
             unresponsive = ", ".join(name for name in members if name not in statuses)
             states = {(s.applied, s.commands, s.digest) for s in statuses.values()}
@@ -394,7 +395,8 @@ class ChaosRun:
                 if len(sums) == 1:
                     return
                 difference = f"checksums over their keys are {sorted(sums)}"
-            Event().wait(POLL_SECONDS)
+            if not deadline.wait():
+                break
         if unresponsive:
             raise Violation(
                 f"Replicas do not respond to admin clients: {unresponsive}. The others: "

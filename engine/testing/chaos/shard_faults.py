@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from random import Random
-from threading import Event
 
 from engine.errors import RefusedError
 from engine.shards.deployments.deployment import CONTROLLER
 from engine.testing.chaos.sharded_store import FIRST, OTHER, SHARDS, ShardedStore, opposite
+from engine.waiting import pause
 
 MOVE_SECONDS = 0.2
 """Time within which most of the moves that were ordered together end on an idle machine."""
@@ -43,7 +43,7 @@ class ShardFaults:
             self.store.move_shard(self.rng)
 
     def _wait_briefly(self) -> None:
-        Event().wait(self.rng.uniform(0, MOVE_SECONDS))
+        pause(self.rng.uniform(0, MOVE_SECONDS))
 
     def move(self, target: str) -> Callable[[], None]:
         """Move shards, several before this returns and then one after the other. With the target

@@ -20,8 +20,6 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from threading import Event
-from time import monotonic
 from typing import TypeVar
 
 from engine.closeable import Closeable
@@ -42,6 +40,7 @@ from engine.shards.deployments.first_snapshots import FIRST_ENTRY, FIRST_TERM, w
 from engine.shards.group_client import enable_sharding
 from engine.shards.messages import GroupShards
 from engine.testing.chaos.replica_group import MEMBER_CHANGE_SECONDS, POLL_SECONDS, ReplicaGroup
+from engine.waiting import Deadline
 
 SHARDS = 4
 FIRST, OTHER = 1, 2
@@ -110,14 +109,13 @@ class ShardedStore(Deployment, Closeable):
 
     def _retry(self, attempt: Callable[[], Result]) -> Result:
         """Repeat a request while a leader is not elected yet, or changes."""
-        deadline = monotonic() + self._timeout
+        deadline = Deadline(self._timeout, POLL_SECONDS)
         while True:
             try:
                 return attempt()
             except (ConnectionFailed, OutcomeUnknown):
-                if monotonic() > deadline:
+                if not deadline.wait():
                     raise
-            Event().wait(POLL_SECONDS)
 
     # --- the interface of a deployment -----------------------------------------------------------
 
@@ -266,11 +264,10 @@ class ShardedStore(Deployment, Closeable):
 
     def call_off(self, shard: int) -> None:
         """Call off the move of a shard, which its holder must not have handed over."""
-        deadline = monotonic() + self._timeout
+        deadline = Deadline(self._timeout, POLL_SECONDS)
         while shard not in (result := self._controller.call_off()).shards:
-            if monotonic() > deadline:  # until then, the holder may be electing a leader
+            if not deadline.wait():  # until then, the holder may be electing a leader
                 raise EngineError(f"The move of shard {shard} cannot be called off: {result}.")
-            Event().wait(POLL_SECONDS)
         self.newest = result.configuration
 
     def rebalance(self) -> None:
@@ -289,15 +286,14 @@ class ShardedStore(Deployment, Closeable):
 
     def await_serving(self, group: int) -> None:
         """Wait until a group serves the shards that it owns, and has no others."""
-        deadline = monotonic() + self._timeout
+        deadline = Deadline(self._timeout, POLL_SECONDS)
         with self.connect_group(group, STATUS_SECONDS * self.first.factor) as client:
             while not self._is_settled(group, found := client.shards()):
-                if monotonic() > deadline:
+                if not deadline.wait():
                     raise EngineError(
                         f"After {self._timeout:.0f} s the shards have not moved as configured: "
                         f"{self.newest}, {found}."
                     )
-                Event().wait(POLL_SECONDS)
 
     def _is_settled(self, group: int, found: GroupShards | None) -> bool:
         if found is None or found.configuration != self.newest.number:

@@ -12,7 +12,7 @@ from collections import Counter
 from functools import partial
 from pathlib import Path
 from random import Random
-from threading import Event, Thread
+from threading import Thread
 from time import monotonic, monotonic_ns
 from typing import IO, Any
 
@@ -32,6 +32,7 @@ from engine.testing.chaos.workload import PAUSE_SECONDS, PINNED_SECONDS, SharedS
 from engine.testing.kill_tests.class_calls import CallSource
 from engine.testing.kill_tests.class_replay import diagnose
 from engine.verify.history import Operation
+from engine.waiting import Deadline
 
 CLIENTS = 4
 """Number of clients that use every replica. Each replica also has one that sends only queries."""
@@ -174,14 +175,15 @@ class ClassChaosRun(ChaosRun):
     def _await_halt(self) -> None:
         """Raise WrongData with the command's name once the group halts, if it does so in time."""
         timeout = self._recovery_timeout()
-        deadline, request = monotonic() + timeout, prepare_commands([b""], [b""])
+        deadline, request = Deadline(timeout, POLL_SECONDS), prepare_commands([b""], [b""])
         with Store([*map(self.group.client_address, self.group.names)], timeout=timeout) as store:
-            while monotonic() < deadline and not self.stopped:
+            while not self.stopped:
                 try:
                     store.run(request)
                 except EngineError as error:
                     _raise_if_halted(error)
-                Event().wait(POLL_SECONDS)
+                if not deadline.wait():
+                    return
 
     def _check_traffic(self) -> None:
         """Raise Undecided if the calls or the faults have tested nothing."""

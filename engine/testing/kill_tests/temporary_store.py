@@ -14,14 +14,14 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from random import Random
-from threading import Event, RLock
-from time import monotonic
+from threading import RLock
 from typing import TYPE_CHECKING, Any
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.runtime.forks import process_identity
 from engine.testing.chaos.keeper import Keeper
+from engine.waiting import Deadline
 
 if TYPE_CHECKING:
     from engine.kv.client.store import Store
@@ -219,13 +219,14 @@ class TemporaryStore(Closeable):
         """Return the leader of a group, once a majority follows one. Raises ConnectionFailed at
         once if the faults have left no majority."""
         with self._in_use():
-            members, deadline = self._group(group), monotonic() + LEADER_SECONDS
-            while (majority := self._majority(group)) and monotonic() < deadline:
+            members, deadline = self._group(group), Deadline(LEADER_SECONDS, POLL_SECONDS)
+            while majority := self._majority(group):
                 if name := members.agreed_leader(members.statuses([*map(str, majority)])):
                     return int(name)
-                Event().wait(POLL_SECONDS)
-            if majority:
-                raise ConnectionFailed(f"Group {group} has no leader after {LEADER_SECONDS:g} s.")
+                if not deadline.wait():
+                    raise ConnectionFailed(
+                        f"Group {group} has no leader after {LEADER_SECONDS:g} s."
+                    )
             raise ConnectionFailed(
                 f"Group {group} has no leader, since no majority of its replicas runs and is "
                 "connected: call heal()."

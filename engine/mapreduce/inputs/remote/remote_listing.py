@@ -35,7 +35,6 @@ from engine.mapreduce.inputs.remote.remote_requests import (
     is_s3,
     open_system,
     parse_time,
-    pause,
     retry,
 )
 from engine.mapreduce.inputs.remote.url_names import decode_names, is_http, path_of_url
@@ -50,6 +49,7 @@ from engine.mapreduce.outputs.output_committer import (
     parse_manifest,
     path_beside,
 )
+from engine.waiting import pause
 
 DEPTH_MAX = 32
 """Levels of index pages. Links may form a cycle, in which each page has a new URL."""

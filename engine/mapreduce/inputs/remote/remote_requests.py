@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from datetime import UTC
 from email.utils import parsedate_to_datetime
 from hashlib import blake2b
-from time import sleep, time
+from time import time
 from typing import Any, TypeVar
 from urllib.parse import unquote
 
@@ -22,6 +22,7 @@ from engine.extras import install_advice
 from engine.mapreduce.inputs.input_files import Identity, public_name
 from engine.mapreduce.inputs.remote.url_names import is_http
 from engine.storage.files import is_disk_full
+from engine.waiting import pause
 
 FAILURE_PAUSES = (0.0, 0.5, 1.0)
 """Seconds before each retry of a request whose connection has failed."""
@@ -126,11 +127,6 @@ def retry(url: str, request: Callable[[], _Result], *, is_optional: bool = False
                 print(f"engine: {notice}", file=sys.stderr, flush=True)
         pause(seconds)
         failures += 1
-
-
-def pause(seconds: float) -> None:
-    """Wait before the next request to a server."""
-    sleep(seconds)
 
 
 def parse_time(text: str | None) -> float | None:

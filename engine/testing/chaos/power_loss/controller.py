@@ -32,7 +32,6 @@ import shutil
 import struct
 import sys
 import tempfile
-import time
 from contextlib import ExitStack
 from random import Random
 
@@ -40,6 +39,7 @@ from engine.closeable import Closeable
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.record import Record
 from engine.testing.chaos.power_loss.rollback import HEADER_BYTES, LOSS_MODES, Loss, Rollback
+from engine.waiting import Deadline
 
 __all__ = ["LibraryMissing", "Loss", "PowerLoss"]
 
@@ -193,7 +193,7 @@ class PowerLoss(Closeable):
     def _await_exits(self) -> None:
         """Wait until all recorded processes have exited: each holds a lock on the journal while it
         lives."""
-        deadline = time.monotonic() + EXIT_SECONDS
+        deadline = Deadline(EXIT_SECONDS, poll=0.002)
         fd = os.open(self.journal, os.O_RDWR | os.O_CLOEXEC)
         try:
             while True:
@@ -201,12 +201,11 @@ class PowerLoss(Closeable):
                     fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     return
                 except BlockingIOError:
-                    if time.monotonic() > deadline:
+                    if not deadline.wait():
                         raise RefusedError(
                             f"A process that writes to {self.folders[0]} still runs: "
                             "apply a power loss when all have exited."
                         ) from None
-                    time.sleep(0.002)
         finally:
             os.close(fd)
 

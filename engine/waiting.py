@@ -1,0 +1,51 @@
+"""Waiting for a condition that signals nothing, such as the state of another process.
+
+This is the only module that sleeps. Where a descriptor or an event can signal the change, block on
+that instead.
+"""
+
+from __future__ import annotations
+
+import time
+
+from engine.static_typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import TypeVar
+
+    T = TypeVar("T")
+
+POLL_SECONDS = 0.05
+
+
+def wait_until(condition: Callable[[], T], timeout: float | None, poll: float = POLL_SECONDS) -> T:
+    """Call `condition` every `poll` seconds, and return its first true result, or its last false
+    one after `timeout` seconds. None waits without limit."""
+    deadline = Deadline(timeout, poll)
+    while True:
+        if (result := condition()) or not deadline.wait():
+            return result
+
+
+class Deadline:
+    """The steps of `wait_until`, for a loop that keeps state between its checks."""
+
+    def __init__(self, timeout: float | None, poll: float = POLL_SECONDS) -> None:
+        self.timeout, self._poll, self._began = timeout, poll, time.monotonic()
+
+    def renew(self) -> None:
+        """Start the timeout again, as after progress."""
+        self._began = time.monotonic()
+
+    def wait(self) -> bool:
+        """Wait until the next check is due. Returns False at once if the timeout has passed."""
+        if self.timeout is not None and time.monotonic() >= self._began + self.timeout:
+            return False
+        time.sleep(self._poll)
+        return True
+
+
+def pause(seconds: float) -> None:
+    """Let time pass where that is the purpose: the duration of a fault, or a limit on a rate."""
+    time.sleep(seconds)
