@@ -33,9 +33,12 @@ ALWAYS = (
     *("engine.locks.fenced", "engine.mapreduce", "engine.verify.history", "engine.views.client"),
     "engine.verify.linearizable",
     *("engine.kv.commands", "engine.faults.power", "engine.sim.cluster", "engine.sim.weather"),
+    *("engine.kv.locks.fenced", "engine.kv.locks.fenced_aio"),
+    "engine.kv.client.operations.configure",
 )
-"""Modules that release 0.2 declared public, and in the last line those that are offered by the
-docstring of `Store.txn`, the changelog, CONTRIBUTING.md and the arguments of `Proxy.weather`."""
+"""Modules that release 0.2 declared public; those that are offered by the docstring of `Store.txn`,
+the changelog, CONTRIBUTING.md and the arguments of `Proxy.weather`; and in the last two lines those
+whose names the manual of 0.3 uses without their module."""
 Definition = tuple[str, ast.AST]
 """Name of a module, and a statement in it."""
 Function = ast.FunctionDef | ast.AsyncFunctionDef
