@@ -7,12 +7,11 @@ import json
 import os
 import re
 import select
-import subprocess
 import sys
 from contextlib import suppress
 from typing import IO
 
-POLL_MS = 200
+LOG_INTERVAL_MS = 200
 """Interval at which the supervisor's log is read."""
 INFO_LINE = re.compile(r"^engine: \S+ INFO .*\n", re.MULTILINE)
 
@@ -24,35 +23,20 @@ def start_detached(argv: list[str], folder: str, as_json: bool) -> int:
     The results of the supervisor are printed, and until the cluster serves also its messages, which
     go to DIR/up.log.
     """
-    from engine.kv.admin.supervisor import open_log
-    from engine.kv.cluster_config import create_directory, unusable_directory_error
-    from engine.runtime.systemd import without_systemd
+    from engine.kv.admin.supervisor_process import SupervisorProcess
 
-    create_directory(folder)
-    name = os.path.join(folder, "up.log")
-    remaining_flags = [word for word in argv if word != "--detach"]
-    try:
-        log = open_log(name)
-    except OSError as error:
-        raise unusable_directory_error(folder, error) from None
-    with log, open(log.name, "rb") as messages:
-        messages.seek(log.tell())
-        process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "engine_cmd.main", "kv", "up", *remaining_flags],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=log,
-            env=without_systemd(os.environ),
-            start_new_session=True,
-        )
-        assert process.stdout is not None
-        if _forward_until_serving(process.stdout, messages, as_json):
+    flags = [word for word in argv if word != "--detach"]
+    supervisor = SupervisorProcess(["kv", "up", *flags], folder, new_session=True)
+    path, position = supervisor.log_start
+    with open(path, "rb") as messages:
+        messages.seek(position)
+        if _forward_until_serving(supervisor.results, messages, as_json):
             return 0
-        code = process.wait() or 1
+        code = supervisor.process.wait() or 1
         if not _copy_messages(messages) and not as_json:
             sys.stderr.write(
-                f"engine: The store did not start (code {code}), and {name} contains no reason: is "
-                "its disk full?\n"
+                f"engine: The store did not start (code {code}), and {supervisor.log_path} "
+                "contains no reason: is its disk full?\n"
             )
         return code
 
@@ -64,7 +48,7 @@ def _forward_until_serving(results: IO[bytes], messages: IO[bytes], as_json: boo
     poll.register(results, select.POLLIN)
     serves, rest = False, b""
     while not serves:
-        if poll.poll(POLL_MS):
+        if poll.poll(LOG_INTERVAL_MS):
             chunk = os.read(results.fileno(), 1 << 16)
             if not chunk:
                 return False

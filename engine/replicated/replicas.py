@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import threading
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Self
+from collections.abc import Callable
+from typing import Any, Self
 
 from engine import errors
 from engine.errors import EngineError, UsageError
-from engine.kv.admin.supervisor import open_log, replica_environment
-from engine.kv.cluster_config import REPLICAS_MAX, create_directory, unusable_directory_error
+from engine.kv.admin.supervisor_process import SupervisorProcess
+from engine.kv.cluster_config import REPLICAS_MAX
 from engine.replicated.definition import definition_of
 from engine.runtime.forks import process_identity
-
-if TYPE_CHECKING:
-    import subprocess
 
 _ERRORS = (errors.UsageError, errors.NotFoundError, errors.ConnectionFailed, errors.RefusedError)
 
@@ -43,53 +39,46 @@ class Replicas:
         self._arguments = [definition_of(cls).import_name(), "--dir", self.folder]
         self._arguments += ["--json"] if replicas is None else ["--json", f"--replicas={replicas}"]
         self._owner = process_identity()
-        self._process: subprocess.Popen[bytes] | None = None
+        self._supervisor: SupervisorProcess | None = None
         self._lock = threading.Lock()
         """Held while the supervisor is started, so that `close` does not miss it."""
         self._is_closed = False
 
     def start(self) -> Self:
         """Start the replicas, and return once they have a leader. Raises EngineError."""
-        if self._process is not None or self._is_closed:
+        if self._supervisor is not None or self._is_closed:
             raise UsageError("These replicas were started before: create another `Replicas`.")
         from queue import SimpleQueue
 
-        create_directory(self.folder)
-        results: SimpleQueue[bytes | OSError] = SimpleQueue()
+        results: SimpleQueue[Exception | None] = SimpleQueue()
         threading.Thread(target=self._run, args=(results.put,), daemon=True).start()
         try:
-            _check_start(results.get(), self.folder)
+            if error := results.get():
+                raise error
         except BaseException:
             self.close()
             raise
         return self
 
-    def _run(self, report: Any) -> None:
-        """Run the supervisor, and report its first line. The system ends it with the thread that
+    def _run(self, report: Callable[[Exception | None], None]) -> None:
+        """Run the supervisor, and report whether it serves. The system ends it with the thread that
         has started it, so this thread stays."""
-        import subprocess
-
-        command = [sys.executable, "-P", "-m", "engine_cmd.main", "raft", "up", *self._arguments]
+        arguments = ["raft", "up", *self._arguments, "--parent", str(os.getpid())]
         paths = os.pathsep.join(map(os.path.abspath, sys.path))
         try:
-            with self._lock, open_log(os.path.join(self.folder, "up.log")) as log:
-                if self._is_closed:
-                    report(b"")
-                    return
-                process = self._process = subprocess.Popen(
-                    [*command, "--parent", str(os.getpid())],
-                    stdin=subprocess.DEVNULL,
-                    stdout=subprocess.PIPE,
-                    stderr=log,
-                    env={**replica_environment(), "PYTHONPATH": paths},
-                    start_new_session=True,  # Ctrl-C is for the program, which may still need them
-                )
-        except OSError as error:
+            with self._lock:
+                if not self._is_closed:
+                    # Ctrl-C is for the program, which may still need the replicas.
+                    self._supervisor = SupervisorProcess(
+                        arguments, self.folder, new_session=True, PYTHONPATH=paths
+                    )
+            _check_start(self._supervisor.read_report() if self._supervisor else {}, self.folder)
+        except Exception as error:
             report(error)
             return
-        with process:
-            assert process.stdout is not None
-            report(process.stdout.readline())
+        report(None)
+        assert self._supervisor is not None
+        self._supervisor.process.wait()
 
     def close(self) -> None:
         """Stop the replicas and wait for them. In a forked child it does nothing."""
@@ -97,9 +86,8 @@ class Replicas:
             return
         with self._lock:
             self._is_closed = True
-        if self._process is not None:
-            self._process.terminate()
-            self._process.wait()
+        if self._supervisor is not None:
+            self._supervisor.stop()
 
     def __enter__(self) -> Self:
         return self.start()
@@ -123,13 +111,8 @@ class Replicas:
         await in_thread(self.close)
 
 
-def _check_start(line: bytes | OSError, folder: str) -> None:
-    """Raise the error that the first line of the supervisor reports, if there is one."""
-    if isinstance(line, OSError):
-        raise unusable_directory_error(folder, line)
-    report = {}
-    with suppress(ValueError):
-        report = json.loads(line)
+def _check_start(report: dict[str, Any], folder: str) -> None:
+    """Raise the error that the supervisor reports, if there is one."""
     if "replicas" not in report:
         kind = {one.exit_code: one for one in _ERRORS}.get(report.get("exit_code", 1), EngineError)
         raise kind(report.get("error") or f"The replicas did not start: see {folder}/up.log.")

@@ -29,6 +29,7 @@ from engine.bench.store_workload import MIXES, Load, Turn
 from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv.client import Store
 from engine.testing import TemporaryStore
+from engine.waiting import pause
 from engine_cmd.main import run as run_command
 
 pytestmark = pytest.mark.processes
@@ -189,7 +190,7 @@ class SleepyTarget(Target):
         return nullcontext()
 
     def exchange(self, clients, due, now, wake_at):
-        threading.Event().wait(0 if due else 0.05)
+        pause(0 if due else 0.05)
         return due
 
     def remove(self, prefix, count):

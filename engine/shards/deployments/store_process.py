@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import os
-import sys
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from engine.errors import ConnectionFailed
-from engine.kv.admin.cluster_control import is_listening, stop_cluster, supervisor_pid
-from engine.kv.admin.supervisor import replica_environment
-from engine.kv.cluster_config import SHUTDOWN_SECONDS, check_copy, create_directory, read_cluster
+from engine.kv.admin.cluster_control import is_listening, supervisor_pid
+from engine.kv.admin.supervisor_process import SupervisorProcess
+from engine.kv.cluster_config import SHUTDOWN_SECONDS, check_copy, read_cluster
 from engine.shards.deployments.store_folders import has_cluster
 from engine.waiting import Deadline
-
-if TYPE_CHECKING:
-    import subprocess
 
 
 def is_running(path: str) -> bool:
@@ -44,44 +39,28 @@ class StoreProcess:
     store stops when this process exits."""
 
     def __init__(self, folder: str, replica_count: int, flags: Sequence[str], parent: int) -> None:
-        import subprocess
-
-        self.folder, self._is_detached = folder, not parent
-        self._process: subprocess.Popen[bytes] | None = None
+        self.folder = folder
+        self._supervisor: SupervisorProcess | None = None
         self.replicas: list[dict[str, Any]] = []
         """Replicas as `engine kv up --json` prints them, once the store serves."""
-        create_directory(folder)
         if _is_up(folder):
             return
-        command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", "up", "--json", "--only"]
-        command += ["--dir", folder, *flags]
-        if not has_cluster(folder):
-            command += ["--replicas", str(replica_count)]
-        command += ["--parent", str(parent)] if parent else ["--detach"]
-        with open(os.path.join(folder, "up.log"), "ab") as log:
-            self._process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env=replica_environment(),
-            )
+        arguments = ["kv", "up", "--json", "--only", "--dir", folder, *flags]
+        arguments += [] if has_cluster(folder) else ["--replicas", str(replica_count)]
+        arguments += ["--parent", str(parent)] if parent else []
+        self._supervisor = SupervisorProcess(arguments, folder, new_session=not parent)
 
     def wait_until_serving(self, name: str = "The store") -> None:
         """Wait until the store serves. Raises ConnectionFailed with the reason if it does not."""
-        if self._process is None:
+        if self._supervisor is None:
             return
-        assert self._process.stdout is not None
-        line = self._process.stdout.readline()
-        result: dict[str, Any] = json.loads(line) if line.strip() else {}
-        if "replicas" not in result:
-            self._process.wait()
-            if _is_up(self.folder):  # an interrupted command has started it at the same time
-                self._process = None
-                return
-            reason = result.get("error") or f"see {self.folder}/up.log"
-            raise ConnectionFailed(f"{name} in {self.folder} did not start: {reason}")
-        self.replicas = result["replicas"]
+        report = self._supervisor.read_report()
+        self.replicas = report.get("replicas", [])
+        if not self.replicas:
+            self._supervisor = None
+            if not _is_up(self.folder):  # an interrupted command may have started it meanwhile
+                reason = report.get("error") or f"see {self.folder}/up.log"
+                raise ConnectionFailed(f"{name} in {self.folder} did not start: {reason}")
 
     def addresses(self, kind: str) -> list[str]:
         """Return the addresses of the replicas for "redis" clients or for "health" probes."""
@@ -90,17 +69,12 @@ class StoreProcess:
     @property
     def has_ended(self) -> bool:
         """Return whether this process started the store and it has exited since."""
-        return self._process is not None and self._process.poll() is not None
+        return self._supervisor is not None and self._supervisor.process.poll() is not None
 
     def stop(self) -> None:
         """Stop the store if this process has started it."""
-        if self._process is None:
-            return
-        if not self._is_detached:
-            self._process.terminate()
-        self._process.wait()  # a detached store can be stopped once it serves
-        if self._is_detached and supervisor_pid(self.folder):
-            stop_cluster(self.folder)
+        if self._supervisor is not None:
+            self._supervisor.stop()
 
 
 def start_stores(
