@@ -27,7 +27,6 @@ MODULES = {
     "shards": "store.shards",
     "counter": "store.replicated_counter",
     "log": "store.log",
-    "generator": "store.generator",
     "checker": "checker.speed",
 }
 

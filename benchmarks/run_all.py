@@ -30,7 +30,6 @@ FULL_OPTIONS = {
     "hyperfine": "--size 128M",
     "store": "--kills 3 --keys 1000000",
     "crowds": "--lanes 1 --rounds 3",
-    "generator": "--rounds 21",
 }
 """Options with which the benchmarks yield all figures of docs/benchmarks.md."""
 

@@ -73,12 +73,6 @@ def test_one_command_prints_the_targets_of_queues(results_of, monkeypatch):
 soak_only = pytest.mark.skipif(ci_or_full(True, False), reason="only in a soak")
 
 
-@soak_only  # `load.c` gives up if the leader changes, as it may on a busy machine
-def test_generator_is_compared_with_the_one_in_c(results_of):
-    rows = results_of("generator", *SHORT)["generator"]
-    assert [(row["load"], row["ratios"][0] > 0) for row in rows] == [("put", True), ("get", True)]
-
-
 @soak_only
 def test_gateway_is_compared_with_the_native_load(results_of):
     require_program("redis-benchmark")

@@ -3,9 +3,10 @@
 //
 //	load PROTOCOL ADDRESSES CONNECTIONS CLIENTS SECONDS BYTES
 //
-// PROTOCOL is put, get (with the store's strongest consistency) or mix, with 10 % puts; keys, values
-// and the result are as in load.c. `fill` puts every key once. `failover` has one client: it puts a
-// few keys, prints `ready`, waits for a line, puts one more with retries, and prints `acked`.
+// PROTOCOL is put, get (with the store's strongest consistency) or mix, with 10 % puts; there are
+// 10 000 keys of 16 bytes, values have BYTES, and the result is one JSON object. `fill` puts every
+// key once. `failover` has one client: it puts a few keys, prints `ready`, waits for a line, puts
+// one more with retries, and prints `acked`.
 package main
 
 import (

@@ -5,7 +5,7 @@ here.
 
 Reads lines of JSON from standard input and answers each with one: `["status"]` returns the leader;
 `["put", CLIENTS, SECONDS, BYTES]`, or `get`, `mix`, `fill`, returns the results of a closed loop
-with so many calls, as in load.c. The process ends at the end of the input.
+with so many calls, as in loop.go. The process ends at the end of the input.
 
 A get is a command of the log, like a put: reading the local copy would be fast, but possibly stale.
 """
