@@ -20,6 +20,7 @@ from engine.record import Record
 
 WORKERS = ci_or_full(4, 6)
 SEEDS_MAX = 6
+PATIENT_SERVER = str(Path(__file__).with_name("patient_server.py"))
 BROKEN_MUTANT = re.compile(
     "(Type|Attribute|Name)Error: .*|has failed: .*( argument| has no attribute| is not defined).*"
 )

@@ -48,7 +48,7 @@ def leave(workers):
     """Wait for the workers to end. One that starts after the end of the job finds no coordinator
     (exit code 4)."""
     for worker in workers:
-        assert worker.wait(40) in (0, 4), worker.stderr()
+        assert worker.wait() in (0, 4), worker.stderr()
 
 
 def test_wc(lab):
@@ -73,6 +73,7 @@ def test_indexer(lab):
     assert any(b"pg-grimm.txt,pg-huckleberry_finn.txt" in line for line in expected)
 
 
+@pytest.mark.real_timeouts
 def test_map_parallelism(lab, tmp_path):
     """Two workers take part, and at some time both execute map tasks."""
     folder = tmp_path / "marks"
@@ -86,6 +87,7 @@ def test_map_parallelism(lab, tmp_path):
     assert any(line.startswith(b"parallel-") and b"2" in line.split()[1:] for line in lines), lines
 
 
+@pytest.mark.real_timeouts
 def test_reduce_parallelism(lab, tmp_path):
     """At least two of the ten reduce tasks overlap with another one."""
     folder = tmp_path / "marks"
@@ -99,6 +101,7 @@ def test_reduce_parallelism(lab, tmp_path):
     assert values.count(b"2") >= 2, values
 
 
+@pytest.mark.real_timeouts
 def test_job_count(lab, tmp_path):
     """Four workers, two of them late; every map task runs exactly once."""
     folder = tmp_path / "marks"

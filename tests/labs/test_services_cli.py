@@ -6,7 +6,6 @@ where a command takes a millisecond.
 
 from __future__ import annotations
 
-import itertools
 import json
 import os
 import signal
@@ -19,16 +18,17 @@ from typing import Any, NamedTuple
 
 import pytest
 from harness import Program, programs
-from support import CommandResult, engine, eventually, scaled_timeout
+from lab_runner import PATIENT_SERVER
+from support import WATCHDOG, CommandResult, engine, eventually
 
+from engine.rpc import RetryingCall
 from engine.testing.chaos.proxy.client import Proxy
 from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes
 
 TCP = "tcp://127.0.0.1:*"
-SHORTLY = ("--timeout", str(scaled_timeout(0.8)))
-"""Timeout for a request that will not be answered, but must reach its server."""
+PATIENTLY = ("--timeout", str(WATCHDOG))
 ELSEWHERE = "tcp://192.0.2.1:9"
 """An address for documentation (RFC 5737) that no machine has."""
 
@@ -54,15 +54,17 @@ def serve(tmp_path: Path, folder: Path) -> Iterator[Serve]:
     """Return a function: `serve("lock", …)` runs `engine lock serve … --json` during the test.
 
     The server listens in `folder` by default, because a killed server, as all are in the end, would
-    leave its private folder behind.
+    leave its private folder behind. A `patient` one takes no silent server for dead.
     """
     with programs(tmp_path) as start:
-        numbers = itertools.count(1)
+        servers: list[Program] = []
 
-        def started(family: str, *flags: str) -> Served:
+        def started(family: str, *flags: str, patient: bool = False) -> Served:
             if "--listen" not in flags:
-                flags = (*flags, "--listen", f"ipc://{folder}/{next(numbers)}")
-            server = start(family, "serve", *flags, "--json")
+                flags = (*flags, "--listen", f"ipc://{folder}/{len(servers)}")
+            code = Path(PATIENT_SERVER).read_text() if patient else None
+            server = start(family, "serve", *flags, "--json", code=code)
+            servers.append(server)
             eventually(
                 lambda: server.stdout().endswith("\n") or not server.running, description="a server"
             )
@@ -72,6 +74,8 @@ def serve(tmp_path: Path, folder: Path) -> Iterator[Serve]:
             return Served(server, line["address"])
 
         yield started
+        for server in servers:
+            assert server.process.poll() in (None, 0, -signal.SIGKILL), server.stderr()
 
 
 @pytest.fixture
@@ -82,14 +86,18 @@ def folder(tmp_path: Path) -> Path:
     return made
 
 
+def client(*arguments: str) -> CommandResult:
+    """Run a client's command in a new process."""
+    return engine(*arguments, *PATIENTLY)
+
+
 def run_with_stdin(text: str, *arguments: str) -> CommandResult:
     """Run `engine …` with this text on stdin."""
     ended = subprocess.run(
-        [sys.executable, "-m", "engine_cmd.main", *arguments],
+        [sys.executable, "-m", "engine_cmd.main", *arguments, *PATIENTLY],
         input=text,
         capture_output=True,
         text=True,
-        timeout=scaled_timeout(60),
         check=False,
     )
     return CommandResult(ended.returncode, ended.stdout, ended.stderr)
@@ -129,7 +137,7 @@ def check_json_failure(
 def test_lock_commands(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     """Take a lock twice and free it twice, with text and JSON output."""
     backup = serve("lock", "--backup")
-    primary = serve("lock", "--primary", "--peer", backup.address)
+    primary = serve("lock", "--primary", "--peer", backup.address, patient=True)
     monkeypatch.setenv("ENGINE_CLUSTER", f"{primary.address},{backup.address}")
     story = [
         ("acquire", 0, "printer: acquired\n", {"acquired": True}),
@@ -138,38 +146,36 @@ def test_lock_commands(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
         ("release", 3, "printer: free already\n", {"released": False}),
     ]
     for verb, code, words, _ in story:
-        assert engine("lock", verb, "printer") == (code, words, "")
+        assert client("lock", verb, "printer") == (code, words, "")
     for verb, code, _, output in story:
-        ran = engine("lock", verb, "printer", "--json")
+        ran = client("lock", verb, "printer", "--json")
         assert (ran.code, ran.err) == (code, "")
         assert json.loads(ran.out) == {"name": "printer", **output, "error": None}
-    assert engine("lock", "acquire", "ключ ß").code == 0
-    assert engine("lock", "acquire", "ключ ß", "--cluster", primary.address).code == 3
+    other = ("--cluster", serve("lock", "--primary").address)
+    codes = [client("lock", "acquire", "ключ ß", *flags).code for flags in ((), other, other)]
+    assert codes == [0, 0, 3]
 
 
 def test_views_and_a_store(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Start a store server by server; it keeps its data when its primary dies."""
-    views = serve("view")
+    """Start a store server by server, and use it."""
+    views = serve("view", patient=True)
     monkeypatch.setenv("ENGINE_CLUSTER", views.address)
-    assert engine("view", "get") == (0, "view 0: primary none, backup none\n", "")
+    assert client("view", "get") == (0, "view 0: primary none, backup none\n", "")
     first = serve("pb", "--cluster", views.address)
-    assert engine("pb", "put", "greeting", "hello") == (0, "", "")
-    assert engine("view", "get") == (0, f"view 1: primary {first.address}, backup none\n", "")
+    assert client("pb", "put", "greeting", "hello") == (0, "", "")
+    assert client("view", "get") == (0, f"view 1: primary {first.address}, backup none\n", "")
     second = serve("pb", "--cluster", views.address)
     eventually(lambda: view(views.address)["backup"] == second.address, description="a backup")
-    assert engine("pb", "append", "greeting", " world", "--json").out == (
+    assert client("pb", "append", "greeting", " world", "--json").out == (
         '{"key": "greeting", "error": null}\n'
     )
-    # The second server has everything that was answered after it joined.
-    first.program.kill()
-    assert engine("pb", "get", "greeting") == (0, "hello world\n", "")
-    found = view(views.address)
-    assert (found["primary"], found["backup"], found["error"]) == (second.address, "", None)
-    assert found["number"] >= 3
+    assert client("pb", "get", "greeting") == (0, "hello world\n", "")
+    members = {"primary": first.address, "backup": second.address}
+    assert view(views.address) == {"number": 2, **members, "error": None}
 
 
 def view(address: str) -> dict[str, Any]:
-    ran = engine("view", "get", "--cluster", address, "--json")
+    ran = client("view", "get", "--cluster", address, "--json")
     assert ran.code == 0, ran
     output: dict[str, Any] = json.loads(ran.out)
     return output
@@ -182,17 +188,17 @@ def test_values_keep_their_bytes(serve: Serve, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("ENGINE_CLUSTER", views.address)
     text = "zwei Zeilen,\nüber \N{SNOWMAN}\n"
     assert run_with_stdin(text, "pb", "put", "k", "-") == (0, "", "")
-    assert engine("pb", "get", "k") == (0, text + "\n", "")
+    assert client("pb", "get", "k") == (0, text + "\n", "")
     assert run_with_stdin("mehr", "pb", "append", "k", "-").code == 0
-    assert json.loads(engine("pb", "get", "k", "--json").out) == {
+    assert json.loads(client("pb", "get", "k", "--json").out) == {
         "key": "k", "value": text + "mehr", "error": None,
     }  # fmt: skip
-    assert engine("pb", "put", "k", "").code == 0
-    assert engine("pb", "get", "k") == (0, "\n", "")
-    ran = engine("pb", "get", "nothing")
+    assert client("pb", "put", "k", "").code == 0
+    assert client("pb", "get", "k") == (0, "\n", "")
+    ran = client("pb", "get", "nothing")
     assert (ran.code, ran.out) == (3, "")
     assert "no key 'nothing'" in ran.err
-    ran = engine("pb", "get", "nothing", "--json")
+    ran = client("pb", "get", "nothing", "--json")
     assert (ran.code, ran.err) == (3, "")
     assert json.loads(ran.out) == {"key": "nothing", "value": None, "error": None}
 
@@ -261,10 +267,11 @@ def test_address_in_use_is_reported(
     for name in SERVERS:
         family, *flags = SERVERS[name]
         check_failure(capsys, 6, "listens at", family, "serve", *flags, "--listen", address)
-    assert run_in_process(capsys, "lock", "acquire", "a", "--cluster", address).code == 0
+    acquire = ("lock", "acquire", "a", "--cluster", address, *PATIENTLY)
+    assert run_in_process(capsys, *acquire).code == 0
     first.program.kill()
     serve("lock", "--primary", "--listen", address)
-    assert run_in_process(capsys, "lock", "acquire", "a", "--cluster", address).code == 0
+    assert run_in_process(capsys, *acquire).code == 0
 
 
 # --- tokens --------------------------------------------------------------------------------------
@@ -275,7 +282,7 @@ def test_token_is_created_and_required(
 ) -> None:
     """On loopback TCP the first server creates the token, and all others read it."""
     token = folder / "token"
-    views = serve("view", "--listen", TCP, "--token", str(token))
+    views = serve("view", "--listen", TCP, "--token", str(token), patient=True)
     assert stat.S_IMODE(token.stat().st_mode) == 0o600
     written = token.read_text()
     assert views.address.startswith("tcp://127.0.0.1:")
@@ -283,6 +290,7 @@ def test_token_is_created_and_required(
     address = (*there, "--token", str(token))
     for _ in range(2):
         serve("pb", *address, "--listen", TCP)
+    address += PATIENTLY
     assert token.read_text() == written
     eventually(
         lambda: json.loads(run_in_process(capsys, "view", "get", *address, "--json").out)["backup"]
@@ -300,8 +308,10 @@ def test_locks_over_tcp(serve: Serve, folder: Path, capsys: pytest.CaptureFixtur
     """Primary, backup and client use one token."""
     token = ("--token", str(folder / "token"))
     backup = serve("lock", "--backup", "--listen", TCP, *token)
-    primary = serve("lock", "--primary", "--peer", backup.address, "--listen", TCP, *token)
-    there = ("--cluster", f"{primary.address},{backup.address}", *token)
+    primary = serve(
+        "lock", "--primary", "--peer", backup.address, "--listen", TCP, *token, patient=True
+    )
+    there = ("--cluster", f"{primary.address},{backup.address}", *token, *PATIENTLY)
     assert run_in_process(capsys, "lock", "acquire", "a", *there).code == 0
     assert run_in_process(capsys, "lock", "acquire", "a", *there).code == 3
 
@@ -313,11 +323,11 @@ def test_wrong_token(serve: Serve, folder: Path, capsys: pytest.CaptureFixture[s
     """
     address = serve("lock", "--primary", "--listen", TCP, "--token", str(folder / "ours")).address
     serve("view", "--listen", TCP, "--token", str(folder / "theirs"))
-    wrong_token = ("--cluster", address, "--token", str(folder / "theirs"), "--timeout", "3")
+    wrong_token = ("--cluster", address, "--token", str(folder / "theirs"), "--timeout", "never")
     ran = run_in_process(capsys, "lock", "acquire", "a", *wrong_token)
     assert ran.code in (4, 6), ran
     assert "token" in ran.err, ran.err
-    right = ("--cluster", address, "--token", str(folder / "ours"))
+    right = ("--cluster", address, "--token", str(folder / "ours"), *PATIENTLY)
     assert run_in_process(capsys, "lock", "acquire", "a", *right).code == 0, (
         "it was taken without a token"
     )
@@ -386,34 +396,39 @@ def test_missing_server_is_reported(
 def test_missing_primary_is_reported(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
     """The view service runs, but no store server: exit code 4 as well."""
     there = ("--cluster", serve("view").address, "--timeout", "0.2")
-    check_failure(capsys, 4, "no primary", "pb", "put", "k", "v", *there)
+    check_failure(capsys, 4, "nothing was done", "pb", "put", "k", "v", *there)
+
+
+def check_lost_answer(capsys: pytest.CaptureFixture[str], server: str, *line: str) -> None:
+    """Check a request whose answer is lost, and whose timeout expires right then: exit code 5."""
+    step = RetryingCall.step
+
+    def step_and_expire(call: RetryingCall[Any], now: int, events: Any) -> None:
+        if call.maybe_executed and proxy.total("client", "server").replies:
+            call._deadline = now
+        step(call, now, events)
+
+    with Proxy() as proxy, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(RetryingCall, "step", step_and_expire)
+        via = ("--via", f"{server}={proxy.link('client', 'server', server)}")
+        proxy.drop_reply("client", "server", hide_exit_seconds=600)
+        check_json_failure(capsys, 5, "may have been done", *line, *via)
 
 
 def test_unknown_outcome_of_a_lock(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
-    """The request arrives and is executed, but its answer is lost: exit code 5."""
-    there = ("--cluster", serve("lock", "--primary").address)
-    with Proxy() as proxy:
-        proxy_address = proxy.link("client", "primary", there[1])
-        proxy.drop_reply("client", "primary", hide_exit_seconds=600)
-        line = ("lock", "acquire", "a", *there, "--via", f"{there[1]}={proxy_address}", *SHORTLY)
-        check_json_failure(capsys, 5, "may have been done", *line)
-    assert run_in_process(capsys, "lock", "acquire", "a", *there).code == 3
+    address = serve("lock", "--primary").address
+    line = ("lock", "acquire", "a", "--cluster", address, *PATIENTLY)
+    check_lost_answer(capsys, address, *line)
+    assert run_in_process(capsys, *line).code == 3
 
 
-def test_unknown_outcome_of_a_put(
-    serve: Serve, folder: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """The primary cannot reach its backup, but the view service can: exit code 5."""
+def test_unknown_outcome_of_a_put(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
     there = ("--cluster", serve("view").address)
-    backup = f"ipc://{folder}/backup"
-    serve("pb", *there, "--via", f"{backup}=ipc://{folder}/nowhere")
-    eventually(lambda: view(there[1])["primary"], description="a primary")
-    assert run_in_process(capsys, "pb", "put", "k", "alone", *there).code == 0
-    serve("pb", *there, "--listen", backup)
-    line = ("pb", "put", "k", "v", *there, *SHORTLY)
-    # It serves alone until its backup connects.
-    eventually(lambda: run_in_process(capsys, *line).code == 5, description="a primary that waits")
-    check_json_failure(capsys, 5, "may have been done", *line)
+    address = serve("pb", *there).address
+    there += PATIENTLY
+    assert run_in_process(capsys, "pb", "put", "k", "old", *there).code == 0
+    check_lost_answer(capsys, address, "pb", "put", "k", "new", *there)
+    assert run_in_process(capsys, "pb", "get", "k", *there) == (0, "new\n", "")
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from forking import shared_keeper
-from support import TIME_FACTOR, eventually, scaled_timeout
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, EngineError
-from engine.labs.locks.client import RESPONSE_TIMEOUT, Locks
+from engine.labs.locks.client import Locks
 from engine.testing.chaos.process_cluster import Cluster
 from engine.testing.simulator.message_faults import LABRPC_UNRELIABLE
 
@@ -37,10 +37,8 @@ class Servers:
     The servers start with the first clerk, so that a crash point can be chosen before.
     """
 
-    silence_taken_for_death = RESPONSE_TIMEOUT / 1e9
-
-    def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
-        self.cluster, self._stack = cluster, stack
+    def __init__(self, cluster: Cluster, stack: ExitStack, program: str) -> None:
+        self.cluster, self._stack, self._program = cluster, stack, program
         self._addresses = [cluster.address(PRIMARY), cluster.address(BACKUP)]
         self._clerks = 0
         self._point: list[str] = []
@@ -52,7 +50,7 @@ class Servers:
         self._clerks += 1
         name = f"clerk-{self._clerks}"
         via = self.cluster.via(name, (PRIMARY, BACKUP))
-        locks = Locks(self._addresses, timeout=scaled_timeout(20), via=via)
+        locks = Locks(self._addresses, timeout=WATCHDOG, via=via)
         clerk = Clerk(name, self._stack.enter_context(locks))
         if not self._bad_weather:
             # A client that never reached the primary waits long for it, since it may still be
@@ -114,7 +112,7 @@ class Servers:
         start(BACKUP, "lock", "serve", "--backup", reachable=[PRIMARY])
         start(
             PRIMARY, "lock", "serve", "--primary", "--peer", backup,
-            reachable=[BACKUP], kill_at=self._point,
+            reachable=[BACKUP], kill_at=self._point, program=self._program,
         )  # fmt: skip
 
 
@@ -145,10 +143,10 @@ def _killer(cluster: Cluster, dead: threading.Event) -> Iterator[None]:
 
 
 @contextmanager
-def make(folder: Path, seed: int) -> Iterator[Servers]:
-    """Factory: see `conftest.lab`."""
+def make(folder: Path, seed: int, program: str = "engine_cmd.main") -> Iterator[Servers]:
+    """Factory: see `conftest.lab`. `program` runs the primary."""
     with (
-        Cluster(folder, seed=seed, factor=TIME_FACTOR, keeper=shared_keeper()) as cluster,
+        Cluster(folder, seed=seed, keeper=shared_keeper()) as cluster,
         ExitStack() as stack,
     ):
-        yield Servers(cluster, stack)
+        yield Servers(cluster, stack, program)

@@ -18,11 +18,11 @@ from contextlib import contextmanager
 from typing import Protocol
 
 import pytest
-from support import ci_or_full, eventually, scaled_timeout
+from support import WATCHDOG, ci_or_full, eventually
 
 Needs = Callable[..., None]
 
-pytestmark = [pytest.mark.lockservice, pytest.mark.processes]
+pytestmark = [pytest.mark.lockservice, pytest.mark.processes, pytest.mark.real_timeouts]
 
 SILENCE = ci_or_full(0.8, 2.0)
 """Seconds for which a client receives nothing after the primary executed its request and died; 2 s
@@ -68,9 +68,6 @@ class LockServers(Protocol):
 class AttackedLockServers(LockServers, Protocol):
     """Additional methods for tests beyond the lab, each of which is skipped if its methods are
     missing."""
-
-    silence_taken_for_death: float
-    """Seconds without a response after which a clerk leaves a primary that is still connected."""
 
     def bad_weather(self) -> None:
         """Make all links unreliable: requests are 0 to 26 ms late, and a tenth of requests and
@@ -236,7 +233,7 @@ def call_while_primary_dies(lab: LockServers, clerk: Clerk, request: Callable[[]
     """Return the result of a request during which the primary dies."""
     dead = lab.dying(clerk, SILENCE)
     result = request()
-    assert dead.wait(scaled_timeout(10)), "the primary is alive: nothing was tested"
+    assert dead.wait(WATCHDOG), "the primary is alive: nothing was tested"
     return result
 
 
@@ -248,10 +245,10 @@ def unreported_death(
 
     This must still be the case at the end of the block; otherwise its operations came too late.
     """
-    dead = lab.dying(clerk, scaled_timeout(LIMBO))
+    dead = lab.dying(clerk, LIMBO)
     with ThreadPoolExecutor(1) as pool:
         result = pool.submit(request)
-        assert dead.wait(scaled_timeout(10)), "the primary is alive: nothing was tested"
+        assert dead.wait(WATCHDOG), "the primary is alive: nothing was tested"
         yield result
         assert not result.done(), "the silence was too short, or the others too slow"
 
@@ -324,7 +321,7 @@ def working(workers: Sequence[Worker]) -> Iterator[None]:
             for worker in workers:
                 worker.stop()
             for future in running:
-                future.result(scaled_timeout(60))
+                future.result()
 
 
 def more_work(workers: Sequence[Worker], operations: int) -> None:
@@ -431,7 +428,7 @@ def test_stopped_primary_retires(lab: AttackedLockServers, needs: Needs) -> None
     acknowledgement, so that the backup, too, seems to have failed; and with another request in its
     socket, for a lock that the backup has given to another client.
     """
-    needs("stop_primary_amid", "wake_primary", "silence_taken_for_death")
+    needs("stop_primary_amid", "wake_primary")
     first, second = lab.clerk(), lab.clerk()
     assert second.lock("c") is True
     with ThreadPoolExecutor(2) as pool:
@@ -439,14 +436,13 @@ def test_stopped_primary_retires(lab: AttackedLockServers, needs: Needs) -> None
         lab.stop_primary_amid(lambda: pending.append(pool.submit(first.lock, "a")))
         try:
             assert not pending[0].done(), "it was answered before the primary was stopped"
-            long = lab.silence_taken_for_death + scaled_timeout(10)
-            assert pending[0].result(long) is True
+            assert pending[0].result() is True
             waiting = pool.submit(second.lock, "b")
             assert first.lock("b") is True
             assert not waiting.done()
         finally:
             lab.wake_primary()
-        assert waiting.result(scaled_timeout(20)) is False, "a lock with two holders"
+        assert waiting.result() is False, "a lock with two holders"
     third = lab.clerk()
     assert third.lock("a") is False
     assert third.lock("b") is False

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from forking import shared_keeper
-from support import TIME_FACTOR, scaled_timeout
+from support import WATCHDOG
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.labs.primary_backup.client import Store
@@ -52,17 +52,19 @@ def _answered() -> Iterator[None]:
 
 
 class OurServers:
-    """Implementation of `test_pbservice.Servers`. Additional tests use `cluster`."""
+    """Implementation of `test_pbservice.Servers`. Additional tests use `cluster`, and another
+    `program` for the view service."""
 
     interval = PING_INTERVAL / SECOND
 
-    def __init__(self, folder: Path, seed: int) -> None:
-        self.cluster = Cluster(folder, seed=seed, factor=TIME_FACTOR, keeper=shared_keeper())
+    def __init__(self, folder: Path, seed: int, program: str = "engine_cmd.main") -> None:
+        self._program = program
+        self.cluster = Cluster(folder, seed=seed, keeper=shared_keeper())
         for name in ("views", *SERVERS):
             self.cluster.address(name)
         self._views = Views(
             self.cluster.address("views"),
-            timeout=scaled_timeout(10),
+            timeout=WATCHDOG,
             via=self.cluster.via("tester", ["views"]),
         )
 
@@ -89,9 +91,9 @@ class OurServers:
     # --- clients ---------------------------------------------------------------------------------
 
     @contextmanager
-    def clerk(self, name: str, patience_seconds: float = 30.0) -> Iterator[OurClerk]:
+    def clerk(self, name: str, patience_seconds: float = WATCHDOG) -> Iterator[OurClerk]:
         views, via = self.cluster.address("views"), self.cluster.via(name)
-        with Store(views, timeout=scaled_timeout(patience_seconds), via=via) as store:
+        with Store(views, timeout=patience_seconds, via=via) as store:
             yield OurClerk(store)
 
     # --- links -----------------------------------------------------------------------------------
@@ -117,15 +119,16 @@ class OurServers:
 
     def __enter__(self) -> OurServers:
         try:
-            self.cluster.start("views", "view", "serve")
+            self.cluster.start("views", "view", "serve", program=self._program)
         except BaseException:
             self.__exit__()
             raise
         return self
 
     def __exit__(self, *error: object) -> None:
+        """End all processes. Raises EngineError if one has crashed, also after another error."""
         self._views.close()
-        self.cluster.close()
+        self.cluster.__exit__(None, None, None)
 
 
 def make(folder: Path, seed: int) -> OurServers:

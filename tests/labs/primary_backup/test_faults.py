@@ -3,6 +3,9 @@
 The lab's own tests are in `tests/labs/primary_backup/test_pbservice.py`, whose helpers are used
 here too. This file has what needs our own servers: death at a failpoint of the server loop, a copy
 so large that a server can die during it, and random faults with a check of the whole history.
+
+Except for the random faults, the view service takes no silent server for dead. Its view changes
+only when the test restarts a server, so these tests hold under any schedule.
 """
 
 from __future__ import annotations
@@ -15,13 +18,15 @@ from pathlib import Path
 from time import monotonic_ns
 
 import pytest
-from labs.primary_backup.adapter_pbservice import SERVERS, OurServers, make
+from lab_runner import PATIENT_SERVER
+from labs.primary_backup.adapter_pbservice import SERVERS, OurServers
 from labs.primary_backup.test_pbservice import check_appends, pings, running, settled, view_is
-from support import TIME_FACTOR, ci_or_full, eventually
+from support import ci_or_full, eventually
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.labs.primary_backup.client import Store
 from engine.labs.primary_backup.messages import APPEND, GET, PUT, VALUE_CHARACTERS_MAX
+from engine.testing.chaos.failpoints import FailpointControl
 from engine.testing.simulations.primary_backup.simulation import ValueModel
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.message_faults import (
@@ -38,7 +43,9 @@ pytestmark = pytest.mark.processes
 
 @pytest.fixture
 def servers(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OurServers]:
-    with make(tmp_path, zlib.crc32(request.node.name.encode())) as made:
+    has_timeouts = request.node.get_closest_marker("real_timeouts")
+    program = "engine_cmd.main" if has_timeouts else PATIENT_SERVER
+    with OurServers(tmp_path, zlib.crc32(request.node.name.encode()), program) as made:
         yield made
 
 
@@ -49,13 +56,33 @@ def dies(servers: OurServers, name: str) -> None:
     assert node.process.returncode == -9, node.stderr_text()
 
 
+def add_backup(servers: OurServers) -> None:
+    """Start `s2`, and wait until the primary `s1` knows its backup."""
+    servers.start("s2")
+    eventually(lambda: servers.requests("s1", "s2"), description="the copy to begin")
+
+
+def await_copy(servers: OurServers, primary: str, backup: str) -> None:
+    """Wait until the backup has all data: a primary that knows it answers no write before."""
+    with servers.clerk("settler") as clerk:
+        clerk.put("settled", backup)
+    assert servers.view()[1:] == (primary, backup)
+
+
+def restart(servers: OurServers, name: str) -> None:
+    servers.kill(name)
+    servers.start(name)
+
+
 # --- failpoints ----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 10)))
 @pytest.mark.parametrize("point", ["drained", "stepped", "sent", "turned"])
-def test_server_killed_at_loop_failpoint(servers: OurServers, point: str, seed: int) -> None:
-    """A server dies at a failpoint as primary, then as backup, and at last serves alone.
+def test_server_killed_at_loop_failpoint(
+    servers: OurServers, tmp_path: Path, point: str, seed: int
+) -> None:
+    """A server dies at a failpoint as primary, then as backup, and at last takes over.
 
     Of the appends of three clients nothing is lost or repeated.
     """
@@ -72,21 +99,26 @@ def test_server_killed_at_loop_failpoint(servers: OurServers, point: str, seed: 
         enough = min(done) + 5
         eventually(lambda: min(done) >= enough, description="clients to go on")
 
-    # The backup is ready after about 20 loop iterations; the others run under load.
-    servers.start("s1", kill_at=[f"{point}:{rng.randrange(250, 350)}"])
-    view_is(servers, "s1", "")
-    servers.start("s2")
-    settled(servers, "s1", "s2")
-    with running(*(lambda stop, number=number: client(number, stop) for number in range(3))):
-        dies(servers, "s1")
-        go_on()
-        servers.start("s1", kill_at=[f"{point}:{rng.randrange(250, 350)}"])
-        dies(servers, "s1")
-        go_on()
-        servers.start("s1")
-        settled(servers, "s2", "s1")
-        servers.kill("s2")
-        go_on()
+    clients = [lambda stop, number=number: client(number, stop) for number in range(3)]
+    points = [str(tmp_path / f"points-{run}") for run in range(2)]
+    with (
+        FailpointControl(points[0], create=True) as one,
+        FailpointControl(points[1], create=True) as two,
+    ):
+        servers.start("s1", kill_at=[f"@{one.path}"])
+        view_is(servers, "s1", "")
+        add_backup(servers)
+        await_copy(servers, "s1", "s2")
+        with running(*clients):
+            for control, next_points in ((one, [f"@{two.path}"]), (two, [])):
+                control.arm([f"{point}:{rng.randrange(200, 300)}"])
+                dies(servers, "s1")
+                servers.start("s1", kill_at=next_points)
+                await_copy(servers, "s2", "s1")
+                go_on()
+            restart(servers, "s2")
+            await_copy(servers, "s1", "s2")
+            go_on()
     with servers.clerk("last") as clerk:
         check_appends(clerk.get("k"), done)
 
@@ -104,13 +136,13 @@ def test_primary_serves_after_view_service_acknowledged_it(servers: OurServers) 
     with servers.clerk("c1") as clerk:
         clerk.put("a", "1")
         proxy.delay("s1", "views", "request", 0.25)
-        servers.start("s2")
-        view_is(servers, "s1", "s2")
-        pings(servers, "s1", 1)  # the answer to this ping has the view
+        add_backup(servers)
         clerk.put("a", "2")
         servers.cut("s1", "views")
         servers.kill("s1")
-        view_is(servers, "s2", "")
+        servers.heal()
+        servers.start("s1")
+        view_is(servers, "s2", "s1")
         assert clerk.get("a") == "2"
 
 
@@ -128,26 +160,23 @@ def test_large_table_is_copied_to_backup(servers: OurServers) -> None:
         for n in range(ci_or_full(24, 90))
     }
     values["wide"] = "".join(rng.choices("aé€😀", k=VALUE_CHARACTERS_MAX))
-    parts = len(values)
     servers.start("s1")
     with servers.clerk("c1") as clerk:
         for key, value in values.items():
             clerk.put(key, value)
-        servers.start("s2")
-        settled(servers, "s1", "s2")
+        add_backup(servers)
+        await_copy(servers, "s1", "s2")
+        servers.cut("s1", "s2")  # without its acknowledgements, the next copy stays incomplete
+        restart(servers, "s1")
+        eventually(lambda: servers.cluster.proxy.total("s2", "s1").replies, "the first chunk")
         servers.kill("s1")
-        assert {key: clerk.get(key) for key in values} == values
-
-        # One chunk per loop iteration, after a few iterations without any.
-        servers.start("s1", kill_at=["turned:14"])
-        dies(servers, "s1")
-        taken = servers.requests("s2", "s1")
-        assert 0 < taken < parts, "it did not die in the middle"
-        clerk.append("more", "1")
+        assert servers.cluster.proxy.total("s2", "s1").replies_delivered == 0
+        servers.heal()
         servers.start("s1")
-        settled(servers, "s2", "s1")
+        assert {key: clerk.get(key) for key in values} == values
+        clerk.append("more", "1")
         clerk.append("more", "2")
-        servers.kill("s2")
+        restart(servers, "s2")
         assert {key: clerk.get(key) for key in values} == values
         assert clerk.get("more") == "12"
 
@@ -155,8 +184,8 @@ def test_large_table_is_copied_to_backup(servers: OurServers) -> None:
 # --- random faults -------------------------------------------------------------------------------
 
 KEYS = ("x", "y")
-TIMEOUT = 0.25 / TIME_FACTOR
-"""Shorter than the view service's timeout on any machine: some outcomes must stay unknown."""
+TIMEOUT = 0.25
+"""Shorter than the view service's timeout: some outcomes must stay unknown."""
 MESSAGE_FAULTS = MessageFaults(0.1, 0.1, 0.2, 0.2, (0, 15 * MILLISECOND), (0, 15 * MILLISECOND))
 """Loss, duplication, and enough delay for reordering."""
 
@@ -268,8 +297,7 @@ class RandomFaults:
 
     def restart(self, name: str) -> None:
         """Restart a server, without its data, before the view service notices."""
-        self.servers.kill(name)
-        self.servers.start(name)
+        restart(self.servers, name)
 
     def pause(self, name: str) -> None:
         name = self.rng.choice((name, name, "views"))
@@ -288,13 +316,17 @@ class RandomFaults:
         pings(self.servers, "*", self.rng.choice((3, 10, 30)))
 
 
+@pytest.mark.real_timeouts
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 40)))
-def test_histories_under_faults_are_linearizable(servers: OurServers, seed: int) -> None:
+def test_histories_under_faults_are_linearizable(
+    servers: OurServers, request: pytest.FixtureRequest, seed: int
+) -> None:
     """The history, with its unknown outcomes, is linearizable."""
     faults = RandomFaults(servers, random.Random(seed))
     for name in SERVERS:
         servers.start(name)
     clients = Clients(servers, seed)
+    request.addfinalizer(clients.check)
     with running(*map(clients, range(3))):
         for _ in range(ci_or_full(4, 10)):
             faults.inject()
@@ -311,4 +343,3 @@ def test_histories_under_faults_are_linearizable(servers: OurServers, seed: int)
     with servers.clerk("last") as clerk:
         for key in KEYS:
             assert clients.execute(clerk.store, 3, GET, key)
-    clients.check()

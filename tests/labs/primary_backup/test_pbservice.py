@@ -20,9 +20,9 @@ from time import monotonic
 from typing import Any, Protocol
 
 import pytest
-from support import ci_or_full, eventually, scaled_timeout
+from support import WATCHDOG, ci_or_full, eventually
 
-pytestmark = [pytest.mark.pbservice, pytest.mark.processes]
+pytestmark = [pytest.mark.pbservice, pytest.mark.processes, pytest.mark.real_timeouts]
 
 DEAD_PINGS = 5
 """Intervals without a ping after which the view service considers a server dead."""
@@ -73,7 +73,7 @@ class Servers(Protocol):
         """Return (number, primary, backup) of the view service's current view; "" if there is
         none."""
 
-    def clerk(self, name: str, patience_seconds: float = 30.0) -> AbstractContextManager[Clerk]:
+    def clerk(self, name: str, patience_seconds: float = WATCHDOG) -> AbstractContextManager[Clerk]:
         """Return a new client. It finds the servers through the view service and caches the
         primary. The name selects its links, and may be reused by a later client."""
 
@@ -165,6 +165,16 @@ def running(*clients: Callable[[threading.Event], Any]) -> Iterator[list[Future[
             stop.set()
             for future in futures:
                 future.result()
+
+
+@contextmanager
+def healing(lab: Servers) -> Iterator[None]:
+    """End all cuts and the delay of `s1` with the block, so that waiting clients can finish."""
+    try:
+        yield
+    finally:
+        lab.delay("s1", 0)
+        lab.heal()
 
 
 def two_servers(lab: Servers) -> None:
@@ -417,9 +427,9 @@ def test_partition1(lab: Servers) -> None:
         assert old.get("a") == "1"
         cut_both(lab, "s1", "views")
         cut_both(lab, "c1", "views")  # it only sends to s1, like the labs' clerk
-        lab.delay("s1", scaled_timeout(ci_or_full(2.0, 4.0)))
+        lab.delay("s1", ci_or_full(2.0, 4.0))
         before = lab.requests("c1", "s1")
-        with running(lambda stop: old.get("a")) as (stale,):
+        with running(lambda stop: old.get("a")) as (stale,), healing(lab):
             view_is(lab, "s2", "")
             pings(lab, "s2", 2)
             assert lab.requests("c1", "s1") == before, "it was not delayed long enough"
@@ -429,8 +439,6 @@ def test_partition1(lab: Servers) -> None:
             pings(lab, "s2", LONG)
             assert not stale.done(), f"a former primary returned {stale.result()}"
             assert new.get("a") == "111"
-            lab.delay("s1", 0)
-            lab.heal()
         assert stale.result() == "111"
 
 
@@ -443,9 +451,9 @@ def test_partition2(lab: Servers) -> None:
         assert old.get("a") == "1"
         cut_both(lab, "s1", "views")
         cut_both(lab, "c1", "views")
-        lab.delay("s1", scaled_timeout(ci_or_full(3.0, 5.0)))
+        lab.delay("s1", ci_or_full(3.0, 5.0))
         before = lab.requests("c1", "s1")
-        with running(lambda stop: old.get("a")) as (stale,):
+        with running(lambda stop: old.get("a")) as (stale,), healing(lab):
             view_is(lab, "s2", "")
             lab.start("s3")
             settled(lab, "s2", "s3")
@@ -458,8 +466,6 @@ def test_partition2(lab: Servers) -> None:
             pings(lab, "s3", LONG)
             assert not stale.done(), f"a former primary returned {stale.result()}"
             assert new.get("a") == "2"
-            lab.delay("s1", 0)
-            lab.heal()
         assert stale.result() == "2"
 
 
@@ -481,7 +487,7 @@ def test_at_most_once_when_the_primary_dies_before_it_answers(lab: Servers, back
     with lab.clerk("c1") as clerk, lab.clerk("c2") as other:
         clerk.append("k", "<0.0>")
         lab.cut("s1", "c1")
-        with running(lambda stop: clerk.append("k", "<0.1>")) as (append,):
+        with running(lambda stop: clerk.append("k", "<0.1>")) as (append,), healing(lab):
             eventually(lambda: other.get("k") == "<0.0><0.1>", description="the append")
             if backup == "copied":
                 lab.start("s2")
@@ -576,7 +582,7 @@ class Watch:
 
     @contextmanager
     def __call__(self) -> Iterator[None]:
-        with running(self._write, self._read):
+        with running(self._write, self._read), healing(self.lab):
             yield
         with self.lab.clerk("last") as clerk:
             self._check(clerk.get("watched"), self.acknowledged)
@@ -621,7 +627,8 @@ def test_paused_primary_has_requests_waiting(lab: Servers) -> None:
             cut_both(lab, name, "views")  # so that they only send to this server
         lab.pause("s1")
         before = [lab.requests(name, "s1") for name in ("c1", "c3")]
-        with running(lambda s: asker.get("a"), lambda s: writer.append("b", "y")) as (got, wrote):
+        clients = running(lambda s: asker.get("a"), lambda s: writer.append("b", "y"))
+        with clients as (got, wrote), healing(lab):
             settled(lab, "s2", "s3")
             new.put("a", "2")
             new.append("b", "z")
@@ -631,7 +638,6 @@ def test_paused_primary_has_requests_waiting(lab: Servers) -> None:
             pings(lab, "s1", LONG)
             assert not got.done(), f"a former primary returned {got.result()}"
             assert not wrote.done(), "a server that is no longer primary took a write"
-            lab.heal()
         assert got.result() == "2"
         assert new.get("b") == "xzy"
 

@@ -24,7 +24,7 @@ from typing import Any
 from forking import shared_keeper
 from labs.rpc import rpc_server
 from labs.rpc.rpc_server import Answer, Log, Number, Request, Text, Wrong
-from support import TIME_FACTOR, scaled_timeout
+from support import WATCHDOG
 
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.rpc import RetryingCall
@@ -38,7 +38,7 @@ from engine.testing.simulator.message_faults import LABRPC_UNRELIABLE, NO_FAULTS
 
 HERE = Link("thread")
 """Source of calls, and destination of their outcomes."""
-CONNECT: Nanos = int(scaled_timeout(20) * SECOND)
+CONNECT: Nanos = int(WATCHDOG * SECOND)
 SHORT, LONG = 0.1, 7.0
 """Maximum seconds until a call learns that there is no connection."""
 
@@ -236,7 +236,7 @@ class End:
     def _outcome(self, call: RetryingCall) -> Any:
         pending_call = PendingCall(call)
         self._inbox.put(pending_call)
-        while not pending_call.done.wait(scaled_timeout(1)):
+        while not pending_call.done.wait(1):
             assert self._thread.is_alive(), "the end's thread has died"
         assert call.outcome is not None
         if call.outcome.error is not None:
@@ -323,7 +323,7 @@ class Network:
 @contextmanager
 def make(folder: Path, seed: int) -> Iterator[Network]:
     """Factory: see `conftest.lab`."""
-    with Cluster(folder, seed=seed, factor=TIME_FACTOR, keeper=shared_keeper()) as cluster:
+    with Cluster(folder, seed=seed, keeper=shared_keeper()) as cluster:
         network = Network(cluster, seed)
         try:
             yield network

@@ -16,7 +16,7 @@ from typing import Any, Protocol, TypeVar
 
 import pytest
 from labs.rpc.rpc_server import Junk, JunkReply, Pointer
-from support import check_speed, ci_or_full, eventually, scaled_timeout
+from support import WATCHDOG, check_speed, ci_or_full, eventually
 
 from engine.errors import UsageError
 
@@ -25,8 +25,6 @@ pytestmark = [pytest.mark.labrpc, pytest.mark.processes]
 T = TypeVar("T")
 End = Any
 """Any object that the implementation uses for an end."""
-SECONDS = 20.0
-"""Timeout of a call that will be answered."""
 BRIEF = 1.0
 """Timeout of a call that may not be answered."""
 
@@ -50,14 +48,13 @@ class Network(Protocol):
 
     A server has these handlers, which run concurrently:
 
-        =========  ===========================
-        ====================================================== `number`   str
-        the int in it `text`     int N                        `handler2-N` `sleep`    int N
-        -N, after 20 s `pointer`  `rpc_server.Pointer(Junk)`   `JunkReply("pointer X")`, X being the
-        field of Junk `value`    `rpc_server.Junk(X)`         `JunkReply("no pointer X")` `length`
-        str                          its length `letters`  int N                        N times `y`
-        =========  ===========================
-        ======================================================
+        `number`   str                         the int in it
+        `text`     int N                       `handler2-N`
+        `sleep`    int N                       -N, after 20 s
+        `pointer`  `rpc_server.Pointer(Junk)`  `JunkReply("pointer X")`, X being the field of Junk
+        `value`    `rpc_server.Junk(X)`        `JunkReply("no pointer X")`
+        `length`   str                         its length
+        `letters`  int N                       N times `y`
 
     `adapter_labrpc.py` is an implementation, `rpc_server.py` its server.
     """
@@ -114,7 +111,7 @@ def made(lab: Network, client: str, server: str) -> End:
 
 def call(lab: Network, end: End, handler: str, argument: Any) -> Any:
     """Make a call that must be answered."""
-    return lab.call(end, handler, argument, scaled_timeout(SECONDS))
+    return lab.call(end, handler, argument, WATCHDOG)
 
 
 def at_once(work: Callable[[int], T], numbers: Iterable[int], threads: int = 20) -> list[T]:
@@ -156,16 +153,17 @@ def test_types(lab: Network) -> None:
     assert call(lab, end, "value", Junk(8)) == JunkReply("no pointer 8")
 
 
+@pytest.mark.real_timeouts
 def test_disconnect(lab: Network) -> None:
     lab.start("server99")
     end = lab.end("end1-99", "server99")
-    assert lab.call(end, "text", 111, scaled_timeout(BRIEF)) is None
+    assert lab.call(end, "text", 111, BRIEF) is None
     lab.enable(end, True)
     assert call(lab, end, "number", "9099") == 9099
     # Beyond the lab: requests to a disabled server are never delivered.
     assert not lab.log("server99").numbers
     lab.enable(end, False)
-    assert lab.call(end, "text", 112, scaled_timeout(BRIEF)) is None
+    assert lab.call(end, "text", 112, BRIEF) is None
     lab.enable(end, True)
     assert call(lab, end, "text", 113) == "handler2-113"
     assert list(lab.log("server99").numbers) == [113]
@@ -204,6 +202,7 @@ def test_concurrent_many(lab: Network) -> None:
     assert lab.count("1000") == clients * calls
 
 
+@pytest.mark.real_timeouts
 def test_unreliable(lab: Network) -> None:
     """Each of 300 clients closes its connection at its end, so that fewer are connected at once."""
     clients = 300
@@ -212,7 +211,7 @@ def test_unreliable(lab: Network) -> None:
 
     def client(me: int) -> str | None:
         end = made(lab, f"client-{me}", "1000")
-        answer: str | None = lab.call(end, "text", me * 100, scaled_timeout(BRIEF))
+        answer: str | None = lab.call(end, "text", me * 100, BRIEF)
         lab.forget(end)
         return answer
 
@@ -245,6 +244,7 @@ def in_time(limit: float, measure: Callable[[int], float]) -> int:
     return len(took)
 
 
+@pytest.mark.real_timeouts
 def test_regression1(lab: Network) -> None:
     """Calls that are lost on a disabled connection do not delay those made after it is enabled."""
     lab.start("1000")
@@ -252,7 +252,7 @@ def test_regression1(lab: Network) -> None:
     def measure(number: int) -> float:
         end = lab.end(f"c{number}", "1000")
         lost = [
-            behind(lambda argument=n: lab.call(end, "text", argument, scaled_timeout(BRIEF)))
+            behind(lambda argument=n: lab.call(end, "text", argument, BRIEF))
             for n in range(100, 120)
         ]
         pending(lost, 0.1)
@@ -260,7 +260,7 @@ def test_regression1(lab: Network) -> None:
         lab.enable(end, True)
         assert call(lab, end, "text", 99) == "handler2-99"
         took = monotonic() - began
-        assert [waiting.result(scaled_timeout(SECONDS)) for waiting in lost] == [None] * 20
+        assert [waiting.result() for waiting in lost] == [None] * 20
         return took
 
     times = in_time(0.03, measure)
@@ -268,6 +268,7 @@ def test_regression1(lab: Network) -> None:
     assert lab.count("1000") == times
 
 
+@pytest.mark.real_timeouts
 def test_killed(lab: Network) -> None:
     """If a server ends while a handler runs, the caller gets an error at once."""
 
@@ -275,7 +276,7 @@ def test_killed(lab: Network) -> None:
         server = f"server{number}"
         lab.start(server)
         end = made(lab, "c", server)
-        waiting = behind(lambda: lab.call(end, "sleep", 99, scaled_timeout(30)))
+        waiting = behind(lambda: lab.call(end, "sleep", 99, WATCHDOG))
         eventually(
             lambda: list(lab.log(server).numbers) == [99], description="the handler to begin"
         )
@@ -285,12 +286,13 @@ def test_killed(lab: Network) -> None:
         assert pending([waiting], 1.1)
         lab.delete(server)
         began = monotonic()
-        assert waiting.result(scaled_timeout(SECONDS)) is None
+        assert waiting.result() is None
         return monotonic() - began
 
     in_time(0.1, measure)
 
 
+@pytest.mark.real_timeouts
 def test_benchmark(lab: Network) -> None:
     """The time per call has no limit in the lab. It is printed, and `pytest -s` shows it."""
     calls = ci_or_full(ci=2_000, full=100_000)
@@ -305,6 +307,7 @@ def test_benchmark(lab: Network) -> None:
     assert lab.count("server99") == calls
 
 
+@pytest.mark.real_timeouts
 def test_long_delay_race(lab: Network) -> None:
     """Changes of the network while calls to a deleted server are pending do not delay other
     calls."""
@@ -313,15 +316,15 @@ def test_long_delay_race(lab: Network) -> None:
     end, other = made(lab, "end1-99", "server99"), made(lab, "end1-other", "other")
     lab.delete("server99")
     lab.long_delays(True)
-    waiting = [behind(lambda: lab.call(end, "text", 99, scaled_timeout(3)))]
+    waiting = [behind(lambda: lab.call(end, "text", 99, 3))]
     began = monotonic()
     while monotonic() - began < 0.2:
         lab.long_delays(len(waiting) % 2 == 0)
-        waiting.append(behind(lambda: lab.call(end, "text", 99, scaled_timeout(3))))
+        waiting.append(behind(lambda: lab.call(end, "text", 99, 3)))
         assert call(lab, other, "text", 1) == "handler2-1"
         pending(waiting[-1:], 0.01)
     lab.long_delays(False)
-    assert [late.result(scaled_timeout(SECONDS)) for late in waiting] == [None] * len(waiting)
+    assert [late.result() for late in waiting] == [None] * len(waiting)
 
 
 # --- beyond the lab's twelve tests ----------------------------------------------------------------

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from forking import shared_keeper
-from support import TIME_FACTOR, scaled_timeout
+from support import WATCHDOG
 
 from engine.labs.views.client import View, Views
 from engine.labs.views.messages import PING_INTERVAL
@@ -38,14 +38,14 @@ class Servers:
     dead_pings = DEAD_AFTER_PINGS
     promotes_only_who_pinged_the_view = True
 
-    def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
+    def __init__(self, cluster: Cluster, stack: ExitStack, program: str) -> None:
         self.cluster, self._stack = cluster, stack
         self._address = cluster.address(SERVICE)
-        cluster.start(SERVICE, "view", "serve")
+        cluster.start(SERVICE, "view", "serve", program=program)
 
     def clerk(self, name: str) -> Clerk:
         via = self.cluster.via(name, [SERVICE])
-        views = Views(self._address, timeout=scaled_timeout(20), via=via, role="server")
+        views = Views(self._address, timeout=WATCHDOG, via=via, role="server")
         return Clerk(name, self._stack.enter_context(views))
 
     # --- beyond the lab --------------------------------------------------------------------------
@@ -68,10 +68,10 @@ def _view_tuple(view: View) -> tuple[int, str, str]:
 
 
 @contextmanager
-def make(folder: Path, seed: int) -> Iterator[Servers]:
+def make(folder: Path, seed: int, program: str = "engine_cmd.main") -> Iterator[Servers]:
     """Factory: see `conftest.lab`."""
     with (
-        Cluster(folder, seed=seed, factor=TIME_FACTOR, keeper=shared_keeper()) as cluster,
+        Cluster(folder, seed=seed, keeper=shared_keeper()) as cluster,
         ExitStack() as stack,
     ):
-        yield Servers(cluster, stack)
+        yield Servers(cluster, stack, program)

@@ -18,13 +18,13 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol
 
 import pytest
-from support import ci_or_full, scaled_timeout
+from support import WATCHDOG, ci_or_full
 
 Needs = Callable[..., None]
 View = tuple[int, str, str]
 """(number, primary, backup); "" if there is none."""
 
-pytestmark = [pytest.mark.viewservice, pytest.mark.processes]
+pytestmark = [pytest.mark.viewservice, pytest.mark.processes, pytest.mark.real_timeouts]
 
 NO_SERVER = ""
 
@@ -326,7 +326,7 @@ def test_isolated_primary(lab: AttackedViewServers, needs: Needs) -> None:
             assert not back.done()
         finally:
             lab.heal("one")
-        assert watch.seen(back.result(scaled_timeout(20)))[:2] in ((3, "two"), (4, "two"))
+        assert watch.seen(back.result())[:2] in ((3, "two"), (4, "two"))
     watch.ping("two", 3)
     watch.ping("one", 0)
     assert watch.get() == (4, "two", "one")
@@ -405,7 +405,7 @@ def test_numbers_never_skip(lab: ViewServers) -> None:
     watch = Watch(lab)
     rng = random.Random(1)
     restarted = ("", 0)
-    deadline = time.monotonic() + scaled_timeout(60)
+    deadline = time.monotonic() + WATCHDOG
     while (view := watch.get())[0] <= ci_or_full(50, 1000):
         number, *members = view
         name = rng.choice(tuple(watch.clerks))

@@ -1,0 +1,16 @@
+"""`engine` whose teaching services never take a silent server for dead, so that a test decides when
+they fail over: a lock server when a connection breaks, the view service when a server restarts."""
+
+import sys
+from functools import partial
+
+from engine.labs.locks import process as locks
+from engine.labs.views import process as views
+from engine.sansio import SECOND
+from engine_cmd.main import main
+
+HOUR = 3600 * SECOND
+
+locks.Config = partial(locks.Config, failover_timeout=HOUR)
+views.Config = partial(views.Config, dead_after=HOUR)
+sys.exit(main())
