@@ -21,7 +21,7 @@ import pytest
 from lab_runner import PATIENT_SERVER
 from labs.primary_backup.adapter_pbservice import SERVERS, OurServers
 from labs.primary_backup.test_pbservice import check_appends, pings, running, settled, view_is
-from support import ci_or_full, eventually
+from support import WATCHDOG, ci_or_full, eventually
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.labs.primary_backup.client import Store
@@ -154,7 +154,7 @@ def test_large_table_is_copied_to_backup(servers: OurServers) -> None:
 
     Then the next new backup dies during its copy, and the one after that takes over.
     """
-    rng = random.Random(1)
+    rng, proxy = random.Random(1), servers.cluster.proxy
     values = {
         f"key {n}": rng.randbytes(VALUE_CHARACTERS_MAX // 2).hex()
         for n in range(ci_or_full(24, 90))
@@ -166,11 +166,10 @@ def test_large_table_is_copied_to_backup(servers: OurServers) -> None:
             clerk.put(key, value)
         add_backup(servers)
         await_copy(servers, "s1", "s2")
-        servers.cut("s1", "s2")  # without its acknowledgements, the next copy stays incomplete
+        proxy.drop_reply("s2", "s1", hide_exit_seconds=0)  # the next copy stops after one chunk
         restart(servers, "s1")
-        eventually(lambda: servers.cluster.proxy.total("s2", "s1").replies, "the first chunk")
+        proxy.await_dropped_reply(WATCHDOG)
         servers.kill("s1")
-        assert servers.cluster.proxy.total("s2", "s1").replies_delivered == 0
         servers.heal()
         servers.start("s1")
         assert {key: clerk.get(key) for key in values} == values

@@ -218,7 +218,9 @@ def test_lab(case: LabCase, runs: dict[Any, Future[float]], request: pytest.Fixt
 @pytest.mark.real_timeouts
 @pytest.mark.parametrize("case", CHECKED_MUTANTS, ids=str)
 def test_planted_bug_is_caught(case: Mutant, runs: dict[Any, Future[str]]) -> None:
-    assert runs[case].result(), f"{case} is not caught with {SEEDS_MAX} seeds"
+    found = runs[case].result()
+    print(found)
+    assert found, f"{case} is not caught with {SEEDS_MAX} seeds"
 
 
 def test_every_case_has_a_mutant() -> None:
