@@ -295,7 +295,7 @@ def disable_history(lab: Any) -> None:
     lab.configure(history_events=0)
 
 
-def snapshot_size(make: Make, rounds: int = 200, seconds: float = 20.0) -> None:
+def snapshot_size(make: Make, rounds: int = 200) -> None:
     """A store with one key has a small snapshot and a short log. Like the labs' store it keeps no
     history."""
     lab = make(3, snapshot_bytes=LIMIT)
@@ -306,7 +306,7 @@ def snapshot_size(make: Make, rounds: int = 200, seconds: float = 20.0) -> None:
         for value in ("0", "1"):
             clerk.put("x", value)
             assert clerk.get("x") == value
-    lab.check_time(began, seconds, "the load")
+    lab.check_time(began, rounds / 10, "the load")
     check_sizes(lab, LIMIT)
     assert max(lab.snapshots()) <= SNAPSHOT_BYTES_MAX, f"{lab.snapshots()} bytes of snapshot"
 

@@ -92,6 +92,17 @@ def _pause_after_response(original: Any) -> Any:
     return end
 
 
+def _back_off_for_long(original: Any) -> Any:
+    """Wait for five seconds before a retry of a request that has waited for nearly one."""
+
+    def retry(self: ClientCore, frame: Any, *, maybe_executed: bool) -> None:
+        original(self, frame, maybe_executed=maybe_executed)
+        if self.now - frame.requests[0].submitted_at > 0.8 * SECOND:
+            self._backoff_until = self.now + 5 * SECOND
+
+    return retry
+
+
 _CLERKS = (
     "retry_with_new_sequence_number",
     "session_ends_with_connection",
@@ -102,7 +113,7 @@ CLERK_BUGS: dict[str, tuple[Patch, ...]] = {name: MUTANTS[name] for name in _CLE
     "watches_once": (Patch(ClientCore, "_send", _register_watch_once),),
     "send_count_forgotten": (Patch(ClientCore, "_finish", _forget_send_count),),
     "pause_after_response": (Patch(ClientCore, "_finish", _pause_after_response),),
-    "late_retry": (Patch(ClientCore, "_retry_timeout", lambda _: lambda *_: 10 * SECOND),),
+    "long_backoff": (Patch(ClientCore, "_retry", _back_off_for_long),),
 }
 SERVER_BUGS: dict[str, tuple[Patch, ...]] = {
     **CORE_BUGS,

@@ -59,8 +59,10 @@ def lab_case(lab: str, run_case: Callable[..., None], name: str = "", **about: A
 
 
 def generic_case(lab: str, name: str, clients: int, servers: int, **about: Any) -> LabCase:
-    """Return a case that runs the labs' GenericTest, for longer if there are partitions."""
-    about |= {"rounds": ROUNDS, "seconds": ci_or_full(1.0 + about.get("partitions", False), 5.0)}
+    """Return a case that runs the labs' GenericTest, for longer if there are partitions, or if a
+    single client must fill a snapshot."""
+    seconds = 2.0 if about.get("partitions") or (clients == 1 and "limit" in about) else 1.0
+    about |= {"rounds": ROUNDS, "seconds": ci_or_full(seconds, 5.0)}
     return lab_case(lab, kv_cases.generic, name, clients=clients, servers=servers, **about)
 
 
@@ -190,8 +192,8 @@ SLOW_MUTANTS = [
     Mutant("pause_after_response", "speed_3b"),
     Mutant("pause_after_response", "speed_versions"),
     Mutant("pause_after_response", "snapshot_size"),
-    Mutant("late_retry", "one_partition"),
-    Mutant("late_retry", "one_partition_versions"),
+    Mutant("long_backoff", "one_partition"),
+    Mutant("long_backoff", "one_partition_versions"),
 ]
 """Bugs that only break a time limit."""
 
