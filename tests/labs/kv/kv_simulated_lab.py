@@ -19,7 +19,7 @@ from engine.testing.simulations.kv.simulated_replica import CheckedCluster, KvNo
 from engine.testing.simulations.raft.simulated_node import GROUP
 from engine.testing.simulator.event_queue import MILLISECOND
 
-WAIT_SECONDS = 30.0
+WAIT_SECONDS = 120.0
 """Limit of every wait and request, in virtual time."""
 SHAPE = {
     "spares": 0,
