@@ -220,7 +220,7 @@ def _running(tmp_path: Path, *flags: str) -> Iterator[subprocess.Popen[str]]:
     """Start a run, wait for its first fault, and end it after the test."""
     command = [sys.executable, "-m", "engine_cmd.main", "chaos", "--dir", str(tmp_path / "run")]
     with subprocess.Popen(
-        [*command, *PATIENT, *flags], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        [*command, *flags], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
         try:
             assert process.stderr is not None

@@ -17,7 +17,7 @@ import pytest
 from support import REPORT_LINES, SOAK_FACTOR, WATCHDOG, ci_or_full, eventually
 
 from engine.errors import EngineError
-from engine.testing.chaos import workload
+from engine.testing.chaos import runner, workload
 from engine.testing.chaos.fault_plan import (
     FAULT_KINDS,
     Fault,
@@ -30,7 +30,7 @@ from engine.testing.chaos.invariants import Violation, WrongData
 from engine.testing.chaos.mutants import MUTANTS
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.replica_group import ReplicaGroup
-from engine.testing.chaos.runner import RECOVERY_SECONDS, ChaosRun, RunConfig
+from engine.testing.chaos.runner import ChaosRun, RunConfig
 from engine.verify.history import read_history
 from engine.verify.linearizable import LINEARIZABLE, check, overall_verdict
 from engine.verify.store_model import StoreModel
@@ -54,9 +54,8 @@ UNSAFE = {
 }
 """The mutants, each with the fault that reveals it and the class of the expected violation. Which
 check notices it first depends on timing."""
-PATIENCE = ci_or_full(WATCHDOG / RECOVERY_SECONDS, 1)
-"""Factor of the deadlines of a run that must pass. Only a soak checks how fast a store recovers."""
-SHARDED_PATIENCE = max(PATIENCE, 6)
+PATIENCE = 6
+"""Factor of all timeouts of a sharded store, whose clients wait for moves."""
 REPLICAS = ci_or_full(3, 5)
 FAULTS_MAX = 50
 """Maximum number of faults; most runs need one or two, and end with the first violation."""
@@ -71,7 +70,7 @@ def attack(
     replicas: int = REPLICAS,
     factor: float = 1,
 ) -> ChaosRun:
-    """Run a plan, and return the run. A mutant may be detected by a deadline, so `factor` is 1."""
+    """Run a plan, and return the run."""
     plan = [Fault(kind, seconds, seed + at) for at, (kind, seconds) in enumerate(faults)]
     names = {fault.name for fault in plan}
     config = RunConfig(
@@ -88,6 +87,14 @@ def light_load(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workload, "PAUSE_SECONDS", ci_or_full(4, 1) * workload.PAUSE_SECONDS)
 
 
+@pytest.fixture
+def no_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only a soak checks how fast a store recovers. Clients keep their timeouts, which cause
+    unknown outcomes."""
+    for name in ci_or_full(("RECOVERY_SECONDS", "CONVERGENCE_SECONDS", "STOP_SECONDS"), ()):
+        monkeypatch.setattr(runner, name, WATCHDOG)
+
+
 def until_kinds(faults: Iterable[Fault], kinds_min: int) -> Iterator[Fault]:
     """Yield faults until there were `kinds_min` different kinds."""
     seen: set[str] = set()
@@ -98,14 +105,13 @@ def until_kinds(faults: Iterable[Fault], kinds_min: int) -> Iterator[Fault]:
             return
 
 
+@pytest.mark.usefixtures("no_deadlines")
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 4)))
 def test_store_passes_chaos_run(seed: int, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     faults: Iterable[Fault] = schedule(seed, fault_kinds_for("kv"), FAULT_SECONDS_MAX)
     if not SECONDS:
         faults = until_kinds(faults, FAULT_KINDS_MIN)
-    config = RunConfig(
-        str(tmp_path / "run"), SECONDS, seed, 5, faults, FAULT_KINDS_MIN, factor=PATIENCE
-    )
+    config = RunConfig(str(tmp_path / "run"), SECONDS, seed, 5, faults, FAULT_KINDS_MIN)
     chaos = ChaosRun(config, print)
     passed = chaos.run()
     report = chaos.report()
@@ -137,18 +143,18 @@ def check_history_file(folder: Path) -> list[Any]:
         return check(read_history(history, "history", StoreModel().problem), StoreModel())
 
 
-@pytest.mark.usefixtures("light_load")
+@pytest.mark.usefixtures("light_load", "no_deadlines")
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 20)))
 def test_sharded_store_survives_moves_and_lost_disks(seed: int, tmp_path: Path) -> None:
     faults = [("move:leader", 0.5), ("lost-disk:minority", 0.2), ("move:quiet", 0.3)]
-    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=SHARDED_PATIENCE)
+    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=PATIENCE)
     report = chaos.report()
     assert report["verdict"] == "ok", report["violations"] + report["undecided"]
     assert report["accidents"] == {"lost-disk": 1, "move": 2}
     assert overall_verdict(check_history_file(tmp_path / "run")) == LINEARIZABLE
 
 
-@pytest.mark.usefixtures("light_load")
+@pytest.mark.usefixtures("light_load", "no_deadlines")
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 5)))
 def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
     seed: int, tmp_path: Path
@@ -167,7 +173,7 @@ def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
         ],
     )
     faults = [(kind, 0.3) for kind in kinds]
-    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=SHARDED_PATIENCE)
+    chaos = attack(tmp_path / "run", faults, seed, replicas=3, factor=PATIENCE)
     report = chaos.report()
     assert report["verdict"] == "ok", report["violations"] + report["undecided"]
     assert sum(report["accidents"].values()) == len(kinds)
@@ -202,20 +208,22 @@ def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
         assert is_linearizable or any(re.match(r"t\d+: <", one) for one in report["violations"])
 
 
+@pytest.mark.usefixtures("no_deadlines")
 @pytest.mark.parametrize("switch", ci_or_full(["no-fsync"], ["no-fsync", "skip-crc"]))
 def test_mutant_passes_without_its_fault(switch: str, tmp_path: Path) -> None:
     """Without its fault a mutant is not detected, so the other tests detect nothing else."""
-    report = attack(tmp_path / "run", [("kill:all", 0.1)], 1, switch, factor=PATIENCE).report()
+    report = attack(tmp_path / "run", [("kill:all", 0.1)], 1, switch).report()
     assert report["verdict"] == "ok", report["violations"]
 
 
+@pytest.mark.usefixtures("no_deadlines")
 def test_unmutated_store_survives_same_faults(tmp_path: Path) -> None:
     """The store without a mutant passes. The tests of sharded stores have their faults."""
     assert UNSAFE.keys() == MUTANTS.keys()
     faults = [fault for fault, _ in UNSAFE.values()]
     assert [kind for kind, _ in faults] == [one.fault for one in MUTANTS.values()]
     faults = [fault for fault in faults if not needs_shards([fault[0].partition(":")[0]])]
-    report = attack(tmp_path / "run", faults, 1, factor=PATIENCE).report()
+    report = attack(tmp_path / "run", faults, 1).report()
     assert report["verdict"] == "ok", report["violations"]
 
 
@@ -228,7 +236,7 @@ def test_unstartable_replica_is_replaced(tmp_path: Path) -> None:
     def alive() -> None:
         eventually(lambda: group.current_leader(nemesis.members), description="a leader")
 
-    with ReplicaGroup(tmp_path, 3, spares=1, power=True, factor=PATIENCE) as group:
+    with ReplicaGroup(tmp_path, 3, spares=1, power=True) as group:
         assert not group.start_all(group.founders)
         nemesis = Nemesis(group, alive)
         (name,) = nemesis._kill_for_corruption("one")

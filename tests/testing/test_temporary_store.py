@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 import redis
-from support import WATCHDOG, engine, eventually, is_running, run
+from support import WATCHDOG, engine, eventually, first_seed, is_running, run
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv.aio import AsyncStore
@@ -31,7 +31,7 @@ KEYS = [f"key {number}" for number in range(12)]
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[TemporaryStore]:
-    with TemporaryStore(redis=True) as made:
+    with TemporaryStore(redis=True, seed=first_seed()) as made:
         yield made
 
 
@@ -137,7 +137,7 @@ def test_data_and_redis_ports_survive_the_loss_of_each_disk(store: TemporaryStor
 
 
 def test_sharded_store_survives_a_fault_in_each_group() -> None:
-    with TemporaryStore(groups=2, redis=True) as store:
+    with TemporaryStore(groups=2, redis=True, seed=first_seed()) as store:
         assert [store.replicas(group) for group in (1, 2, 0)] == [[1, 2, 3], [4, 5, 6], [7, 8, 9]]
         assert list(store.redis_ports) == [1, 2, 3, 4, 5, 6]
         write(store, "first")

@@ -29,14 +29,24 @@ def plain_store(folder: Path):
         engine("kv", "down", "--dir", str(folder))
 
 
-@pytest.fixture(params=["plain", "sharded"])
-def store(request, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+@pytest.fixture(scope="module", params=["plain", "sharded"])
+def running_store(request, tmp_path_factory):
     flags = ("--groups", "2", "--replicas", "1", "--shards", "4")
-    folder = tmp_path / "store"
+    folder = tmp_path_factory.mktemp("source") / "store"
     running = plain_store(folder) if request.param == "plain" else sharded_store(folder, *flags)
     with running, Store(str(folder), timeout=WATCHDOG) as client:
-        yield client
+        yield folder, client
+
+
+@pytest.fixture
+def store(running_store, tmp_path, monkeypatch):
+    """Client of the store in `./store`, which is empty."""
+    folder, client = running_store
+    monkeypatch.chdir(tmp_path)
+    Path("store").symlink_to(folder)
+    for entry in list(client.range()):
+        client.delete(entry.key)
+    return client
 
 
 class Swap(Job):
