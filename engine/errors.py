@@ -7,6 +7,11 @@ a bug and is shown with its traceback.
 
 from __future__ import annotations
 
+__all__ = [
+    "ConnectionFailed", "DamagedData", "EngineError", "JobFailed", "NotFoundError",
+    "OutcomeUnknown", "RefusedError", "UsageError", "unreadable_file",
+]  # fmt: skip
+
 
 class EngineError(Exception):
     """A definite failure that is not a bug: the request was not executed."""

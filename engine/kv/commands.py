@@ -97,8 +97,26 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.deprecation import keep_old_names
+from engine.deprecation import keep_old_names, renames
 from engine.record import Record
+
+__all__ = [
+    "AFTER_ID", "APPEND", "AT_REVISION", "CAS_REVISION", "CAS_VALUE", "COMPACT", "COMPACTED",
+    "COMPARE_FAILED", "CONFIGURE", "COUNT_ONLY", "CREATE", "DELETE", "DELETE_RANGE", "EFFECTS",
+    "END_SESSION", "ENTRY_VERSION", "EQUAL", "FRAME_REQUESTS_MAX", "FUTURE", "GET", "GREATER",
+    "INFO", "INTEGER_MAX", "INVALID", "KEEP_LEASE", "KEEP_VALUE", "KEYS_ONLY", "LEASE", "LEASES",
+    "LEASE_GET", "LEASE_GRANT", "LEASE_KEEP_ALIVE", "LEASE_REVOKE", "LESS", "LIMITS",
+    "LONG_TXN_OPS_MAX", "MEMBERS", "MOD", "NOT_EQUAL", "NOT_FOUND", "OK", "OPERATIONS", "PUT",
+    "PUT_VERSION", "RANGE", "READ_BYTES_MAX", "REFUSED", "REVERSE", "REVISION_MAX", "ROWS_MAX",
+    "SESSION_BYTES", "SESSION_EXPIRED", "SLOTS", "STALE", "TIME_MAX", "TOO_LARGE", "TOO_MANY",
+    "TXN", "TXN_OPS_MAX", "VALUE", "VERSION", "WITH_LEVEL", "WRONG_KIND", "Answer", "Command",
+    "Entry", "Operation", "append", "at_revision", "cas_revision", "cas_value", "compact",
+    "compare", "configure", "delete", "delete_range", "end_session", "get", "get_info",
+    "get_limits", "key_range", "lease_get", "lease_grant", "lease_keep_alive", "lease_revoke",
+    "leases", "leases_after", "new_session", "next_key", "operations_in", "operations_with",
+    "pack_entry", "pack_frame", "prefix_end", "put", "put_version", "request", "revision_to_read",
+    "txn", "unpack_answers", "unpack_entry",
+]  # fmt: skip
 
 PUT = 2  # 1 would be equal to True
 APPEND = 3
@@ -438,3 +456,4 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 keep_old_names(__name__)
+__all__ += renames(__name__)  # `import *` has always had the old names

@@ -36,6 +36,12 @@ from engine.record import Record
 if TYPE_CHECKING:
     from engine.sansio import Nanos
 
+__all__ = [
+    "FIELDS", "LINE_BYTES_MAX", "OUTCOMES", "REQUIRED", "TIME_MAX", "History", "Operation",
+    "OperationCheck", "check_row", "history_lines", "is_int", "operation_args", "parse_row",
+    "read_history",
+]  # fmt: skip
+
 REQUIRED = ("client", "op", "key", "args", "call", "outcome")
 FIELDS = (*REQUIRED, "return", "result")
 OUTCOMES = ("ok", "fail", "unknown")

@@ -115,7 +115,7 @@ def hidden_attributes() -> list[str]:
 
 if __name__ == "__main__":
     warnings.simplefilter("ignore", DeprecationWarning)
-    lists = [path.read_text().splitlines()[1:] for path in Path(__file__).parent.glob("*.txt")]
+    lists = [path.read_text().splitlines()[1:] for path in Path(__file__).parent.glob("[0-9]*.txt")]
     entries = sys.argv[1:] or sorted(set().union(*lists))
     problems = [
         *filter(None, map(problem, entries)),

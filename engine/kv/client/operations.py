@@ -26,6 +26,12 @@ from engine.kv.state.limits import by_position
 from engine.kv.validation import READS, WRITES, well_formed_command
 from engine.record import Record
 
+__all__ = [
+    "PreparedRequest", "append", "cas", "cas_revision", "compact", "configure", "delete",
+    "delete_range", "get", "info", "lease_grant", "lease_keep_alive", "lease_revoke",
+    "lease_time_to_live", "limits", "page", "put", "put_version", "txn",
+]  # fmt: skip
+
 Text = bytes | str
 Decode = Callable[[Answer, int], Any]
 LEASE_SECONDS_MAX = TTL_MS_MAX // 1000

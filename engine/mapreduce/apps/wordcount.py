@@ -17,6 +17,8 @@ from engine.mapreduce.apps.text_job import COUNT_OPTIONS, TEXT_OPTIONS, TextJob,
 from engine.mapreduce.job import Job, Pair
 from engine.static_typing import Any, Callable, ClassVar, Iterable, Iterator
 
+__all__ = ["WordCount"]
+
 Find = Callable[[str], list[str]]
 
 RULES = ("marks", "letters")

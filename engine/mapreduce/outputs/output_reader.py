@@ -14,6 +14,8 @@ from engine.mapreduce.outputs.output_formats import (
     require_parquet,
 )
 
+__all__ = ["read_output"]
+
 _CHUNK_BYTES = 1 << 20
 
 

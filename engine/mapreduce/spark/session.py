@@ -30,6 +30,8 @@ from engine.mapreduce.spark.status import awaiting_connect, notice
 from engine.mapreduce.spark.submitter import Submitter, explain_failure, is_connect
 from engine.storage.files import remove_tree
 
+__all__ = ["shared_session"]
+
 CONNECT_SECONDS = 10.0
 CONNECT_PORT = 15002
 _GATEWAY = "PYSPARK_GATEWAY_PORT"
