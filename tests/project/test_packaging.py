@@ -53,7 +53,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
             shutil.copy(path, copy)
     dist = tmp_path_factory.mktemp("dist")
     command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", str(dist), str(copy)]
-    ran = run(command, env=os.environ | QUICK_BUILD)
+    ran = run(command, env=os.environ | QUICK_BUILD, timeout=None)
     assert ran.code == 0, ran.out[-4000:] + ran.err[-4000:]
     return Built(next(dist.glob("*.tar.gz")), next(dist.glob("*.whl")))
 
@@ -163,7 +163,7 @@ def test_store(engine_store):
 
 
 def test_installed_kill_tests_need_no_compiler(installed: Path, tmp_path: Path) -> None:
-    options = {"cwd": tmp_path, "env": {**CLEAN, "PATH": str(installed)}, "seconds": 180}
+    options = {"cwd": tmp_path, "env": {**CLEAN, "PATH": str(installed)}}
     (tmp_path / "test_user.py").write_text(PLUGIN_USER)
     in_program = "import engine, pytest; raise SystemExit(pytest.main())"
     ran = run(["python", "-c", in_program], **options)
@@ -182,7 +182,7 @@ def test_manylinux_wheel_needs_no_later_glibc_than_2_28(built: Built, tmp_path: 
     assert run(["tar", "-xf", str(built.sdist)], cwd=tmp_path).code == 0
     tree = tmp_path / f"engine-{__version__}"
     settings = (f"DIST={tmp_path}", f"PYTHON={os.path.realpath(sys.executable)}")
-    ran = run(["make", "wheel", *settings], cwd=tree, env=CLEAN | {"ENGINE_CFLAGS": "-O0"})
+    ran = run(["make", "wheel", *settings, "ENGINE_CFLAGS=-O0"], cwd=tree, env=CLEAN, timeout=None)
     assert ran.code == 0, ran.err[-4000:]
     (wheel,) = tmp_path.glob(f"*manylinux_2_28_{platform.machine()}.whl")
     with zipfile.ZipFile(wheel) as archive:

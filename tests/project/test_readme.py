@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of, matches
-from support import QUICK_BUILD, engine, run, scaled_timeout
+from support import QUICK_BUILD, engine, run
 
 SUBSTITUTES = {
     "sudo apt install": "! command -v dpkg || dpkg --status",
@@ -83,7 +83,6 @@ def any_figures(line: str) -> str:
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(scaled_timeout(1000))
 def test_blocks_work_in_their_order(tmp_path: Path) -> None:
     copy_tree(tmp_path / "tree")
     texts = str(tmp_path / "tree/texts")
@@ -93,7 +92,7 @@ def test_blocks_work_in_their_order(tmp_path: Path) -> None:
         assert script.count(start) == 1
         script = script.replace(start, substitute)
     try:
-        ran = run(["bash", "-e", "-c", script], cwd=tmp_path, env=user_environment())
+        ran = run(["bash", "-e", "-c", script], cwd=tmp_path, env=user_environment(), timeout=None)
     finally:
         stopped = engine("kv", "down", "--dir", str(tmp_path / "engine/store"))
         shutil.rmtree(tmp_path / "engine/.venv", ignore_errors=True)

@@ -127,13 +127,15 @@ class CommandResult(NamedTuple):
     err: str
 
 
-def run(command: Sequence[str], **options: Any) -> CommandResult:
-    """Run a command to its end."""
+def run(
+    command: Sequence[str], *, timeout: float | None = WATCHDOG, **options: Any
+) -> CommandResult:
+    """Run a command to its end. A build passes no `timeout`: that of the whole test remains."""
     completed = subprocess.run(
         list(command),
         capture_output=True,
         text=True,
-        timeout=WATCHDOG,
+        timeout=timeout,
         stdin=subprocess.DEVNULL,
         check=False,
         **options,
