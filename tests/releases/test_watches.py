@@ -33,7 +33,7 @@ def test_watches_of_both_releases_survive_the_upgrade(installation, tmp_path):
         eventually(lambda: new.wait(0.1) is None and new.after == revision)
         store.put("k", "2")
         assert new.wait(WATCHDOG).value == b"2"
-        assert (old.wait(WATCHDOG), old.stdout()) == (0, "1\tPUT\tk\t1\n3\tPUT\tk\t2\n")
+        assert (old.wait(), old.stdout()) == (0, "1\tPUT\tk\t1\n3\tPUT\tk\t2\n")
 
 
 def test_locks_exclude_each_other_in_a_store_that_the_old_release_has_sharded(

@@ -67,8 +67,8 @@ class Program:
     def running(self) -> bool:
         return self.process.poll() is None
 
-    def wait(self, seconds: float = WATCHDOG) -> int:
-        return self.process.wait(seconds)
+    def wait(self) -> int:
+        return self.process.wait(WATCHDOG)
 
     def stdout(self) -> str:
         return self.out.read_text()

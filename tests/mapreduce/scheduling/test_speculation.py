@@ -140,6 +140,13 @@ def test_silent_worker_is_copied_before_its_lease_ends():
     assert cluster.copies == 1
 
 
+def test_slow_record_outlives_the_lease():
+    cluster = Cluster(workers=1, splits=1, lease=SECOND)
+    cluster.at_record(0, 7)
+    cluster.wait(3)
+    assert (cluster.scheduler.pool.deaths, len(cluster.tasks[0])) == (0, 1)
+
+
 def test_no_probes_while_all_workers_are_busy():
     cluster = Cluster(workers=2, splits=2)
     cluster.wait(1)
