@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from unplanned_elections import play_undisturbed
 
 THREADS = 5
 Case = Callable[[Path], None]
@@ -52,7 +51,7 @@ def running_cases(request: pytest.FixtureRequest) -> Iterator[RunningCases]:
             if case is not None:
                 folder = base / str(number)
                 folder.mkdir()
-                started[case] = pool.submit(play_undisturbed, case, folder)
+                started[case] = pool.submit(case, folder)
         yield started
         for future in started.values():
             future.cancel()

@@ -3,45 +3,65 @@
 from __future__ import annotations
 
 import json
+import os
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
-from raft_group import Load, RaftGroup
-from support import CommandResult, ci_or_full, engine, eventually
+from raft_group import Load, Observer, RaftGroup, Reader
+from support import WATCHDOG, CommandResult, ci_or_full, engine, eventually
+
+from engine.verify.trace_checker import check_traces
 
 LABS_TIMING = ("--timing", "labs")
-"""Timeouts that are long enough to avoid elections on a busy machine."""
+"""Timeouts with which elections are rare on a busy machine; `FIXED_TIMING` rules them out."""
 SNAPSHOTS = ("--snapshot-every", "20", "--segment-bytes", "16384")
 PAUSES = {"pause": 0.002, "idle_pause": ci_or_full(0.05, 0.0)}
 
 
 @contextmanager
-def under_load(group: RaftGroup, clients: int = 2, **how: Any) -> Iterator[Load]:
-    """Run commands and reads during the block, and check the results afterwards."""
-    with group.load(clients, **PAUSES | how) as load:
-        with group.reads(load) as reader:
-            load.await_more(10)
-            yield load
-            seen = reader.responses
-            eventually(lambda: reader.responses > seen, description="reads to go on")
-        load.stop()
-        group.check(load)
+def under_load(
+    group: RaftGroup, clients: int = 2, *, observed: bool = False, **how: Any
+) -> Iterator[Load]:
+    """Run commands and reads during the block. Then check the history, whatever the block has
+    raised; a group with snapshots must be `observed` for that."""
+    with Observer(group) if observed else nullcontext() as observer:
+        load, has_failed = Load(group, clients, **PAUSES | how), True
+        load.watchers += [observer] if observer else []
+        try:
+            with load, Reader(load) as reader:
+                try:
+                    load.await_more(10)
+                    yield load
+                    load.await_read()
+                    has_failed = False
+                finally:
+                    load.watchers.remove(reader)
+                    if has_failed:
+                        group.heal()
+        finally:
+            if not isinstance(sys.exception(), KeyboardInterrupt):
+                # After a failure some members may never catch up.
+                agreed = group.await_agreement(load, of_all=not has_failed)
+                if observer:
+                    group.check_observed(load, observer, agreed)
+                else:
+                    group.check(load, agreed)
 
 
 @contextmanager
-def under_observed_load(group: RaftGroup, clients: int = 2, **how: Any) -> Iterator[Load]:
-    """Do the same for a group with snapshots."""
-    with group.observe() as observer, group.load(clients, **PAUSES | how) as load:
-        with group.reads(load):
-            load.await_more(10)
-            yield load
-        load.stop()
-        group.check_observed(load, observer)
+def checked_traces(group: RaftGroup) -> Iterator[None]:
+    """Check the traces of a group that ends within the block, whatever the block has raised."""
+    try:
+        yield
+    finally:
+        violations = check_traces(filter(os.path.exists, group.traces.values())).violations
+        assert not violations, violations[:5]
 
 
 def term(group: RaftGroup) -> int:
-    return max(status.term for status in group.statuses().values())
+    return max(group.await_status(name).term for name in group.running())
 
 
 def cut_outgoing(group: RaftGroup, name: str, direction: str = "request") -> None:
@@ -72,14 +92,10 @@ def partition(group: RaftGroup, some: list[str]) -> None:
                 group.proxy.cut(far, near)
 
 
-def caught_up(group: RaftGroup, name: str, other: str) -> bool:
-    """Return whether a replica has applied about as much as the other one."""
-    status, other_status = group.status(name), group.status(other)
-    return (
-        status is not None
-        and other_status is not None
-        and status.applied >= other_status.applied - 20
-    )
+def await_catch_up(group: RaftGroup, name: str, load: Load) -> None:
+    """Wait until a replica has applied all commands that were acknowledged so far."""
+    last = max(load.acknowledged.copy().values())
+    eventually(lambda: group.await_status(name).commands >= last, f"{name} to catch up")
 
 
 def member_roles(group: RaftGroup) -> dict[int, str]:
@@ -88,9 +104,10 @@ def member_roles(group: RaftGroup) -> dict[int, str]:
     return {member.id: member.role for member in status.seats} if status is not None else {}
 
 
-def admin_addresses(group: RaftGroup) -> str:
-    """Return the addresses for admin clients, for the command line."""
-    return ",".join(f"{group.cluster.address(name)}.a" for name in group.names)
+def admin_command(group: RaftGroup, *arguments: str) -> CommandResult:
+    """Run `engine raft ARGUMENTS` for the running members."""
+    addresses = ",".join(map(group.admin_address, group.running()))
+    return engine("raft", *arguments, "--cluster", addresses, "--timeout", WATCHDOG)
 
 
 def change_members(group: RaftGroup, *arguments: str) -> CommandResult:
@@ -98,7 +115,7 @@ def change_members(group: RaftGroup, *arguments: str) -> CommandResult:
     changes."""
 
     def done() -> CommandResult | None:
-        ran = engine("raft", *arguments, "--cluster", admin_addresses(group), "--json")
+        ran = admin_command(group, *arguments, "--json")
         if ran.code == 0:
             return ran
         why = json.loads(ran.out)["error"]

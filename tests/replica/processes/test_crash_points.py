@@ -17,20 +17,19 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from raft_group import PROGRAM, RaftGroup
-from support import REPORT_LINES, ci_or_full, eventually, scaled_timeout
+from raft_group import PROGRAM, Load, RaftGroup
+from raft_partitions import checked_traces, under_load
+from support import REPORT_LINES, WATCHDOG, ci_or_full, eventually
 
 from engine.errors import ConnectionFailed, EngineError
 from engine.testing.chaos.failpoints import all_points
-from engine.verify.trace_checker import check_traces
 
 pytestmark = pytest.mark.processes
 
 GROUPS = ci_or_full(2, 3)
-SECONDS = 240.0 if ci_or_full(ci=False, full=True) else 5.0
-"""After this time the minimum is enough, even if some failpoints were not reached."""
-LATEST = 240.0
-"""Time limit; two idle cores reach all failpoints in 40 to 50 seconds."""
+SECONDS = 200.0 if ci_or_full(ci=False, full=True) else 5.0
+"""After this time the minimum is enough, even if some failpoints were not reached. Two idle
+cores reach all in 40 to 50 seconds."""
 SEGMENTS = ("16384", "8192")
 """Segment sizes of alternate starts: leftover segments of another size are removed, not reused."""
 POWER_SHARE = 0.9
@@ -99,14 +98,14 @@ class Coverage:
     """The failpoints that were reached in each role, and those that are missing; for all
     campaigns."""
 
-    def __init__(self, seconds: float, latest: float, minimum: Minimum) -> None:
-        """After `seconds` the `minimum` is enough, and after `latest` the run ends."""
+    def __init__(self, seconds: float, minimum: Minimum) -> None:
+        """After `seconds` the `minimum` is enough."""
         self.minimum = minimum
         self._all = {(role, point) for point in all_points() for role in roles(point)}
         self._pairs = set(self._all)
         self._lock = threading.RLock()
-        self._enough_at = time.monotonic() + scaled_timeout(seconds)
-        self._late_at = time.monotonic() + scaled_timeout(latest)
+        self._enough_at = time.monotonic() + seconds
+        self._late_at = time.monotonic() + WATCHDOG
         self.kills: Counter[tuple[str, str]] = Counter()
         self.with_power: Counter[str] = Counter()
         """Number of deaths with a power loss by failpoint."""
@@ -120,6 +119,8 @@ class Coverage:
 
     def record(self, role: str, point: str, power: bool) -> None:
         with self._lock:
+            if (role, point) not in self.kills:  # the watchdog is for a run without progress
+                self._late_at = time.monotonic() + WATCHDOG
             self.kills[role, point] += 1
             if power:
                 self.with_power[point] += 1
@@ -167,10 +168,8 @@ class Campaign:
         self.rng = random.Random(f"crash points {seed}")
         self.coverage, self.seed = coverage, seed
         self.lost: Counter[str] = Counter()
-        self.acknowledged = 0
         self.stopping = False
         self.load: Any = None
-        self.observers: tuple[Any, ...] = ()
         folder.mkdir()
         self.group = RaftGroup(
             folder, 3, seed=seed, flags=("--snapshot-every", "20", "--segment-bytes", SEGMENTS[0]),
@@ -178,42 +177,15 @@ class Campaign:
         )  # fmt: skip
 
     def run(self) -> None:
-        group = self.group
-        with (
-            group,
-            group.observe() as observer,
-            group.load(2, pause=PAUSE, size=COMMAND_BYTES) as load,
-            group.reads(load) as reader,
-        ):
-            self.load, self.observers = load, (observer, reader)
-            self.await_more(20)
+        group, how = self.group, {"pause": PAUSE, "idle_pause": 0.0, "size": COMMAND_BYTES}
+        with checked_traces(group), group, under_load(group, observed=True, **how) as self.load:
+            self.load.await_more(10)
             round_number = 0
             while self.coverage.should_continue():
                 round_number += 1
                 self.attack(TARGET_ROLES[round_number % len(TARGET_ROLES)])
             self.stop_killing()
-            self.await_more(50)
-            reader.stop()
-            load.stop()
-            self.acknowledged = len(load.acknowledged)
-            group.check_observed(load, observer)
-        verified = check_traces(group.traces.values())
-        assert not verified.violations, verified.violations[:5]
-
-    def check(self) -> None:
-        """Raise errors of the observers, which may be the reason for missing progress."""
-        for observer in self.observers:
-            observer.check()
-
-    def await_more(self, count: int) -> None:
-        """Wait for `count` more commands, unless an observer has found an error."""
-        wanted = len(self.load.acknowledged) + count
-
-        def reached() -> bool:
-            self.check()
-            return len(self.load.acknowledged) >= wanted
-
-        eventually(reached, description="progress")
+            self.load.await_more(50)
 
     # --- kills -----------------------------------------------------------------------------------
 
@@ -223,14 +195,14 @@ class Campaign:
         if role != ANY and not self.coverage.points_for(role):
             return
         group = self.group
-        leader = eventually(self.current_leader, description="a leader")
+        leader = eventually(self.current_leader, "a leader")
         armed = self.choose_points(
             role, leader, [name for name in group.running() if name != leader]
         )
         for name, points in armed.items():
             group.controls[name].arm(points)
         points = set().union(*armed.values())
-        deadline = time.monotonic() + scaled_timeout(1.5)
+        deadline = time.monotonic() + 1.5
         next_try = time.monotonic() + 0.1
         alive = len(armed)
         while alive and (now := time.monotonic()) < deadline:
@@ -242,7 +214,7 @@ class Campaign:
             if still < alive:
                 alive, deadline = (
                     still,
-                    min(deadline, time.monotonic() + scaled_timeout(GRACE_SECONDS)),
+                    min(deadline, time.monotonic() + GRACE_SECONDS),
                 )
         for name in armed:
             if group.cluster.node(name).running:
@@ -271,7 +243,7 @@ class Campaign:
     def current_leader(self) -> str:
         """Return the leader, if it is known; members that die during a restart are restarted
         again."""
-        self.check()
+        self.load.check()
         self.restart_dead()
         statuses = self.group.statuses()
         damaged = [name for name, status in statuses.items() if status.lost]
@@ -331,14 +303,14 @@ class Campaign:
         group.kill(name)
         # Wait until the leader has compacted these entries, unless a member dies.
         enough = len(self.load.acknowledged) + 80
-        deadline = time.monotonic() + scaled_timeout(2)
+        deadline = time.monotonic() + 2
         while len(self.load.acknowledged) < enough and time.monotonic() < deadline:
             time.sleep(0.005)  # polling, with the deadline above
         self.load.pause = 0.5  # otherwise the leader takes a newer snapshot before it is back
         group.controls[name].arm(["during receiving write"])
         group.start(name)
         node = group.cluster.node(name)
-        deadline = time.monotonic() + scaled_timeout(1)
+        deadline = time.monotonic() + 1
         while node.running and time.monotonic() < deadline:
             time.sleep(0.005)  # polling, with the deadline above
         if not node.running:
@@ -369,7 +341,6 @@ class Campaign:
     def record_death(self, name: str) -> None:
         group = self.group
         fired = group.controls[name].fired()
-        group.cluster.node(name).exit_reported = True
         # Unfinished files of a killed process are seen only without a power loss.
         keeps = fired is not None and any(f"{kind} " in fired[0] for kind in LEFT_BEHIND) and any(
             f"{kind} remove" in point for kind in LEFT_BEHIND for point in self.coverage.points_for(
@@ -401,7 +372,7 @@ CATCHES = {p for p in all_points() if p in CATCHING_UP or "receiving" in p}
 
 
 def in_threads(campaigns: list[Campaign]) -> None:
-    """Run each campaign in a thread, with its processes, and raise the first error."""
+    """Run each campaign in a thread, with its processes, and raise their errors."""
     failed: list[BaseException] = []
 
     def run_one(campaign: Campaign) -> None:
@@ -417,7 +388,7 @@ def in_threads(campaigns: list[Campaign]) -> None:
     for thread in threads:
         thread.join()
     if failed:
-        raise failed[0]
+        raise BaseExceptionGroup("campaigns have failed", failed)
 
 
 def test_crash_points_of_a_command_end_the_process(tmp_path: Path) -> None:
@@ -426,12 +397,10 @@ def test_crash_points_of_a_command_end_the_process(tmp_path: Path) -> None:
     with RaftGroup(tmp_path, 1, seed=1, points=True) as group:
         (name,) = group.names
         for point in points:
-            eventually(lambda: group.await_leader(), description="a leader")
+            group.await_leader()
             group.controls[name].arm([point])
-            with group.load(clients=1):
-                eventually(
-                    lambda: not group.cluster.node(name).running, description=f"death at {point}"
-                )
+            with Load(group, 1):
+                eventually(lambda: not group.cluster.node(name).running, f"death at {point}")
             assert group.controls[name].fired() == (point, "leader")
             group.kill(name)
             group.controls[name].arm()
@@ -448,7 +417,7 @@ def test_replicas_survive_crashes_at_failpoints(
     The full test covers every failpoint in every role that reaches it.
     """
     started_at = time.monotonic()
-    wanted = Coverage(SECONDS, LATEST, Minimum())
+    wanted = Coverage(SECONDS, Minimum())
     campaigns = [
         Campaign(tmp_path / f"g{number}", round_ * GROUPS + number, wanted)
         for number in range(GROUPS)
@@ -456,7 +425,7 @@ def test_replicas_survive_crashes_at_failpoints(
     in_threads(campaigns)
     seconds = time.monotonic() - started_at
     lost = sum((campaign.lost for campaign in campaigns), Counter())
-    acknowledged = sum(campaign.acknowledged for campaign in campaigns)
+    acknowledged = sum(len(campaign.load.acknowledged) for campaign in campaigns)
     request.config.stash.setdefault(REPORT_LINES, []).append(
         f"replicas at crash points: {wanted.summary()}; {lost['changes']} changes lost, "
         f"{acknowledged} commands acknowledged, none lost, in {seconds:.0f} s"
@@ -469,6 +438,8 @@ def test_replicas_survive_crashes_at_failpoints(
 
 def test_missing_fsync_is_detected(tmp_path: Path) -> None:
     """Members without real syncs are detected soon by the same campaign."""
-    campaign = Campaign(tmp_path / "g", 0, Coverage(0, 60, Minimum(12, 1, 0)), UNSYNCED)
-    with pytest.raises(AssertionError):  # from the first check that detects it
+    campaign = Campaign(tmp_path / "g", 0, Coverage(0, Minimum(12, 1, 0)), UNSYNCED)
+    # From the last check that detects it; a replica's own assertions end its process.
+    with pytest.raises((AssertionError, EngineError)) as caught:
         campaign.run()
+    assert caught.type is AssertionError or "exited by itself" in str(caught.value)

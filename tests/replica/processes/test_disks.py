@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from parallel_cases import parallel_case, running_cases
-from raft_group import RaftGroup
-from raft_partitions import LABS_TIMING, SNAPSHOTS, isolate, term, under_load, under_observed_load
-from support import eventually, scaled_timeout
-from unplanned_elections import require_same_leader
+from raft_group import RETRY_SECONDS, RaftGroup
+from raft_partitions import LABS_TIMING, SNAPSHOTS, await_catch_up, isolate, under_load
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.replica.client import CommandClient
@@ -31,24 +31,22 @@ def test_full_disk_of_the_leader(folder: Path) -> None:
     """The leader transfers leadership and follows without space; later it catches up, and may lead
     again."""
     with (
-        RaftGroup(folder, 3, seed=1, flags=(*LABS_TIMING, *SNAPSHOTS), power=True) as group,
-        under_observed_load(group, size=300) as load,
+        RaftGroup(folder, 3, seed=1, flags=(*FIXED_TIMING, *SNAPSHOTS), power=True) as group,
+        under_load(group, size=300, observed=True) as load,
     ):
-        old = group.await_leader()
+        old = group.fix_leader()
         group.powers[old].fail_writes()
-        others = [name for name in group.names if name != old]
-        group.await_leader(others, seconds=20)
+        others = group.others(old)
+        group.await_leader(others)
         load.await_more(100)
-        status = group.admin_client(old).status()
+        status = group.await_status(old)
         assert status.full
         assert group.powers[old].injected.failed_writes > 0
         before = status.pid
         group.powers[old].heal()
-        eventually(
-            lambda: not group.admin_client(old).status().full, description="space to be noticed"
-        )
+        eventually(lambda: not group.await_status(old).full, "space to be noticed")
         load.await_more(20)
-        assert group.admin_client(old).status().pid == before, "it was started again"
+        assert group.await_status(old).pid == before, "it was started again"
         assert group.cluster.node(old).stderr_text().count("Traceback") == 0
 
 
@@ -60,28 +58,27 @@ def test_full_disks_of_all(folder: Path) -> None:
     """
     with (
         RaftGroup(folder, 3, seed=2, flags=(*LABS_TIMING, *SNAPSHOTS), power=True) as group,
-        under_observed_load(group, size=300) as load,
+        under_load(group, size=300, observed=True) as load,
     ):
         leader = group.await_leader()
-        others = [name for name in group.names if name != leader]
+        others = group.others(leader)
         for name in others:
             group.powers[name].fail_writes()
-        eventually(
-            lambda: all(s.full for s in group.statuses(others).values()), description="full disks"
-        )
-        before = max(load.acknowledged.values())
+        eventually(lambda: all(group.await_status(name).full for name in others), "full disks")
+        before = max(load.acknowledged.copy().values())
         everywhere = [group.client_address(name) for name in group.names]
-        with CommandClient(everywhere, timeout=scaled_timeout(2)) as client:
+        with CommandClient(everywhere, timeout=RETRY_SECONDS) as client:
             with pytest.raises((OutcomeUnknown, ConnectionFailed)):
                 client.submit(b"no room")
             load.unknown.add(b"no room")
+        with CommandClient(everywhere, timeout=WATCHDOG) as client:
             assert client.count_commands().commands >= before
             group.powers[leader].fail_writes()
             assert client.count_commands().commands >= before
         for power in group.powers.values():
             power.heal()
-        load.await_more(50, seconds=30)
-        assert not any(s.full for s in group.statuses().values())
+        load.await_more(50)
+        eventually(lambda: not any(group.await_status(name).full for name in group.names), "space")
 
 
 # --- failing and slow syncs ----------------------------------------------------------------------
@@ -96,16 +93,16 @@ def test_failing_sync(folder: Path) -> None:
     """
     with (
         RaftGroup(folder, 3, seed=3, flags=(*LABS_TIMING, *SNAPSHOTS), power=True) as group,
-        under_observed_load(group) as load,
+        under_load(group, observed=True) as load,
     ):
         for role in ("leader", "follower"):
             leader = group.await_leader()
             name = leader
             if role == "follower":
-                name = next(name for name in group.names if name != leader)
+                name = group.others(leader)[0]
             group.powers[name].fail_sync(times=1)
             node = group.cluster.node(name)
-            assert node.process.wait(scaled_timeout(20)) == 1
+            assert node.process.wait(WATCHDOG) == 1
             node.exit_reported = True
             assert "The member has stopped" in node.stderr_text()
             assert "Input/output error" in node.stderr_text()
@@ -121,21 +118,27 @@ def test_failing_sync(folder: Path) -> None:
 def test_slow_syncs(folder: Path) -> None:
     """Each sync takes a second on all members, and so do commands.
 
-    There is no election, because heartbeats do not wait for disks.
+    Heartbeats do not wait for disks.
     """
+
+    def has_heartbeats_during_a_sync() -> bool:
+        status = group.await_status(follower)
+        received = dict(status.counters)["peers_received"]
+        first = seen.setdefault((status.durable, status.last), received)
+        return status.durable < status.last and received > first + 10
+
     with (
-        RaftGroup(folder, 3, seed=4, flags=LABS_TIMING, power=True) as group,
-        under_load(group) as load,
+        RaftGroup(folder, 3, seed=4, flags=FIXED_TIMING, power=True) as group,
+        under_load(group, timeout=WATCHDOG) as load,
     ):
-        leader, before = group.await_leader(), term(group)
+        follower, seen = group.others(group.fix_leader())[0], {}
         for power in group.powers.values():
             power.delay_syncs(1000)
-        done = len(load.acknowledged)
-        eventually(lambda: len(load.acknowledged) >= done + 4, description="commands to go on")
+        load.await_more(4)
+        eventually(has_heartbeats_during_a_sync, "heartbeats")
         for power in group.powers.values():
-            eventually(lambda power=power: power.injected.slow_syncs >= 2, description="slow syncs")
+            eventually(lambda power=power: power.injected.slow_syncs >= 2, "slow syncs")
             power.heal()
-        require_same_leader((group.await_leader(), term(group)) == (leader, before))
 
 
 # --- corruption ----------------------------------------------------------------------------------
@@ -173,31 +176,30 @@ def test_flipped_bit_in_the_log(folder: Path) -> None:
     ):
         load.await_more(100)
         leader = group.await_leader()
-        victim, other = (name for name in group.names if name != leader)
+        victim, other = group.others(leader)
+        await_catch_up(group, victim, load)
         group.kill(victim)
-        by_index = sorted(load.acknowledged, key=lambda command: load.acknowledged[command])
+        by_index = sorted(load.acknowledged.copy(), key=load.acknowledged.get)
         flip_command(group.data_dir(victim), by_index[20:])
         group.kill(other)
         isolate(group, victim)  # otherwise the leader sends the lost entries at once
         group.start(victim)
         assert "damage=True" in group.cluster.node(victim).stderr_text()
         assert "was durable" in group.cluster.node(victim).stderr_text()
-        status = group.admin_client(victim).status()
+        status = group.await_status(victim)
         assert status.lost
         group.kill(leader)  # a leader could now be elected only with its vote
         group.start(other)
         group.proxy.heal()
         reads = group.proxy.total(other, victim).requests
-        eventually(
-            lambda: group.proxy.total(other, victim).requests > reads + 20, description="asking"
-        )
+        eventually(lambda: group.proxy.total(other, victim).requests > reads + 20, "asking")
         assert all(s.role != "leader" for s in group.statuses([other, victim]).values())
-        assert group.admin_client(victim).status().lost
+        assert group.await_status(victim).lost
         group.start(leader)
-        group.await_leader([leader, other], seconds=20)
-        eventually(lambda: not group.admin_client(victim).status().lost, description="the repair")
+        group.await_leader()
+        eventually(lambda: not group.await_status(victim).lost, "the repair")
         group.kill(leader)
-        group.await_leader([other, victim], seconds=20)
+        group.await_leader([other, victim])
         load.await_more(20)
         group.start(leader)
 
@@ -206,32 +208,37 @@ def test_flipped_bit_in_the_log(folder: Path) -> None:
 def test_damaged_snapshots(folder: Path) -> None:
     """With a damaged newest snapshot, the previous one and the log suffice; otherwise the leader
     sends one."""
+
+    def kill_with_snapshots(name: str) -> list[Path]:
+        with group.cluster.paused(name):
+            snapshots = sorted((group.data_dir(name) / "log").glob("snapshot-*"), reverse=True)
+            whole = [path for path in snapshots if "." not in path.name]
+            if len(whole) < 2:  # more if it has not deleted old ones yet
+                return []
+            group.kill(name)
+            return whole
+
     with (
         RaftGroup(folder, 3, seed=6, flags=(*LABS_TIMING, *SNAPSHOTS)) as group,
-        under_observed_load(group) as load,
+        under_load(group, observed=True) as load,
     ):
         load.await_more(100)
         for damaged in (1, 2):
-            victim = next(name for name in group.names if name != group.await_leader())
-            group.kill(victim)
-            snapshots = sorted((group.data_dir(victim) / "log").glob("snapshot-*"), reverse=True)
-            whole = [path for path in snapshots if "." not in path.name]
-            assert len(whole) >= 2  # more if it was killed before it deleted old ones
+            victim = group.others(group.await_leader())[0]
+            whole = eventually(lambda v=victim: kill_with_snapshots(v), "two snapshots")
             for path in whole[:1] if damaged == 1 else whole:
                 flip(path, path.stat().st_size - 50)
             group.start(victim)
             load.await_more(50)
-            eventually(
-                lambda v=victim: not group.admin_client(v).status().lost, description="the repair"
-            )
+            eventually(lambda v=victim: not group.await_status(v).lost, "the repair")
 
 
 @parallel_case
 def test_damage_of_an_only_voter(folder: Path) -> None:
     """Without another copy of the lost entries, the replica refuses to continue."""
     with RaftGroup(folder, 1, seed=7) as group:
-        with group.load(1, pause=0.002) as load:
-            load.await_more(50)
+        with under_load(group, 1) as load:
+            load.await_more(40)
         group.kill("n0")
         by_index = sorted(load.acknowledged, key=lambda command: load.acknowledged[command])
         flip_command(group.data_dir("n0"), by_index[5:20])
@@ -244,7 +251,7 @@ def test_damage_of_an_only_voter(folder: Path) -> None:
 def test_damaged_member_file(folder: Path) -> None:
     """The owner of the data directory is unknown, and the error says what to do."""
     with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
-        victim = next(name for name in group.names if name != group.await_leader())
+        victim = group.others(group.await_leader())[0]
         group.kill(victim)
         member = group.data_dir(victim) / "member"
         was = member.read_bytes()

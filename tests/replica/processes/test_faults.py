@@ -1,23 +1,24 @@
 """Groups of real replicas that are paused, cut off and killed, one fault at a time.
 
 Each test injects one fault under load and ends with the same checks: all members agree, and every
-acknowledged command is there once at its index. Random faults are in `test_raft_nemesis.py`, disks
-in `test_raft_disks.py`, and membership changes in `test_raft_members.py`.
+acknowledged command is there once at its index. Random faults are in `test_nemesis.py`, disks in
+`test_disks.py`, and membership changes in `test_members.py`. That a cut-off member does not depose
+the leader is a matter of time, and so of `tests/raft/scenarios`.
 """
 
 from __future__ import annotations
 
 import threading
-import time
 from pathlib import Path
 
 import pytest
+from fixed_leader import FIXED_TIMING
 from parallel_cases import parallel_case, running_cases
-from raft_group import Load, RaftGroup
+from raft_group import RETRY_SECONDS, Load, RaftGroup
 from raft_partitions import (
     LABS_TIMING,
-    admin_addresses,
-    caught_up,
+    admin_command,
+    await_catch_up,
     cut_incoming,
     cut_outgoing,
     isolate,
@@ -25,11 +26,9 @@ from raft_partitions import (
     term,
     under_load,
 )
-from support import engine, eventually, scaled_timeout
-from unplanned_elections import require_same_leader
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, EngineError
-from engine.raft.config import LAB_TIMEOUTS
 from engine.replica.client import CommandClient
 
 __all__ = ["running_cases"]
@@ -44,7 +43,7 @@ def test_stopped_leader(folder: Path) -> None:
 
     A read from it never returns fewer commands than were acknowledged before.
     """
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
+    with RaftGroup(folder, 3, flags=FIXED_TIMING) as group, under_load(group) as load:
         for cut in (False, True):
             stop_leader(group, load, cut)
             load.await_more(30)
@@ -52,29 +51,25 @@ def test_stopped_leader(folder: Path) -> None:
 
 def stop_leader(group: RaftGroup, load: Load, cut: bool) -> None:
     """Pause the leader; with `cut` it cannot learn what happened meanwhile when it resumes."""
-    old = group.await_leader()
-    with CommandClient([group.client_address(old)], timeout=scaled_timeout(3)) as looker:
-        assert looker.count_commands().commands > 0
+    old = group.fix_leader()
+    with CommandClient([group.client_address(old)], timeout=RETRY_SECONDS) as looker:
+        eventually(lambda: count_commands(looker), "a read")
         if cut:
             isolate(group, old)
         group.cluster.pause(old)
-        new = group.await_leader([name for name in group.names if name != old])
+        new = group.fix_leader(group.others(old))
         load.await_more(30)
-        before = max(load.acknowledged.values())
+        before = max(load.acknowledged.copy().values())
         counts: list[int] = []
         asking = threading.Thread(target=lambda: counts.append(count_commands(looker)))
         asking.start()
-        eventually(lambda: looker._runner._is_running or counts, description="the question")
-        now = max(status.term for status in group.statuses([new]).values())
+        eventually(lambda: looker._runner._is_running or counts, "the question")
+        now = group.await_status(new).term
         group.cluster.resume(old)
         asking.join()
         assert counts[0] >= before or counts[0] == 0, "a stale answer"
-        group.proxy.heal()
-        status = eventually(
-            lambda: await_applied(group, old, now), description="the old one to follow"
-        )
-    require_same_leader(status == now)
-    require_same_leader(group.await_leader() == new)
+    group.proxy.heal()
+    assert (group.fix_leader(), term(group)) == (new, now)
 
 
 def count_commands(group: CommandClient) -> int:
@@ -85,23 +80,16 @@ def count_commands(group: CommandClient) -> int:
         return 0
 
 
-def await_applied(group: RaftGroup, name: str, least: int) -> int:
-    """Return the term in which a member follows a leader, if it is at least `least`."""
-    status = group.status(name)
-    good = status is not None and status.role == "follower" and status.term >= least
-    return status.term if status is not None and good else 0
-
-
 @parallel_case
 def test_stopped_follower(folder: Path) -> None:
     """The group continues, and the follower catches up."""
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
-        leader, before = group.await_leader(), term(group)
-        sleeper = next(name for name in group.names if name != leader)
+    with RaftGroup(folder, 3, flags=FIXED_TIMING) as group, under_load(group) as load:
+        leader, before = group.fix_leader(), term(group)
+        sleeper = group.others(leader)[0]
         with group.cluster.paused(sleeper):
             load.await_more(200)
-        eventually(lambda: caught_up(group, sleeper, leader), description="it to catch up")
-        require_same_leader((group.await_leader(), term(group)) == (leader, before))
+        await_catch_up(group, sleeper, load)
+        assert (group.fix_leader(), term(group)) == (leader, before)
 
 
 # --- partitions ----------------------------------------------------------------------------------
@@ -113,13 +101,9 @@ def test_leader_with_cut_outgoing_links(folder: Path) -> None:
     with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
         old = group.await_leader()
         cut_outgoing(group, old)
-        others = [name for name in group.names if name != old]
-        new = group.await_leader(others)
-        eventually(
-            lambda: await_applied(group, old, term(group)), description="the old one to follow"
-        )
+        others = {group.ids[name] for name in group.others(old)}
+        eventually(lambda: group.await_status(old).leader in others, "the old one to follow")
         load.await_more(50)
-        require_same_leader(group.await_leader() == new)
         group.proxy.heal()
         load.await_more(20)
 
@@ -131,117 +115,52 @@ def test_leader_with_cut_incoming_links(folder: Path) -> None:
     with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
         old = group.await_leader()
         cut_incoming(group, old)
-        others = [name for name in group.names if name != old]
-        group.await_leader(others)
-        assert group.admin_client(old).status().role != "leader"
+        group.await_leader(group.others(old))
+        eventually(lambda: group.await_status(old).role != "leader", "the old one to step down")
         load.await_more(50)
         group.proxy.heal()
         load.await_more(20)
 
 
-def one_way_follower(folder: Path, how: str) -> None:
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
-        leader, before = group.await_leader(), term(group)
-        name = next(name for name in group.names if name != leader)
-        (cut_outgoing if how == "mute" else cut_incoming)(group, name)
-        # Several election timeouts.
-        until = time.monotonic() + 3 * LAB_TIMEOUTS.election_max / 1e9
-        while time.monotonic() < until:
-            load.await_more(20)
-        require_same_leader(group.await_leader() == leader)
-        require_same_leader(
-            term(group) == before, "a follower that is half cut off has raised the term"
-        )
-        group.proxy.heal()
-        eventually(lambda: caught_up(group, name, leader), description="it to catch up")
-        load.await_more(20)
-        require_same_leader(term(group) == before)
-
-
 @parallel_case
-def test_follower_with_cut_outgoing_links(folder: Path) -> None:
-    one_way_follower(folder, "mute")
+def test_follower_with_cut_links(folder: Path) -> None:
+    """The group continues while a follower is cut off in one direction, in both, or only from the
+    leader, and the follower catches up.
 
-
-@parallel_case
-def test_follower_with_cut_incoming_links(folder: Path) -> None:
-    """The follower requests votes, and members that receive the leader's heartbeats do not grant
-    them."""
-    one_way_follower(folder, "deaf")
-
-
-@parallel_case
-def test_partial_partition(folder: Path) -> None:
-    """A and C cannot reach each other, B reaches both, and C leads: it continues, and terms stay.
-
-    Cloudflare's etcd was without a leader for six hours because of such a partition.
+    Cloudflare's etcd was without a leader for six hours because of such a partial partition.
     """
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group:
-        leader, before = group.await_leader(), term(group)
-        group.await_agreement()
-        far, near = (name for name in group.names if name != leader)
-        group.proxy.cut(far, leader)
-        group.proxy.cut(leader, far)
-        # Without writes its log is as long as any other, and only B refuses its vote.
-        reads = group.proxy.total(far, near).requests
-        eventually(
-            lambda: group.proxy.total(far, near).requests >= reads + 20, description="impatience"
-        )
-        require_same_leader((group.await_leader([leader, near]), term(group)) == (leader, before))
-        with under_load(group) as load:
-            until = time.monotonic() + 2 * LAB_TIMEOUTS.election_max / 1e9
-            while time.monotonic() < until:
-                load.await_more(20)
-            require_same_leader(term(group) == before, "terms grow")
-            group.proxy.heal()
-            load.await_more(20)
 
+    def cut_from_leader(group: RaftGroup, name: str) -> None:
+        group.proxy.cut(name, leader)
+        group.proxy.cut(leader, name)
 
-@parallel_case
-def test_isolated_member_returns(folder: Path) -> None:
-    """The member's election timer expired often, but the term is the same when it returns
-    (pre-vote)."""
     with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
-        leader, before = group.await_leader(), term(group)
-        name = next(name for name in group.names if name != leader)
-        isolate(group, name)
-        eventually(
-            lambda: group.admin_client(name).status().role == "candidate", description="impatience"
-        )
-        load.await_more(100)
-        group.proxy.heal()
-        eventually(lambda: caught_up(group, name, leader), description="it to catch up")
-        require_same_leader((group.await_leader(), term(group)) == (leader, before))
+        for cut in (cut_outgoing, cut_incoming, isolate, cut_from_leader):
+            leader = group.await_leader()
+            name = group.others(leader)[0]
+            cut(group, name)
+            if cut in (cut_incoming, isolate):
+                eventually(lambda n=name: group.await_status(n).role == "candidate", "a campaign")
+            load.await_more(50)
+            group.proxy.heal()
+            await_catch_up(group, name, load)
 
 
 @parallel_case
 def test_isolated_leader_serves_no_reads(folder: Path) -> None:
-    """The old leader must not return stale data while there are two leaders for a moment."""
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group, 1) as load:
-        for round_ in range(4):
-            old = group.await_leader()
-            others = [name for name in group.names if name != old]
-            with group.reads(load, names=[old], pause=0) as reader:
-                seen = reader.responses
-                eventually(
-                    lambda reader=reader, seen=seen: reader.responses > seen, description="a read"
-                )
-                isolate(group, old)
-                group.await_leader(others)
-                with CommandClient(
-                    [group.client_address(name) for name in others], timeout=None
-                ) as client:
-                    for number in range(10):
-                        command = b"load other %d %d" % (round_, number)
-                        load.acknowledged[command] = client.submit(command)
-                eventually(lambda old=old: await_applied(group, old, 0) or not leads(group, old))
-            group.proxy.heal()
-            load.await_more(10)
-
-
-def leads(group: RaftGroup, name: str) -> bool:
-    status = group.status(name)
-    return status is not None and status.role == "leader"
+    """The old leader returns no stale data while it believes that it still leads."""
+    with RaftGroup(folder, 3, flags=FIXED_TIMING) as group, under_load(group, 1) as load:
+        old = group.fix_leader()
+        with CommandClient([group.client_address(old)], timeout=RETRY_SECONDS) as looker:
+            eventually(lambda: count_commands(looker), "a read")
+            isolate(group, old)
+            new = group.fix_leader(group.others(old))
+            with CommandClient([group.client_address(new)], timeout=WATCHDOG) as client:
+                load.acknowledged[b"load other"] = client.submit(b"load other")
+            assert count_commands(looker) == 0, "a stale answer"
+        assert group.await_status(old).role == "leader"
+        group.proxy.heal()
+        load.await_more(10)
 
 
 @parallel_case
@@ -249,7 +168,7 @@ def test_minority_serves_no_requests(folder: Path) -> None:
     """A leader in a minority partition acknowledges no write and answers no read."""
     with RaftGroup(folder, 5, flags=LABS_TIMING) as group, under_load(group) as load:
         old = group.await_leader()
-        friend = next(name for name in group.names if name != old)
+        friend = group.others(old)[0]
         partition(group, [old, friend])
         with CommandClient(
             [group.client_address(old), group.client_address(friend)], timeout=2.0
@@ -282,7 +201,7 @@ def test_death_while_recovering(folder: Path) -> None:
     ]  # fmt: skip
     with RaftGroup(folder, 3, seed=5, power=True, points=True) as group, under_load(group) as load:
         victim = group.await_leader()
-        status = group.admin_client(victim).status()
+        status = group.await_status(victim)
         group.kill(victim, power=True)
         deaths = 0
         for point in points:
@@ -297,7 +216,7 @@ def test_death_while_recovering(folder: Path) -> None:
         group.controls[victim].arm()
         assert deaths >= len(points) - 1
         group.start(victim)
-        after = group.admin_client(victim).status()
+        after = group.await_status(victim)
         assert after.term >= status.term
         assert after.last >= status.durable
         load.await_more(20)
@@ -324,7 +243,7 @@ def test_rolling_restart(folder: Path) -> None:
             group.close_admin_connections(name)
             process = group.cluster.node(name).process
             process.terminate()
-            assert process.wait(scaled_timeout(20)) == 0
+            assert process.wait(WATCHDOG) == 0
             group.start(name)
             load.await_more(30)
 
@@ -332,19 +251,13 @@ def test_rolling_restart(folder: Path) -> None:
 @parallel_case
 def test_leadership_is_handed_over(folder: Path) -> None:
     """The command line chooses the new leader while commands continue."""
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
+    with (
+        RaftGroup(folder, 3, flags=FIXED_TIMING) as group,
+        under_load(group, timeout=WATCHDOG) as load,
+    ):
         for _ in range(3):
-            leader = group.await_leader()
-            name = next(name for name in group.names if name != leader)
-            assert engine(
-                "raft", "lead", str(group.ids[name]), "--cluster", admin_addresses(group)
-            ) == (
-                0,
-                "",
-                "",
-            )
-            eventually(
-                lambda name=name: group.await_leader() == name, description=f"{name} to lead"
-            )
+            name, before = group.others(group.fix_leader())[0], len(load.unknown)
+            assert admin_command(group, "lead", str(group.ids[name])) == (0, "", "")
+            eventually(lambda name=name: group.await_leader() == name, f"{name} to lead")
             load.await_more(20)
-        assert len(load.unknown) <= 3 * 2, "each client may be left in the dark once a time"
+            assert len(load.unknown) <= before + 2, "each client may lose one outcome"

@@ -3,6 +3,7 @@ peers."""
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import signal
@@ -17,11 +18,11 @@ from typing import Any
 
 import pytest
 import zmq
+from fixed_leader import FIXED_TIMING
 from parallel_cases import parallel_case, running_cases
 from raft_group import RaftGroup
 from raft_partitions import LABS_TIMING, term, under_load
-from support import ci_or_full, engine, eventually, scaled_timeout
-from unplanned_elections import require_same_leader
+from support import WATCHDOG, ci_or_full, engine, eventually
 
 from engine.errors import EngineError, RefusedError
 from engine.kernels.checksum import crc32c
@@ -102,9 +103,9 @@ def test_signalled_replica_exits_cleanly(folder: Path) -> None:
         assert process.stdout is not None
         assert b"address" in process.stdout.readline()
         assert sorted(os.listdir(home)) == ["admin", "clients", "lock", "log", "member", "peers"]
-        assert engine("raft", "submit", "x", "--cluster", str(home)).code == 0
+        assert engine("raft", "submit", "x", "--cluster", home, "--timeout", WATCHDOG).code == 0
         process.send_signal(ends)
-        out, err = process.communicate(timeout=scaled_timeout(20))
+        out, err = process.communicate(timeout=WATCHDOG)
         assert (process.returncode, out) == (0, b"")
         assert b"Traceback" not in err
         assert sorted(os.listdir(home)) == ["lock", "log", "member"]
@@ -118,7 +119,7 @@ def test_signalled_replica_exits_cleanly(folder: Path) -> None:
 @contextmanager
 def dialed(address: str, role: str, **who: Any) -> Iterator[Dialer]:
     with Dialer(address, role=role, incarnation=time.monotonic_ns(), **who) as dialer:
-        dialer.connect(scaled_timeout(5))
+        dialer.connect(WATCHDOG)
         yield dialer
 
 
@@ -129,13 +130,12 @@ def greet(address: str, role: str, **who: Any) -> None:
 
 
 def check_undisturbed(group: RaftGroup, strangers: Callable[[], None]) -> None:
-    """Check that the group keeps its processes, leader and term."""
-    pids = {name: status.pid for name, status in group.statuses().items()}
-    before = (group.await_leader(), term(group))
+    """Check that a group with `FIXED_TIMING` keeps its processes, leader and term."""
+    before = (group.fix_leader(), term(group))
     strangers()
-    after = (group.await_leader(), term(group))
-    assert {name: status.pid for name, status in group.statuses().items()} == pids
-    require_same_leader(after == before, f"strangers depose a leader: {before}, then {after}")
+    after = (group.fix_leader(), term(group))
+    assert group.running() == group.names
+    assert after == before, f"strangers depose a leader: {before}, then {after}"
 
 
 @parallel_case
@@ -154,19 +154,19 @@ def test_wrong_roles(folder: Path) -> None:
                     with pytest.raises(RefusedError, match="is not accepted here"):
                         greet(address, role)
 
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
+    with RaftGroup(folder, 3, flags=FIXED_TIMING) as group, under_load(group) as load:
         check_undisturbed(group, strangers)
         load.await_more(20)
 
 
 def received_count(group: RaftGroup, name: str) -> int:
     """Return the number of messages from peers, including invalid ones."""
-    return dict(group.admin_client(name).status().counters)["peers_received"]
+    return dict(group.await_status(name).counters)["peers_received"]
 
 
 def rejected_count(group: RaftGroup, name: str) -> int:
     """Return the number of messages of unknown or unexpected kinds."""
-    counters = dict(group.admin_client(name).status().counters)
+    counters = dict(group.await_status(name).counters)
     return counters["malformed"] + counters["peers_malformed"]
 
 
@@ -186,7 +186,7 @@ def test_wrong_kinds(folder: Path) -> None:
                     peer.send(kind)
                 eventually(
                     lambda name=name, wanted=wanted: rejected_count(group, name) >= wanted,
-                    description="them to be counted",
+                    "them to be counted",
                 )
         with dialed(f"{group.cluster.address('n0')}.c", "client") as client:
             client.send(Reconfigure(1, ()))
@@ -194,7 +194,7 @@ def test_wrong_kinds(folder: Path) -> None:
             client.send(GetStatus(1))
             assert client.receive(0.2) is None
 
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
+    with RaftGroup(folder, 3, flags=FIXED_TIMING) as group, under_load(group) as load:
         check_undisturbed(group, strangers)
         load.await_more(20)
 
@@ -220,7 +220,7 @@ def test_garbage_does_not_disturb_group(folder: Path) -> None:
                     raw.connect(address.removeprefix("ipc://"))
                     raw.send(rng.randbytes(rng.choice((1, 10, 64, 3000))))
 
-    with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
+    with RaftGroup(folder, 3, flags=FIXED_TIMING) as group, under_load(group) as load:
         check_undisturbed(group, strangers)
         load.await_more(20)
     context.term()
@@ -237,8 +237,6 @@ def test_wrong_token(folder: Path) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
-            import json
-
             where = json.loads(process.stdout.readline())
             wrong = folder / "wrong"
             wrong.write_bytes(bytes(reversed(token.read_bytes().strip())) + b"\n")
@@ -246,11 +244,12 @@ def test_wrong_token(folder: Path) -> None:
             for name, role in (("clients", "client"), ("admin", "admin")):
                 with pytest.raises(EngineError):
                     greet(where[name], role, token=str(wrong))
-            look = ["raft", "look", "--cluster", where["clients"], "--timeout", "3"]
-            assert engine(*look, "--token", str(wrong)).code in (4, 6)
-            assert engine(*look, "--token", str(token)).out == "0\n"
+            look = ["raft", "look", "--cluster", where["clients"], "--timeout"]
+            assert engine(*look, 3, "--token", str(wrong)).code in (4, 6)
+            assert engine(*look, WATCHDOG, "--token", str(token)).out == "0\n"
         finally:
             process.terminate()
+            assert process.wait() == 0
 
 
 # --- hostile peers -------------------------------------------------------------------------------
@@ -347,22 +346,21 @@ def test_peers_with_hostile_values(folder: Path) -> None:
     rng = random.Random(12)
     with RaftGroup(folder, 3, flags=LABS_TIMING) as group, under_load(group) as load:
         mad = HostilePeer(rng, group)
-        pids = {name: status.pid for name, status in group.statuses().items()}
         for number in range(HOSTILE_MESSAGES // 250):
             name = group.names[number % 3]
             wanted = received_count(group, name) + 250
             with dialed(group.cluster.address(name), "replica", node=number) as peer:
                 for at in range(250):
                     if at % 50 == 0:
-                        status = group.admin_client(name).status()
+                        status = group.await_status(name)
                     peer.send(mad.message(status))
                 # Closing at once would discard messages that a busy member has not read yet.
                 eventually(
                     lambda name=name, wanted=wanted: received_count(group, name) >= wanted,
-                    description="a hearing",
+                    "a hearing",
                 )
         load.await_more(20)
-        assert {name: status.pid for name, status in group.statuses().items()} == pids
-        counters = [dict(status.counters) for status in group.statuses().values()]
+        assert group.running() == group.names
+        counters = [dict(group.await_status(name).counters) for name in group.names]
         assert sum(counter["malformed"] for counter in counters) > HOSTILE_MESSAGES // 20
         assert sum(counter["peers_received"] for counter in counters) >= HOSTILE_MESSAGES

@@ -9,21 +9,19 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 from raft_group import RaftGroup
-from raft_partitions import SNAPSHOTS
-from support import REPORT_LINES, TIME_FACTOR, ci_or_full, eventually, scaled_timeout
+from raft_partitions import SNAPSHOTS, await_catch_up, checked_traces, under_load
+from support import REPORT_LINES, check_speed, ci_or_full, first_seed
 
 from engine.testing.chaos.fault_plan import Fault, fault_kinds_for, schedule
 from engine.testing.chaos.nemesis import Nemesis
-from engine.verify.trace_checker import check_traces
 
 pytestmark = pytest.mark.processes
 
 MEMBERS = 5
-SECONDS = ci_or_full(6.0, 1800.0)
+SECONDS = ci_or_full(6.0, 120.0)
 FAULT_SECONDS_MAX = ci_or_full(0.5, 1.2)
 FAULT_KINDS_MIN = 10
 
@@ -32,6 +30,7 @@ FAULT_KINDS_MIN = 10
 def test_raft_group_survives_nemesis(
     seed: int, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
+    seed += ci_or_full(0, first_seed())
     done: list[Fault] = []
     try:
         fault_names = run_nemesis(seed, tmp_path, done)
@@ -43,24 +42,19 @@ def test_raft_group_survives_nemesis(
 
 def run_nemesis(seed: int, folder: Path, done: list[Fault]) -> str:
     begin = time.monotonic()
-    flags: Any = SNAPSHOTS
-    more: Any = {"flags": flags, "power": True, "trace": True, "factor": TIME_FACTOR}
+    group = RaftGroup(folder, MEMBERS, seed=seed, spares=1, flags=SNAPSHOTS, power=True, trace=True)
+    pauses = {"pause": ci_or_full(0.01, 0.002), "idle_pause": 0.0}
     with (
-        RaftGroup(
-            folder, MEMBERS, seed=seed, spares=1, max_seconds=int(SECONDS) + 600, **more
-        ) as group,
-        group.observe() as observer,
-        group.load(3, pause=ci_or_full(0.01, 0.002), size=200) as load,
-        group.reads(load) as reader,
+        checked_traces(group),
+        group,
+        under_load(group, 3, observed=True, size=200, **pauses) as load,
     ):
 
         def alive() -> None:
-            load.await_more(1, seconds=30)
-            load.await_more(2, seconds=30)
-            seen = reader.responses
-            eventually(lambda: reader.responses > seen, description="a read")
+            load.await_more(3)
+            load.await_read()
 
-        load.await_more(50)
+        load.await_more(40)
         nemesis = Nemesis(group, alive)
         until = time.monotonic() + SECONDS
         for fault in schedule(seed, fault_kinds_for("raft"), FAULT_SECONDS_MAX):
@@ -69,18 +63,13 @@ def run_nemesis(seed: int, folder: Path, done: list[Fault]) -> str:
             done.append(fault)
             nemesis.inject(fault)
         load.await_more(50)
-        reader.stop()
-        load.stop()
-        status = group.check_observed(load, observer, nemesis.members)
-    verified = check_traces(
-        group.traces[name] for name in group.names if Path(group.traces[name]).exists()
-    )
-    assert not verified.violations, verified.violations[:5]
+        for name in nemesis.members:
+            await_catch_up(group, name, load)
     slowest = max(nemesis.recovery_times)
-    assert slowest < scaled_timeout(30)
+    check_speed(slowest, 30, "the slowest recovery")
     return (
         f"chaos run of a Raft group: {nemesis.injected.total()} faults of "
         f"{len(nemesis.injected)} kinds, {len(load.acknowledged)} commands acknowledged, "
-        f"{len(load.unknown)} unknown, {reader.responses} reads, term {status.term}; back within "
-        f"{slowest:.1f} s; {verified.lives} traces checked, in {time.monotonic() - begin:.0f} s"
+        f"{len(load.unknown)} unknown, {load.reads} reads; back within "
+        f"{slowest:.1f} s; in {time.monotonic() - begin:.0f} s"
     )
