@@ -25,6 +25,7 @@ BROKEN_MUTANT = re.compile(
     "(Type|Attribute|Name)Error: .*|has failed: .*( argument| has no attribute| is not defined).*"
 )
 """A traceback in a server's log, or the line before it, since the server may be killed first."""
+SLOW_COMPUTER = re.compile("it printed nothing in time|the test took")
 
 
 class Mutant(Record):
@@ -64,6 +65,8 @@ def find_error(folder: Path, run: Callable[[int, Path], object]) -> str:
             logs = "".join(log.read_text(errors="replace") for log in seed_folder.rglob("*.log"))
             if broken := BROKEN_MUTANT.search(logs):
                 pytest.fail(f"the mutant no longer fits the code that it patches: {broken[0]}")
+            if error.__context__ is None and SLOW_COMPUTER.search(str(error)):
+                pytest.fail(f"a slow computer has ended the run, not the mutant: {error}")
             return f"{type(error).__name__}: {error}"
     return ""
 
