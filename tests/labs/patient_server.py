@@ -11,6 +11,7 @@ from engine_cmd.main import main
 
 HOUR = 3600 * SECOND
 
-locks.Config = partial(locks.Config, failover_timeout=HOUR)
-views.Config = partial(views.Config, dead_after=HOUR)
-sys.exit(main())
+if __name__ == "__main__":
+    locks.Config = partial(locks.Config, failover_timeout=HOUR)
+    views.Config = partial(views.Config, dead_after=HOUR)
+    sys.exit(main())
