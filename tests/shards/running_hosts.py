@@ -5,10 +5,8 @@ from __future__ import annotations
 import json
 import random
 import shutil
-import signal
 import socket
 import subprocess
-from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
@@ -17,7 +15,7 @@ from typing import Any
 
 import psutil
 from network_namespaces import PROGRAM
-from shards.running_store import FAILURE
+from store_checks import check_digests, check_exit
 from support import WATCHDOG, CommandResult, engine, eventually, is_running
 
 from engine.kv.client import Store
@@ -49,7 +47,7 @@ class ShardedHosts:
     def __init__(self, root: Path, *serve_flags: str) -> None:
         self.root, self.folder, self.serve_flags = root, str(root / "cluster"), serve_flags
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self._failures: list[str] = []
+        self._checks = ExitStack()
 
     def init(self, host_count: int, *flags: str) -> None:
         hosts = ",".join(free_host() for _ in range(host_count))
@@ -164,22 +162,18 @@ class ShardedHosts:
                 with suppress(psutil.NoSuchProcess):
                     replica.kill()
             process.kill()
-            if process.wait() not in (0, 6, -signal.SIGKILL) or FAILURE.search(self.log(number)):
-                self._failures.append(f"host {number}, {process}:\n{self.log(number)[-4000:]}")
+            self._checks.callback(check_exit, process.wait(), self.log(number))
             eventually(lambda replicas=replicas: not any(map(is_running, replicas)))
 
     def close(self) -> None:
         """Stop all hosts. Check that no process has crashed, and that the replicas of a part have
         equal digests where they have applied the same entries."""
-        digests = defaultdict(set)
-        try:
-            for part in (0, *self.file.groups) if self.processes else ():
-                for status in self.deployment.admin(part).statuses().values():
-                    digests[part, status.applied].add(status.digest)
-        finally:
-            self.stop(*self.processes)
-        self._failures += [f"digests: {digests}" for one in digests.values() if len(one) > 1]
-        assert not self._failures, "\n".join(self._failures)
+        with self._checks:
+            try:
+                for part in (0, *self.file.groups) if self.processes else ():
+                    check_digests(self.deployment.admin(part).statuses().values())
+            finally:
+                self.stop(*self.processes)
 
 
 @contextmanager

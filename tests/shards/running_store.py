@@ -3,53 +3,29 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
+from store_checks import stopped_and_checked
 from support import WATCHDOG, CommandResult, engine, eventually
 
-from engine.errors import EngineError
 from engine.shards.controller import ShardController
 from engine.shards.deployments.local_store import (
     controllers_folder,
     endpoints_of,
     group_folder,
-    stop_stores,
 )
 from engine.shards.group_client import GroupClient
 from engine_cmd import main as program
-
-FAILURE = re.compile(r"ended with (code 1\b|signal (?!(9|15)\b))|^Traceback|in quarantine", re.M)
-"""Crash of a replica, or a digest that differs from that of its group, in a supervisor's log."""
-
-
-def check_logs(folder: Path | str) -> None:
-    """Check that no replica has failed. Its supervisor restarts it, which hides that from
-    clients."""
-    for path in Path(folder).rglob("*.log"):
-        text = path.read_text(errors="replace")
-        assert not FAILURE.search(text), f"a replica has failed; see {path}:\n{text[-4000:]}"
 
 
 def start(folder: Path, *flags: str) -> None:
     """Start the sharded store in a folder, which is created if missing."""
     ran = engine("shards", "up", "--dir", str(folder), "--detach", *flags)
     assert ran.code == 0, ran.err
-
-
-@contextmanager
-def stopped_and_checked(folder: Path) -> Iterator[str]:
-    """Stop the store in a folder after the block and check its logs, whatever the block raised."""
-    try:
-        yield str(folder)
-    finally:
-        with suppress(EngineError):  # it is not up
-            stop_stores(str(folder))
-        check_logs(folder)
 
 
 @contextmanager

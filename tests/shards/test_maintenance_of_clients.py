@@ -16,13 +16,8 @@ import pytest
 from harness import programs
 from kv.client_suite.adapter import LoopThread
 from kv.running_cluster import cluster
-from shards.running_store import (
-    connect_controller,
-    move_shard,
-    sharded_store,
-    start,
-    stopped_and_checked,
-)
+from shards.running_store import connect_controller, move_shard, sharded_store, start
+from store_checks import stopped_and_checked
 from support import WATCHDOG, engine, eventually
 
 from engine.errors import ConnectionFailed

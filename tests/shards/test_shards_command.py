@@ -3,8 +3,6 @@ again. One store with one replica in each group serves all tests."""
 
 from __future__ import annotations
 
-import os
-import signal
 import threading
 from collections import Counter
 from collections.abc import Iterator
@@ -14,11 +12,11 @@ from typing import NamedTuple
 
 import pytest
 from harness import programs
-from shards.running_store import Commands, start, stopped_and_checked
+from shards.running_store import Commands, start
+from store_checks import stopped_and_checked
 from support import WATCHDOG, CommandResult, engine, eventually
 
 from engine.kv.admin.cluster_control import supervisor_pid
-from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.client.store import Store
 from engine.shards.deployments.local_store import group_folder
 from engine_cmd import main as program
@@ -214,18 +212,6 @@ def test_folder_without_a_store_is_named(
         ran = Commands(str(tmp_path), capsys).run(*words)
         expected = f"{tmp_path} has no store: create one with `engine shards up --dir {tmp_path}`."
         assert (ran.code, ran.out, ran.err) == (3, "", f"engine: {expected}\n")
-
-
-def test_crash_fails_a_test_whatever_it_has_raised(tmp_path: Path) -> None:
-    def crash() -> None:
-        with stopped_and_checked(tmp_path) as folder:
-            assert engine("kv", "up", "--dir", folder, "--replicas", "1", "--detach").code == 0
-            os.kill(resolve_cluster(folder).wait_for_leader(WATCHDOG)[1].pid, signal.SIGSEGV)
-            eventually(lambda: "restarted" in (tmp_path / "up.log").read_text())
-            raise TimeoutError
-
-    with pytest.raises(AssertionError, match="ended with signal 11"):
-        crash()
 
 
 # --- restarts -------------------------------------------------------------------------------------

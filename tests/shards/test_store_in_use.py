@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 from kv.client_suite.test_forks import in_children
 from shards.memory_groups import keys_of
-from shards.running_store import connect_controller, move_shard, start, stopped_and_checked
+from shards.running_store import connect_controller, move_shard, start
+from store_checks import stopped_and_checked
 from support import WATCHDOG, engine, eventually
 
 from engine.errors import RefusedError

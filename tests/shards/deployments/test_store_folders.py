@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 from shards.memory_groups import keys_of
-from shards.running_store import Commands, check_logs, sharded_store, stopped_and_checked
+from shards.running_store import Commands, sharded_store
+from store_checks import check_logs, stopped_and_checked
 from support import WATCHDOG, ci_or_full, engine
 
 from engine.errors import EngineError

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from shards.running_store import check_logs, connect_controller, move_shard, sharded_store, start
+from shards.running_store import connect_controller, move_shard, sharded_store, start
+from store_checks import stopped_and_checked
 from support import WATCHDOG, engine
 
-from engine.errors import EngineError
 from engine.kv.client.store import Store
 from engine.shards.deployments.local_store import stop_stores
 
@@ -28,11 +27,8 @@ def store(tmp_path: Path) -> Iterator[Path]:
     with sharded_store(folder, *flags) as path, Store(path, timeout=WATCHDOG) as client:
         for key in KEYS:
             client.put(key, key * 2)
-    yield folder
-    for path in tmp_path.iterdir():
-        with suppress(EngineError):  # it is not up
-            stop_stores(str(path))
-    check_logs(tmp_path)
+    with stopped_and_checked(tmp_path):
+        yield folder
 
 
 def check_content(folder: Path) -> None:
