@@ -16,11 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from labs.kv.kv_process_lab import KvGroup
+from labs.shards.shard_process_lab import ProcessShardLab
 from labs.shards.shardkv_clients import check_value
-from labs.shards.shardkv_lab import CONTROLLER, SECONDS, ShardLab
-from support import eventually
+from labs.shards.shardkv_lab import CONTROLLER
 
-from engine.kv.sharding import GroupEndpoints
 from engine.labs.disk_replica import admin_endpoint, peers_endpoint
 from engine.raft.membership import VOTER
 from engine.replica.client_messages import Status
@@ -71,7 +70,7 @@ class DiskGroup(KvGroup):
         )
 
 
-class DiskLab(ShardLab):
+class DiskLab(ProcessShardLab):
     """A sharded store whose replicas can lose their disks, as a context manager."""
 
     def __init__(
@@ -103,27 +102,18 @@ class DiskLab(ShardLab):
                 places[self.names[at]] = flags + (shared if group != CONTROLLER else [])
         return places
 
-    def _enable_sharding(self, group: int) -> bool:
+    def enable_sharding(self, group: int) -> bool:
         """Return whether a group has found the controller by itself."""
-        found = self.operator.shards_of(group)
+        found = self.shards_of(group)
         return found is not None and found.group == group
 
-    def endpoints_of(self, group: int) -> GroupEndpoints:
-        names = [self.names[at] for at in self.members[group]]
-        clients = tuple(map(self.group.client_address, names))
-        return GroupEndpoints(clients, tuple(map(self.group.peers_address, names)))
+    def peers_address(self, name: str) -> str:
+        return self.group.peers_address(name)
+
+    def _start_options(self, at: int) -> dict[str, Any]:
+        return {}
 
     # --- disks ------------------------------------------------------------------------------------
-
-    def restart(self, *servers: int) -> None:
-        """Start replicas with what is in their folders, at the same time. Running ones are killed
-        first."""
-        running = self.group.running()
-        self.kill(*[at for at in servers if self.names[at] in running])
-        for at in servers:
-            self.group.start(self.names[at], wait=False)
-        for at in servers:
-            self.group.cluster.await_start(self.names[at])
 
     def lose_disk(self, *servers: int) -> None:
         """Kill replicas, and replace their folders by empty ones."""
@@ -150,7 +140,7 @@ class DiskLab(ShardLab):
 
     def replace_controller(self) -> None:
         """Let the leader of the shard controller lose its disk, and restart it."""
-        leader = self.leader(self.members[CONTROLLER], SECONDS)
+        leader = self.leader(self.members[CONTROLLER])
         self.lose_disk(leader)
         self.restart(leader)
 
@@ -175,7 +165,7 @@ class DiskLab(ShardLab):
             needed = needed or leader.last
             return all(matches[member] >= needed for member in running)
 
-        eventually(recovered, "all replicas vote and have all entries")
+        self.until(recovered, "all replicas vote and have all entries")
 
     def group_status(self, group: int) -> tuple[Status | None, dict[int, Status]]:
         """Return the status of a group's leader, and those of all running replicas. The leader is
@@ -235,3 +225,18 @@ class Values:
     def check(self) -> None:
         for key, value in self.values.items():
             check_value(self.clerk, key, value)
+
+
+def lose_each_disk(lab: DiskLab, values: Values, servers: Sequence[int]) -> None:
+    """Let one replica after the other lose its disk, and wait until it has all data again."""
+    for at in servers:
+        values.append("k1")
+        lab.lose_disk(at)
+        values.append("k1")
+        values.put("k2")
+        values.check()
+        lab.restart(at)
+        values.append("k1")
+        values.append("k1")
+        lab.wait_until_recovered()
+        values.check()

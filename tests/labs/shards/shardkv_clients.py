@@ -6,11 +6,12 @@ import threading
 from collections.abc import Collection, Sequence
 
 from labs.kv.kv_cases import check_order, unique_text
-from labs.kv.kv_process_lab import Clerk, ClientThreads
-from labs.shards.shardkv_lab import SECONDS, ShardLab
-from support import eventually
+from labs.kv.kv_lab import Clerk, ClientThreads
+from labs.shards.shardkv_lab import ShardLab
 
 VALUE_BYTES = 20
+READ_SECONDS = 2.0
+"""Time in which the labs expect a read to end, unless its group is down."""
 
 
 def check_value(clerk: Clerk, key: str, value: str) -> None:
@@ -53,7 +54,7 @@ class Records:
         threads = self.start_readers([lab.clerk() for _ in range(lab.shards)])
         self.check_readers(threads, groups)
         lab.restart_groups(*groups)
-        threads.stop(SECONDS)
+        threads.stop()
         threads.close_clerks()
 
     def start_readers(self, clerks: Sequence[Clerk]) -> ClientThreads:
@@ -66,13 +67,16 @@ class Records:
         return self.lab.start_threads(clerks, read)
 
     def check_readers(self, threads: ClientThreads, missing: Collection[int]) -> None:
-        """Wait until all shards were read but those of the missing groups. These must remain unread
-        while another client reads all others again."""
-        owners = self.lab.operator.query().owners
+        """Check that all shards are read in time, but those of the missing groups. These must stay
+        unread for as long, and while another client reads all others again."""
+        lab, began, owners = self.lab, self.lab.now(), self.lab.operator.query().owners
         served = {shard for shard, owner in enumerate(owners) if owner not in missing}
         assert 0 < len(served) < len(owners)
-        eventually(lambda: threads.failed or served <= threads.results.keys(), "readers")
+        with lab.within(READ_SECONDS, "reading"):
+            lab.until(lambda: threads.failed or served <= threads.results.keys(), "readers")
         self.check(self.in_shards(served))
+        lab.run_for(max(0.0, began + READ_SECONDS - lab.now()))
+        threads.check()
         assert threads.results.keys() == served, f"{[*threads.results]} were read, not {served}"
 
 
@@ -96,14 +100,14 @@ class Appenders:
     def await_more(self, number: int = 1) -> None:
         """Wait until each client has completed this many more appends."""
         targets = [count + number for count in self.counts]
-        eventually(
+        self.lab.until(
             lambda: self._threads.failed or all(map(int.__ge__, self.counts, targets)),
             f"{targets} appends",
         )
 
     def finish(self) -> None:
         """Stop the clients, and check that each append is present once, in order."""
-        self._threads.stop(SECONDS)
+        self._threads.stop()
         clerk = self.lab.clerk()
         for me, key in enumerate(self.keys):
             check_order(clerk.get(key), me, range(self.counts[me]))

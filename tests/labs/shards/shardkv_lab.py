@@ -1,146 +1,124 @@
-"""Harness of the sharded store's lab tests: the shard controller and several groups as real
-processes.
+"""Common part of the sharded store's labs on real processes (`shard_process_lab`) and in the
+simulator (`shard_simulated_lab`): the shard controller, several groups, and their operators.
 
-All links run through one fault proxy: those between replicas, groups, controllers and clients. A
-new configuration takes effect some time after it was written, so tests wait until the groups have
+Faults affect all links: those between replicas, groups, controllers and clients. A new
+configuration takes effect some time after it was written, so tests wait until the groups have
 settled, which means that each serves exactly the shards that it owns.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
-from pathlib import Path
-from time import monotonic
-from typing import Any, Self
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Self
 
-import pytest
-from labs.kv.kv_process_lab import Clerk, KvLab
-from labs.shards.shardctrler_lab import ControllerClerk
-from support import eventually, scaled_timeout
+from labs.kv.kv_lab import Clerk, Lab
 
-from engine.errors import ConnectionFailed, OutcomeUnknown
-from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.client import operations
+from engine.kv.client.store import Store
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration, shard_of
-from engine.kv.state.limits import Limits
-from engine.shards.group_client import GroupClient, enable_sharding
+from engine.kv.state.limits import by_position
+from engine.shards.controller import ShardController
 from engine.shards.messages import GroupShards
 
 CONTROLLER = 0
 """Number of the shard controller among the groups, which are 1, 2, 3, …"""
-SECONDS = 120.0
-"""Limit of every wait: far longer than it takes on a busy computer."""
-REQUEST_SECONDS = 2 * SECONDS
-"""Limit of every request. Some wait until the test restarts a group."""
-STATUS_SECONDS = 5.0
 SEGMENT_BYTES = 4096
-POLL_SECONDS = 0.06
+
+Change = tuple[str | int, ...]
+"""`("join", 1, 2)`, `("leave", 1)`, or `("move", shard, group)`."""
 
 
-def is_settled(found: GroupShards | None, configuration: ShardConfiguration) -> bool:
-    """Return whether a group serves exactly the shards that it owns by this configuration."""
-    if found is None or found.configuration != configuration.number:
-        return False
-    owned = [shard for shard, owner in enumerate(configuration.owners) if owner == found.group]
-    return [(one.shard, one.state) for one in found.shards] == [(s, "serving") for s in owned]
+def unused_endpoints(group: int) -> GroupEndpoints:
+    """Return endpoints for a group that does not run, which belong to it alone."""
+    clients = [f"ipc://group-{group}/{name}.c" for name in "xyz"]
+    return GroupEndpoints(tuple(clients), tuple(f"ipc://group-{group}/{name}" for name in "xyz"))
 
 
-class Operator(ControllerClerk):
-    """Client of the shard controller, which can also ask the groups what they serve."""
+class Operator(ShardController):
+    """Client of the shard controller that records its changes.
+
+    One that moves a shard must be the only one that changes the shard's owner.
+    """
 
     refused: Collection[tuple[str, str]] = ()
 
-    def __init__(self, lab: ShardLab, name: str) -> None:
-        self._lab = lab
-        self._group_clients: dict[int, GroupClient] = {}
-        super().__init__(lab.controller_network, name, REQUEST_SECONDS)
+    def __init__(self, lab: ShardLab, name: str, store: Store) -> None:
+        self._lab, self.name, self.store, self._store = lab, name, store, store
+        self._group_options = {}
+        self.requested: list[Change] = []
+        """Completed changes, without moves to the owner."""
+        self.before_write: Callable[[], object] | None = None
+        """Called once, when the next change has been computed and is about to be written."""
 
     def add(self, *groups: int) -> ShardConfiguration:
         """Let these groups join."""
         return self.join({group: self._lab.endpoints_of(group) for group in groups})
 
-    def shards_of(self, group: int) -> GroupShards | None:
-        """Return the shards of a group as its leader knows them, or None without a leader."""
-        if group not in self._group_clients:
-            clients, timeout = self._lab.endpoints_of(group).clients, scaled_timeout(STATUS_SECONDS)
-            self._group_clients[group] = GroupClient(clients, timeout=timeout)
-        found = self._group_clients[group].shards()
-        return found if found is not None and found.leads else None
+    def join(self, groups: Mapping[int, GroupEndpoints]) -> ShardConfiguration:
+        return self._record(("join", *sorted(groups)), super().join(groups))
 
-    def has_settled(self, group: int) -> bool:
-        """Return whether a group serves exactly the shards that it owns."""
-        return is_settled(self.shards_of(group), self.query())
+    def leave(self, groups: Collection[int]) -> ShardConfiguration:
+        return self._record(("leave", *sorted(groups)), super().leave(groups))
+
+    def move(self, shard: int, group: int) -> ShardConfiguration:
+        if self.query().owners[shard] == group:
+            return super().move(shard, group)
+        return self._record(("move", shard, group), super().move(shard, group))
+
+    def _record(self, change: Change, configuration: ShardConfiguration) -> ShardConfiguration:
+        self.requested.append(change)
+        return configuration
+
+    def _write(self, configuration: ShardConfiguration, revision: int) -> bool:
+        action, self.before_write = self.before_write, None
+        if action is not None:
+            action()
+        return super()._write(configuration, revision)
+
+    def _check_identities(self, groups: Mapping[int, GroupEndpoints]) -> None:
+        if not self._lab.is_simulated:  # it opens sockets
+            super()._check_identities(groups)
 
     def settle(self) -> ShardConfiguration:
         """Wait until all groups have settled, and return the newest configuration."""
-        deadline, newest = monotonic() + scaled_timeout(SECONDS), self.query()
-        while True:
-            found = [self.shards_of(group) for group in self._lab.groups]
-            if all(is_settled(one, newest) for one in found):
-                return newest
-            assert monotonic() < deadline, f"groups have not settled on {newest}: {found}"
+        lab, newest = self._lab, self.query()
+
+        def have_settled() -> bool:
+            nonlocal newest
+            found = [lab.shards_of(group) for group in lab.groups]
             if any(one is not None and one.configuration > newest.number for one in found):
                 newest = self.query()  # another client has changed it
-            self._lab.run_for(POLL_SECONDS)
+            return all(is_settled(one, newest) for one in found)
 
-    def wait_until_adopted(self, *groups: int) -> None:
-        """Wait until these groups follow the newest configuration."""
-        number = self.query().number
-
-        def adopted() -> bool:
-            found = [self.shards_of(group) for group in groups]
-            return all(one is not None and one.configuration == number for one in found)
-
-        eventually(adopted, f"configuration {number} in {groups}")
-
-    def close(self) -> None:
-        super().close()
-        for client in self._group_clients.values():
-            client.close()
-        self._group_clients.clear()
+        lab.until(have_settled, "groups that have settled")
+        return newest
 
 
-class ControllerNetwork:
-    """The controller's addresses for its clients."""
-
-    def __init__(self, lab: ShardLab) -> None:
-        self._lab = lab
-        self.via = lab.via
-
-    def endpoints(self) -> Sequence[str]:
-        return self._lab.endpoints_of(CONTROLLER).clients
+def is_settled(found: GroupShards | None, configuration: ShardConfiguration) -> bool:
+    """Return whether a group serves exactly the shards that it owns by this configuration."""
+    if found is None or not found.leads or found.configuration != configuration.number:
+        return False
+    owned = [shard for shard, owner in enumerate(configuration.owners) if owner == found.group]
+    return [(one.shard, one.state) for one in found.shards] == [(s, "serving") for s in owned]
 
 
-class ShardLab(KvLab):
-    """A sharded store that several tests use one after the other, as a context manager.
-
-    After `begin_test` the store is empty, and all shards belong to group 1. The methods of `KvLab`
-    for single replicas use the numbers in `members`.
-    """
+class ShardLab(Lab):
+    """An empty sharded store whose shards all belong to group 1, as a context manager. The methods
+    of `Lab` for single replicas use the numbers in `members`."""
 
     operator: Operator
+    snapshot_bytes: int
 
-    def __init__(
-        self,
-        folder: Path,
-        seed: int,
-        groups: int,
-        shards: int,
-        *,
-        replicas: int = 1,
-        controllers: int = 1,
-        **how: Any,
-    ) -> None:
-        """`replicas` is the number in each group; the other options are those of `KvLab`."""
-        flags = ("--segment-bytes", str(SEGMENT_BYTES), *how.pop("flags", ()))
+    def set_shape(self, groups: int, shards: int, replicas: int, controllers: int) -> int:
+        """Number the replicas, of which each group has `replicas`, and return their count."""
         self.groups, self.shards = range(1, groups + 1), shards
         begins = [0, *range(controllers, controllers + replicas * groups + 1, replicas)]
         self.members = {
             group: range(begins[group], begins[group + 1]) for group in (CONTROLLER, *self.groups)
         }
         """Replicas of each group and of the controller."""
-        super().__init__(folder, seed, begins[-1], flags=flags, **how)
-        self.controller_network: Any = ControllerNetwork(self)
+        return begins[-1]
 
     def __enter__(self) -> Self:
         super().__enter__()
@@ -148,76 +126,60 @@ class ShardLab(KvLab):
             self.operator = self.new_operator()
             self.operator.create(self.shards, self.endpoints_of(CONTROLLER).peers)
             for group in self.groups:
-                self.leader(self.members[group], SECONDS)
-                eventually(lambda group=group: self._enable_sharding(group))  # type: ignore[misc]
+                self.leader(self.members[group])
+                self.until(lambda group=group: self.enable_sharding(group), "a sharded group")
+            if self.groups:
+                self.join(1)
         except BaseException:
             self.close()
             raise
         return self
 
-    def _enable_sharding(self, group: int) -> bool:
-        """Make a store a group of the sharded one. Returns False if it has lost its leader."""
-        addresses = [self.group.cluster.address(self.names[at]) for at in self.members[group]]
-        store = resolve_cluster(",".join(f"{address}.a" for address in addresses))
-        controllers = self.endpoints_of(CONTROLLER).peers
-        try:
-            enable_sharding(store, group, self.shards, controllers)
-        except (ConnectionFailed, OutcomeUnknown):
-            return False
-        return True
+    # --- what differs between the labs ------------------------------------------------------------
 
-    # --- tests ------------------------------------------------------------------------------------
+    def enable_sharding(self, group: int) -> bool:
+        """Request that a store becomes a group of the sharded one, and return whether it is one."""
+        raise NotImplementedError
 
-    def begin_test(self) -> None:
-        """End all faults, let all groups but the first leave, and delete all keys."""
-        self._began = monotonic()
-        for recorded in self._history.values():
-            recorded.clear()
-        self._end_faults()
-        self.operator = self.new_operator()
-        others = self.operator.add(1).groups.keys() - {1}
-        if others:
-            self.operator.leave(others)
-        self.operator.settle()
-        self._clerk_for_all_shards().store.delete_prefix(b"")
+    def shards_of(self, group: int) -> GroupShards | None:
+        """Return the shards of a group, or None if no replica answers."""
+        raise NotImplementedError
 
-    def end_test(self) -> None:
-        """End all clients."""
-        self._end_clerks()
+    def connect_to(self, servers: Sequence[str], name: str, seconds: float) -> Store:
+        """Return a client of these replicas."""
+        raise NotImplementedError
 
-    def _end_faults(self) -> None:
+    # --- checks -----------------------------------------------------------------------------------
+
+    @contextmanager
+    def within(self, seconds: float, label: str) -> Iterator[None]:
+        """Check in the simulator that the block ends in time."""
+        began = self.now()
+        yield
+        if self.is_simulated:
+            self.check_time(began, seconds, label)
+
+    def heal(self) -> None:
         """Heal the network, and restart replicas that are down."""
         self.proxy.heal()
-        self.proxy.delay("*", "*", "both", 0)
         self.set_unreliable(False)
         running = self.group.running()
         self.restart(*[at for at, name in enumerate(self.names) if name not in running])
 
     def finish(self) -> None:
-        """End all faults. Check that the groups settle, and what `KvLab` checks."""
-        self._end_faults()
-        self.operator.settle()
-        super().finish()
+        """End all faults. Check that the groups settle, and what `Lab` checks."""
+        try:
+            self.heal()
+            self.new_operator().settle()
+        finally:
+            super().finish()
 
-    def wait_until_equal(self, *servers: int, seconds: float = SECONDS) -> None:
+    def wait_until_equal(self, *servers: int) -> None:
         """Wait until these replicas have the same state; without any, those of each group."""
         for members in [servers] if servers else self.members.values():
-            super().wait_until_equal(*members, seconds=seconds)
+            super().wait_until_equal(*members)
 
-    # --- processes --------------------------------------------------------------------------------
-
-    def restart(self, *servers: int) -> None:
-        """Start replicas from their disks, all at the same time. Running ones are killed first."""
-        running, group = self.group.running(), self.group
-        self.kill(*[at for at in servers if self.names[at] in running])
-        for at in servers:
-            members = next(members for members in self.members.values() if at in members)
-            names = [self.names[member] for member in members]
-            initial = ",".join(f"{group.ids[name]}={group.cluster.address(name)}" for name in names)
-            flags = ("--initial", initial, "--snapshot-bytes", str(self.snapshot_bytes))
-            group.start(self.names[at], flags=flags, wait=False)
-        for at in servers:
-            group.cluster.await_start(self.names[at])
+    # --- replicas ---------------------------------------------------------------------------------
 
     def kill_groups(self, *groups: int) -> None:
         """Kill all replicas of these groups at once."""
@@ -227,12 +189,6 @@ class ShardLab(KvLab):
         """Start all replicas of these groups. Running ones are killed first."""
         self.restart(*[at for group in groups for at in self.members[group]])
 
-    def set_snapshot_bytes(self, limit: int) -> None:
-        """Restart all replicas with another limit for snapshots, unless they have it already."""
-        if limit != self.snapshot_bytes:
-            self.snapshot_bytes = limit
-            self.restart(*range(self.servers))
-
     def stored_bytes(self) -> int:
         """Return the size of all files of the groups."""
         controllers = self.members[CONTROLLER]
@@ -241,31 +197,34 @@ class ShardLab(KvLab):
     # --- clients ----------------------------------------------------------------------------------
 
     def endpoints_of(self, group: int) -> GroupEndpoints:
+        if group not in self.members:
+            return unused_endpoints(group)
         names = [self.names[at] for at in self.members[group]]
         clients = tuple(map(self.group.client_address, names))
-        return GroupEndpoints(clients, tuple(map(self.group.cluster.address, names)))
+        return GroupEndpoints(clients, tuple(map(self.peers_address, names)))
 
-    def endpoints(self) -> list[str]:
-        return [address for group in self.groups for address in self.endpoints_of(group).clients]
+    def peers_address(self, name: str) -> str:
+        """Return the address of a replica for others."""
+        return name
 
-    def clerk(self, seconds: float = REQUEST_SECONDS) -> Clerk:
-        return super().clerk(seconds)
-
-    def _clerk_for_all_shards(self) -> Clerk:
-        """Return a clerk that knows that the store is sharded. The outcome of a write to all shards
-        may be unknown if the clerk only learns this from the response."""
-        clerk = self.clerk()
-        clerk.get("k")
-        return clerk
+    def connect(self, name: str, seconds: float) -> Store:
+        servers = [one for group in self.groups for one in self.endpoints_of(group).clients]
+        return self.connect_to(servers, name, seconds)
 
     def configure(self, **limits: int) -> None:
-        values = [limits.get(name) for name in Limits._fields]
-        self._clerk_for_all_shards().store.run(operations.configure(values))
+        clerk = self.clerk()
+        clerk.get("k")  # it must know before this write that the store is sharded
+        clerk.store.run(operations.configure(by_position(limits)))
 
-    def new_operator(self) -> Operator:
-        operator: Any = Operator(self, f"operator{len(self._clerks)}")
-        self._clerks.append(operator)
+    def new_operator(self, seconds: float | None = None, servers: Sequence[str] = ()) -> Operator:
+        """Create an operator with this timeout, which knows these replicas of the controller."""
+        name, servers = f"op{len(self._clerks)}", servers or self.endpoints_of(CONTROLLER).clients
+        store = self.connect_to(servers, name, seconds or self.wait_seconds)
+        self._clerks.append(operator := Operator(self, name, store))
         return operator
+
+    def operators(self) -> list[Operator]:
+        return [one for one in self._clerks if isinstance(one, Operator)]
 
     def cut_off(self, client: Clerk | Operator, group: int, direction: str = "both") -> None:
         """Let no message of this direction pass between a client and a group, until
@@ -280,8 +239,9 @@ class ShardLab(KvLab):
 
     def keys(self, number: int) -> list[str]:
         """Return this many keys, spread evenly over all shards."""
-        names = [f"k{counter}" for counter in range(40 * self.shards)]
-        by_shard = [[n for n in names if self.shard_of(n) == at] for at in range(self.shards)]
+        by_shard: list[list[str]] = [[] for _ in range(self.shards)]
+        for counter in range(40 * self.shards):
+            by_shard[self.shard_of(f"k{counter}")].append(f"k{counter}")
         return [by_shard[at % self.shards][at // self.shards] for at in range(number)]
 
     def join(self, *groups: int) -> ShardConfiguration:
@@ -294,14 +254,17 @@ class ShardLab(KvLab):
         self.operator.leave(groups)
         return self.operator.settle()
 
+    def wait_until_adopted(self, *groups: int) -> None:
+        """Wait until these groups follow the newest configuration."""
+        number = self.operator.query().number
 
-def run_test(lab: ShardLab, request: pytest.FixtureRequest) -> Iterator[ShardLab]:
-    """Return the lab for one test, as a fixture. If the test passes, the final checks follow."""
-    failures = request.session.testsfailed
-    try:
-        lab.begin_test()
-        yield lab
-        if request.session.testsfailed == failures:
-            lab.finish()
-    finally:
-        lab.end_test()
+        def adopted() -> bool:
+            return all(one and one.configuration == number for one in map(self.shards_of, groups))
+
+        self.until(adopted, f"configuration {number} in {groups}")
+
+    def check_unsettled(self, group: int) -> None:
+        """Check that a group still waits for another after the labs' two seconds."""
+        self.wait_until_adopted(group)
+        self.run_for(2.0)
+        assert not is_settled(self.shards_of(group), self.operator.query()), "the move has ended"

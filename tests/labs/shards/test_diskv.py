@@ -11,24 +11,24 @@ Every history must be linearizable. Docstrings state other requirements beyond t
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from itertools import product
 from pathlib import Path
 from typing import Any
 
 import pytest
 from labs.kv.kv_cases import check_order, unique_text
-from labs.kv.kv_process_lab import Clerk, ClientThreads
-from labs.shards.diskv_lab import DiskLab, Values
+from labs.kv.kv_lab import Clerk, ClientThreads
+from labs.shards.diskv_lab import DiskLab, Values, lose_each_disk
 from labs.shards.shardkv_clients import check_value
-from labs.shards.shardkv_lab import CONTROLLER, SECONDS, run_test
-from support import ci_or_full, eventually
+from labs.shards.shardkv_lab import CONTROLLER
+from support import ci_or_full, first_seed
 
 from engine.errors import ConnectionFailed
 from engine.raft.membership import JOINING
 from engine.replica.disk_recovery import MAJORITY_LOST
 
-pytestmark = [pytest.mark.processes, pytest.mark.diskv]
+pytestmark = [pytest.mark.processes, pytest.mark.diskv, pytest.mark.real_timeouts]
 
 KEY = "k1"
 LARGE_BYTES = 1000
@@ -37,29 +37,14 @@ DISK_BYTES_MAX = 20_000
 APPENDERS = 5
 
 
-@pytest.fixture(scope="module")
-def three_replicas(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DiskLab]:
-    with DiskLab(tmp_path_factory.mktemp("diskv"), 3) as lab:
-        yield lab
+@pytest.fixture
+def lab(checked: Any, tmp_path: Path) -> DiskLab:
+    return checked(DiskLab(tmp_path, first_seed()))
 
 
 @pytest.fixture
-def lab(three_replicas: DiskLab, request: pytest.FixtureRequest) -> Iterator[Any]:
-    yield from run_test(three_replicas, request)
-
-
-@pytest.fixture
-def larger(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Any]:
-    """Return a store of five replicas, which cost more while idle than their start does."""
-    with DiskLab(tmp_path, 5, replicas=5) as lab:
-        yield from run_test(lab, request)
-
-
-@pytest.fixture
-def new(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Any]:
-    """Return a store that no other test has used."""
-    with DiskLab(tmp_path, 3, controllers=1) as lab:
-        yield from run_test(lab, request)
+def larger(checked: Any, tmp_path: Path) -> DiskLab:
+    return checked(DiskLab(tmp_path, first_seed(), replicas=5))
 
 
 # --- killed replicas ------------------------------------------------------------------------------
@@ -76,7 +61,7 @@ def test_basic_persistence(lab: DiskLab) -> None:
     lab.restart(*lab.members[CONTROLLER])
     assert not threads.results, f"{threads.results} was read without a replica"
     lab.restart_groups(1)
-    assert threads.stop(SECONDS) == {0: values.values[KEY]}
+    assert threads.stop() == {0: values.values[KEY]}
     values.append(KEY)
     values.check()
 
@@ -104,51 +89,36 @@ def check_disks(lab: DiskLab, values: Values, limit: int) -> None:
     are killed, and after their restart."""
     for _ in range(2):
         lab.wait_until_equal()
-        eventually(lambda: lab.is_small(limit), f"{limit} bytes instead of more")
+        lab.until(lambda: lab.is_small(limit), f"{limit} bytes instead of more")
         lab.kill_groups(1)
         assert lab.stored_bytes() <= limit, f"killed replicas store {lab.stored_bytes()} bytes"
         lab.restart_groups(1)
         values.check()
 
 
-def test_disk_use(new: DiskLab) -> None:
+def test_disk_use(lab: DiskLab) -> None:
     """A value of 1000 bytes is overwritten many times."""
-    values = Values(new)
+    values = Values(lab)
     values.put("k1")
-    for _ in range(ci_or_full(40, 100) + new.rng.randrange(20)):
+    for _ in range(ci_or_full(40, 100) + lab.rng.randrange(20)):
         values.put("k2", LARGE_BYTES)
         values.append("k3", 1)
         values.clerk.get("k4")
-    check_disks(new, values, DISK_BYTES_MAX)
+    check_disks(lab, values, DISK_BYTES_MAX)
 
 
-def test_append_use(new: DiskLab) -> None:
+def test_append_use(lab: DiskLab) -> None:
     """1000 bytes are appended to a value many times. Each replica may store them once."""
-    values, appends = Values(new), ci_or_full(40, 100) + new.rng.randrange(20)
+    values, appends = Values(lab), ci_or_full(40, 100) + lab.rng.randrange(20)
     values.put("k1")
     for _ in range(appends):
         values.put("k2", LARGE_BYTES)
         values.append("k3", LARGE_BYTES)
         values.clerk.get("k4")
-    check_disks(new, values, DISK_BYTES_MAX + 3 * appends * LARGE_BYTES)
+    check_disks(lab, values, DISK_BYTES_MAX + 3 * appends * LARGE_BYTES)
 
 
 # --- lost disks -----------------------------------------------------------------------------------
-
-
-def lose_each_disk(lab: DiskLab, values: Values, servers: Sequence[int]) -> None:
-    """Let one replica after the other lose its disk, and wait until it has all data again."""
-    for at in servers:
-        values.append("k1")
-        lab.lose_disk(at)
-        values.append("k1")
-        values.put("k2")
-        values.check()
-        lab.restart(at)
-        values.append("k1")
-        values.append("k1")
-        lab.wait_until_recovered()
-        values.check()
 
 
 def test_one_lost_disk(lab: DiskLab) -> None:
@@ -196,7 +166,7 @@ def test_concurrent_crash(lab: DiskLab) -> None:
 
     def await_appends() -> None:
         targets = [count + 1 for count in counts]
-        eventually(lambda: threads.failed or all(map(int.__ge__, counts, targets)), "appends")
+        lab.until(lambda: threads.failed or all(map(int.__ge__, counts, targets)), "appends")
 
     members = lab.members[1]
     for end, at in product((lab.kill, lab.lose_disk), members[: ci_or_full(1, 3)]):
@@ -205,7 +175,7 @@ def test_concurrent_crash(lab: DiskLab) -> None:
         await_appends()
         lab.restart(at)
         lab.wait_until_recovered()
-    threads.stop(SECONDS)
+    threads.stop()
     clerk = lab.clerk()
     value = clerk.get(KEY)
     for me, count in enumerate(counts):
@@ -228,7 +198,7 @@ def test_simultaneous(lab: DiskLab) -> None:
         found = observer.get(KEY)
         assert found in (value, value + text), f"{found!r} is not {value!r}, maybe with {text!r}"
         lab.restart(at)
-        threads.stop(SECONDS)
+        threads.stop()
         value += text
         check_value(observer, KEY, value)
         lab.wait_until_recovered()
@@ -245,7 +215,7 @@ def await_requests(
         return [lab.proxy.total(*link).requests for link in names]
 
     targets = [requests + number for requests in sent()]
-    eventually(lambda: threads.results or all(map(int.__ge__, sent(), targets)), "requests")
+    lab.until(lambda: threads.results or all(map(int.__ge__, sent(), targets)), "requests")
 
 
 def test_rejoin_mix1(larger: DiskLab) -> None:
@@ -266,7 +236,7 @@ def test_rejoin_mix1(larger: DiskLab) -> None:
     await_requests(lab, [*product([old], lost), *product(lost, [old])], threads)
     assert not threads.results, f"{threads.results} was read from incomplete replicas"
     lab.restart(*complete)
-    assert threads.stop(SECONDS) == {0: values.values[KEY]}
+    assert threads.stop() == {0: values.values[KEY]}
     values.append(KEY)
     lab.wait_until_recovered()
     values.check()
@@ -285,7 +255,7 @@ def test_rejoin_mix3(larger: DiskLab) -> None:
     lab.restart(*old, first)
     texts = [unique_text(me, 0) for me in range(2)]
     threads = lab.start_clients(2, lambda clerk, me, _: clerk.append(KEY, texts[me]))
-    threads.stop(SECONDS)
+    threads.stop()
     value = values.values[KEY]
     found = values.clerk.get(KEY)
     assert found in (value + "".join(texts), value + "".join(reversed(texts))), f"{found!r}"
@@ -311,8 +281,10 @@ def test_majority_lost(lab: DiskLab) -> None:
             return MAJORITY_LOST in str(error)
         raise AssertionError(f"{found!r} was read from a minority")
 
-    eventually(is_refused, "the reason")
-    lab.return_disk(*lost)
+    try:
+        lab.until(is_refused, "the reason")
+    finally:
+        lab.return_disk(*lost)
     values.check()
 
 
@@ -338,7 +310,7 @@ def test_data_before_vote(lab: DiskLab) -> None:
         lab.proxy.cut(lab.names[other], lab.names[at], "request")
     lab.lose_disk(at)
     lab.restart(at)
-    eventually(lambda: lab.role_of(at), "the replacement")
+    lab.until(lambda: lab.role_of(at), "the replacement")
     for _ in range(5):
         values.append(KEY)
     role = lab.role_of(at)
@@ -359,12 +331,12 @@ MUTANTS: dict[str, tuple[Callable[[DiskLab], None], int, str]] = {
 part of the message with which it fails."""
 
 
-@pytest.mark.parametrize("bug", [*MUTANTS][: ci_or_full(1, None)])
+@pytest.mark.parametrize("bug", MUTANTS)
 def test_planted_bug_is_caught(bug: str, tmp_path: Path) -> None:
     test, replicas, message = MUTANTS[bug]
     flags = "--plant", bug
-    with DiskLab(tmp_path, 1, replicas=replicas, controllers=1, flags=flags) as lab:
-        lab.begin_test()
-        with pytest.raises(AssertionError, match=message):
-            test(lab)
-        lab.end_test()
+    with (
+        DiskLab(tmp_path, 1, replicas=replicas, controllers=1, flags=flags) as lab,
+        pytest.raises(AssertionError, match=message),
+    ):
+        test(lab)

@@ -10,18 +10,17 @@ from __future__ import annotations
 
 import random
 import threading
-from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from labs.kv.kv_cases import check_order, unique_text
-from labs.kv.kv_process_lab import Clerk
+from labs.kv.kv_lab import Clerk
 from labs.shards.diskv_lab import SHARDS, DiskLab
 from labs.shards.shardkv_clients import Records
-from labs.shards.shardkv_lab import SECONDS, run_test
-from support import ci_or_full
+from support import ci_or_full, first_seed
 
-pytestmark = [pytest.mark.processes, pytest.mark.diskv]
+pytestmark = [pytest.mark.processes, pytest.mark.diskv, pytest.mark.real_timeouts]
 
 GROUPS = ci_or_full(2, 3)
 CLIENTS = 11
@@ -31,15 +30,9 @@ PAUSE = ci_or_full(0.2, 0.0)
 """Pause of clients after two requests, in seconds."""
 
 
-@pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DiskLab]:
-    with DiskLab(tmp_path_factory.mktemp("diskv"), 4, GROUPS) as lab:
-        yield lab
-
-
 @pytest.fixture
-def lab(store: DiskLab, request: pytest.FixtureRequest) -> Iterator[Any]:
-    yield from run_test(store, request)
+def lab(checked: Any, tmp_path: Path) -> DiskLab:
+    return checked(DiskLab(tmp_path, first_seed(), GROUPS))
 
 
 def join_and_leave(lab: DiskLab, records: Records) -> None:
@@ -63,7 +56,7 @@ def check_half(lab: DiskLab, records: Records, old: int, new: int) -> None:
     threads = records.start_readers(clerks)
     records.check_readers(threads, [old])
     lab.proxy.heal()
-    threads.stop(SECONDS)
+    threads.stop()
 
 
 def test_basic(lab: DiskLab) -> None:
@@ -114,9 +107,9 @@ def move_at_random(lab: DiskLab) -> None:
     clients = lab.start_clients(CLIENTS, append)
     movers = lab.start_threads([lab.new_operator() for _ in range(CLIENTS)], move)
     lab.replace_controller()
-    movers.stop(SECONDS)
+    movers.stop()
     lab.operator.settle()
-    clients.stop(SECONDS)
+    clients.stop()
 
 
 def test_concurrent(lab: DiskLab) -> None:

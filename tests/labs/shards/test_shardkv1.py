@@ -1,4 +1,5 @@
-"""Tests of the later sharded store's lab (`shardkv1` of 2025), by name, on real processes.
+"""Tests of the later sharded store's lab (`shardkv1` of 2025), by name, in the simulator and on
+real processes.
 
 In the lab, the client that changes the configuration moves the shards, and a second client must
 finish what the first has begun. Here such a client only writes the next configuration, and the
@@ -12,39 +13,33 @@ rounds than in the lab.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any
 
 import pytest
-from labs.kv.kv_cases import disable_history, put_concurrently
-from labs.kv.kv_process_lab import ClientThreads
-from labs.shards.shardkv_clients import Records
-from labs.shards.shardkv_lab import CONTROLLER, SECONDS, Operator, ShardLab, run_test
-from support import ci_or_full, eventually
+from labs.kv.kv_cases import Make, disable_history, put_concurrently
+from labs.kv.kv_lab import ClientThreads
+from labs.shards.shardkv_clients import READ_SECONDS, Records
+from labs.shards.shardkv_lab import CONTROLLER, Operator, ShardLab
+from support import ci_or_full
 
-pytestmark = [pytest.mark.processes, pytest.mark.shardkv1]
+pytestmark = pytest.mark.shardkv1
 
 SHARDS = 12
 KEYS = ci_or_full(24, 60)
 GROUPS = ci_or_full(5, 9)
 ROUNDS = ci_or_full(1, 5)
-PAUSE = ci_or_full(0.15, 0.0)
+PAUSE = 0.15
 LARGE_KEYS, LARGE_BYTES = 60, 1000
+RESUME_SECONDS = 2.0
+"""Time in which a move ends once its group is back."""
 DELETE_LIMIT = 10_000
 """Size of the log after which snapshots are taken in `delete_basic`, and by which they may grow."""
 
 
-@pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShardLab]:
-    folder = tmp_path_factory.mktemp("shardkv1")
-    with ShardLab(folder, 5, GROUPS, SHARDS, controllers=3) as lab:
-        yield lab
-
-
 @pytest.fixture
-def lab(store: ShardLab, request: pytest.FixtureRequest) -> Iterator[ShardLab]:
-    yield from run_test(store, request)
+def lab(make: Make) -> ShardLab:
+    return make(GROUPS, SHARDS, controllers=3)
 
 
 reliable_or_not = pytest.mark.parametrize(
@@ -62,14 +57,12 @@ def test_init_query(lab: ShardLab) -> None:
     assert lab.new_operator().query() == configuration
 
 
-def test_static_one_shard_group(tmp_path: Path) -> None:
+def test_static_one_shard_group(make: Make) -> None:
     """A group of three replicas serves all keys without its leader."""
-    with ShardLab(tmp_path, 1, 1, SHARDS, replicas=3) as lab:
-        lab.begin_test()
-        records = Records(lab, KEYS)
-        lab.kill(lab.leader(lab.members[1], SECONDS))
-        records.check()
-        lab.finish()
+    lab = make(1, SHARDS, replicas=3)
+    records = Records(lab, KEYS)
+    lab.kill(lab.leader(lab.members[1]))
+    records.check()
 
 
 def test_join_basic(lab: ShardLab) -> None:
@@ -83,21 +76,19 @@ def test_join_basic(lab: ShardLab) -> None:
     records.check()
 
 
-def test_delete_basic(tmp_path: Path) -> None:
+def test_delete_basic(make: Make) -> None:
     """A group deletes what it has given away: the snapshots of two groups are hardly larger than
     that of one was. As in the lab, there is no history."""
-    with ShardLab(tmp_path, 1, 2, SHARDS, snapshot_bytes=DELETE_LIMIT) as lab:
-        lab.begin_test()
-        disable_history(lab)
-        for _ in range(2):  # the second time, snapshots contain all keys
-            Records(lab, LARGE_KEYS, LARGE_BYTES)
-        before = sum(lab.snapshots())
-        lab.join(2)
-        records = Records(lab, LARGE_KEYS, LARGE_BYTES)
-        limit = before + DELETE_LIMIT
-        eventually(lambda: sum(lab.snapshots()) <= limit, f"snapshots of {limit} bytes")
-        records.check()
-        lab.finish()
+    lab = make(2, SHARDS, snapshot_bytes=DELETE_LIMIT)
+    disable_history(lab)
+    for _ in range(2):  # the second time, snapshots contain all keys
+        Records(lab, LARGE_KEYS, LARGE_BYTES)
+    before = sum(lab.snapshots())
+    lab.join(2)
+    records = Records(lab, LARGE_KEYS, LARGE_BYTES)
+    limit = before + DELETE_LIMIT
+    lab.until(lambda: sum(lab.snapshots()) <= limit, f"snapshots of {limit} bytes")
+    records.check()
 
 
 def test_join_leave_basic(lab: ShardLab) -> None:
@@ -151,11 +142,12 @@ def test_progress_join(lab: ShardLab) -> None:
     lab.kill_groups(4)
     after = lab.operator.add(5).owners
     assert (4, 5) in zip(before, after, strict=True)
-    lab.operator.wait_until_adopted(1, 2, 3, 5)
+    lab.wait_until_adopted(1, 2, 3, 5)
     unmoved = [shard for shard in range(SHARDS) if before[shard] == after[shard] != 4]
-    for _ in range(3):
-        records.check(records.in_shards(unmoved))
-    assert not lab.operator.has_settled(5)
+    with lab.within(READ_SECONDS, "reading"):
+        for _ in range(3):
+            records.check(records.in_shards(unmoved))
+    lab.check_unsettled(5)
     lab.restart_groups(4)
     lab.operator.settle()
     lab.leave(5)
@@ -182,20 +174,20 @@ def test_concurrent_clerks(lab: ShardLab, clients: int, unreliable: bool) -> Non
 
 def test_join_leave_5b(lab: ShardLab) -> None:
     """Shards do not move while the group that has them is down, or the one that gets them. They
-    move when it is back. The lab waits for two nanoseconds."""
+    move when it is back. The lab waits for two nanoseconds, and means seconds."""
     records = Records(lab, KEYS)
     lab.kill_groups(1)
     lab.operator.add(2)
-    lab.operator.wait_until_adopted(2)
-    assert not lab.operator.has_settled(2)
+    lab.check_unsettled(2)
     lab.restart_groups(1)
-    lab.operator.settle()
+    with lab.within(RESUME_SECONDS, "the move"):
+        lab.operator.settle()
     lab.kill_groups(2)
     lab.operator.leave([1])
-    lab.operator.wait_until_adopted(1)
-    assert not lab.operator.has_settled(1)
+    lab.check_unsettled(1)
     lab.restart_groups(2)
-    lab.operator.settle()
+    with lab.within(RESUME_SECONDS, "the move"):
+        lab.operator.settle()
     records.check()
 
 
@@ -205,9 +197,7 @@ def interrupt_change(
     """Start a change in a thread, and cut its client off from the controller when it writes the
     configuration: the message that gets lost is its "request" or the "reply"."""
     operator, is_cut = lab.new_operator(), threading.Event()
-    operator.create(
-        SHARDS
-    )  # changes nothing, but before its first write a client requests the time
+    operator.create(SHARDS)  # changes nothing, but a client requests the time for its first write
 
     def cut() -> None:
         lab.cut_off(operator, CONTROLLER, lost)
@@ -216,7 +206,7 @@ def interrupt_change(
     operator.before_write = cut
     clerks: list[Any] = [operator]
     threads = lab.start_threads(clerks, lambda one, *_: change(one))
-    eventually(lambda: threads.failed or is_cut.is_set(), "the change")
+    lab.until(lambda: threads.failed or is_cut.is_set(), "the change")
     return threads
 
 
@@ -232,7 +222,7 @@ def test_recover_controller(lab: ShardLab) -> None:
             lab, lambda one, joins=joins: one.add(3) if joins else one.leave([3]), lost
         )
         number += lost == "reply"
-        eventually(lambda n=number: lab.operator.query().number == n, "the write")  # type: ignore[misc]
+        lab.until(lambda n=number: lab.operator.query().number == n, "the write")
         threads.abort()
         lab.proxy.heal()
         lab.restart_groups(1 + turn % 2)
@@ -255,7 +245,7 @@ def test_concurrent_controllers(lab: ShardLab, unreliable: bool) -> None:
     clerks: list[Any] = [lab.new_operator() for _ in range(4)]
     threads = lab.start_threads(clerks, work)
     records.append(lab.keys(SHARDS))
-    threads.stop(SECONDS)
+    threads.stop()
     lab.set_unreliable(False)
     newest = lab.operator.settle()
     assert newest.number == number + 2 * rounds * len(clerks)
@@ -269,12 +259,12 @@ def test_partition_controller_join(lab: ShardLab) -> None:
     records, number = Records(lab, KEYS), lab.operator.query().number
     lab.kill_groups(2)
     threads = interrupt_change(lab, lambda one: one.add(2), "reply")
-    eventually(lambda: 2 in lab.operator.query().groups, "the join")
+    lab.until(lambda: 2 in lab.operator.query().groups, "the join")
     lab.restart_groups(2)
     lab.join(3)
     lab.leave(2)
     lab.proxy.heal()
-    threads.stop(SECONDS)
+    threads.stop()
     newest = lab.operator.settle()
     assert (newest.number, newest.groups.keys()) == (number + 3, {1, 3})
     records.check()
@@ -303,17 +293,17 @@ def test_partition_recovery(lab: ShardLab, clients: int, unreliable: bool) -> No
         first: Any = lab.new_operator()
         operators.append(first)
         threads = lab.start_threads([first], lambda one, _, over: join_and_leave(one, 3, over))
-        eventually(lambda: threads.failed or len(first.requested) > 1, "changes")
+        lab.until(lambda: threads.failed or len(first.requested) > 1, "changes")
         lab.kill_groups(1)
         lab.cut_off(first, CONTROLLER)
-        leader = lab.leader(lab.members[CONTROLLER], SECONDS)
+        leader = lab.leader(lab.members[CONTROLLER])
         lab.kill(leader)
         lab.restart_groups(1)
         lab.join(4)
         lab.leave(4)
         lab.restart(leader)
         lab.proxy.heal()
-        threads.stop(SECONDS)
+        threads.stop()
 
     def recover_repeatedly() -> None:
         for _ in range(ROUNDS):
