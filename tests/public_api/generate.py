@@ -146,5 +146,8 @@ def read_release(commit: str) -> Release:
 
 if __name__ == "__main__":
     commit, version = sys.argv[1:]
-    head = f"# Public names of release {version}, written by: generate.py {commit} {version}"
-    (FOLDER / f"{version}.txt").write_text("\n".join([head, *read_release(commit).entries(), ""]))
+    head = f"# Public names and parameters that release {version} ({commit}) has added."
+    earlier = [path for path in FOLDER.glob("[0-9]*.txt") if path.stem != version]
+    known = {line for path in earlier for line in path.read_text().splitlines()}
+    new = [entry for entry in read_release(commit).entries() if entry not in known]
+    (FOLDER / f"{version}.txt").write_text("\n".join([head, *new, ""]))

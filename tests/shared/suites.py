@@ -65,7 +65,8 @@ SUITES = {
         "replicas, stores and their commands on real processes, under faults",
         """
         cli/test_kv cli/test_raft kv/locks/test_locked_command kv/processes/ replica/processes/
-        replicated/test_chaos replicated/test_service web/processes/
+        replicated/test_chaos replicated/test_service web/processes/ runtime/test_shared_clients
+        test_kv_stored_formats
         """,
         "labs store-pages",
         soak_slices=2,
@@ -146,7 +147,7 @@ SUITES = {
     "jobs": Suite(
         "jobs on real processes, under faults",
         """
-        labs/test_mr mapreduce/loading/test_programs mapreduce/monitoring/test_watching
+        labs/test_mr mapreduce/loading/test_programs mapreduce/monitoring/test_w
         mapreduce/outputs/test_store_sink mapreduce/processes/ runtime/test_supervisor
         testing/test_job_chaos mapreduce/apps/test_count_options mapreduce/apps/test_grep_filter
         mapreduce/inputs/test_archives mapreduce/test_job_model
