@@ -153,7 +153,7 @@ class ClientThreads:
     def ended(self) -> bool:
         return not self._running
 
-    def stop(self, seconds: float = 0) -> dict[int, Any]:
+    def stop(self) -> dict[int, Any]:
         """Tell the clients to finish, wait for all threads, and return their results by number.
         Raises the first error."""
         self.over.set()
@@ -279,7 +279,7 @@ class Lab:
         statuses = self.group.statuses()
         return {self.names.index(name): status for name, status in statuses.items()}
 
-    def leader(self, among: Sequence[int] = (), seconds: float = 10) -> int:
+    def leader(self, among: Sequence[int] = ()) -> int:
         """Return the leader of the latest term, of all replicas or of these, once there is one."""
         found = [-1]
 
@@ -293,7 +293,7 @@ class Lab:
         self.until(leads, "a leader")
         return found[0]
 
-    def wait_until_equal(self, *servers: int, seconds: float = 10) -> None:
+    def wait_until_equal(self, *servers: int) -> None:
         """Wait until these replicas, or all, have applied the same number of entries, and check
         that they have the same state: equal checksums over the entries and the responses."""
 

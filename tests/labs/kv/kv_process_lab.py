@@ -13,13 +13,11 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
-from labs.kv.kv_lab import Clerk, ClientThreads, Lab  # noqa: F401
+from labs.kv.kv_lab import Lab
 from raft_group import RaftGroup
 from support import WATCHDOG, ci_or_full
 
 from engine.kv.client.store import Store
-
-CLERK_SECONDS = WATCHDOG
 
 
 class RealClock:
@@ -43,23 +41,6 @@ class KvGroup(RaftGroup):
             with suppress(FileNotFoundError):  # newer ones have replaced it meanwhile
                 return max(files, key=lambda path: path.name).read_bytes()
         return b""
-
-
-def request_timer(store: Store) -> Callable[[], None]:
-    """Return a function that makes the store's latest request time out at once."""
-    core: Any = store._connections().direct.core
-    submit, latest = core.submit, []
-
-    def submit_and_record(*arguments: Any, **options: Any) -> Any:
-        latest[:] = [submit(*arguments, **options)]
-        return latest[0]
-
-    def time_out() -> None:
-        for request in latest:
-            request.deadline = 1
-
-    core.submit = submit_and_record
-    return time_out
 
 
 class KvLab(Lab):
