@@ -363,6 +363,8 @@ def deposed_leader(make: Make) -> None:
     lab = make(3)
     observer = lab.clerk()
     observer.put("k", "")
+    # A leader holds a request back while an entry is uncommitted, such as that of its format level.
+    lab.until(lambda: all(s.applied == s.last for s in lab.statuses().values()), "an idle group")
     error = append_to_deaf_leader(lab, unique_text(0, 0))
     observer.append("k", ".")  # commits or replaces every earlier entry
     if unique_text(0, 0) in observer.get("k"):
