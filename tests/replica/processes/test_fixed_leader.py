@@ -16,10 +16,10 @@ def test_leader_stays_until_it_is_replaced(tmp_path):
         old, before = group.fix_leader(), term(group)
         others = [name for name in group.names if name != old]
         isolate(group, old)
-        until = group.admin_client(old).status().up_ms + 1500  # more than any other timeout
-        eventually(lambda: group.admin_client(old).status().up_ms > until)
+        until = group.await_status(old).up_ms + 1500  # more than any other timeout
+        eventually(lambda: group.await_status(old).up_ms > until)
         assert (group.fix_leader([old]), term(group)) == (old, before)
-        assert {status.leader for status in group.statuses().values()} == {group.ids[old]}
+        assert {group.await_status(name).leader for name in group.names} == {group.ids[old]}
         assert group.fix_leader(others, wanted=others[1]) == others[1]
         assert group.fix_leader([old]) == old, "it cannot know of the new leader"
         group.proxy.heal()
