@@ -279,7 +279,3 @@ def print_table(title: str, table: Table) -> None:
         ours, *others = seconds.values()
         cells += [f"{other / ours:,.2f} ×" if other and ours else "" for other in others]
         print(f"| {' | '.join(cells)} |")
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

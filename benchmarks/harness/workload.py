@@ -13,8 +13,9 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ import engine
 import engine_cmd
 from engine.bench.machine import IN_MEMORY, filesystem
 from harness.system_info import ROOT, describe, environment
+from harness.targets import Target, target_lines, target_values
 
 HERE = ROOT / "benchmarks"
 
@@ -80,6 +82,26 @@ def run_and_report(
     save_report(options.folder / f"{name}.json", machine, report)
     show(report, machine)
     return code
+
+
+def run_parts(
+    name: str,
+    parts: Mapping[str, Callable[[argparse.Namespace, Path], Iterable[Target]]],
+    options: argparse.Namespace,
+) -> int:
+    """Like `run_and_report`, for the functions that `--parts` selects, which yield targets."""
+    targets: list[Target] = []
+    with work_folder(options.folder, name) as work:
+        for part in options.parts:
+            progress(part)
+            (work / part).mkdir()
+            targets += parts[part](options, work / part)
+        machine = describe(work)
+    save_report(options.folder / f"{name}.json", machine, {"goals": target_values(targets)})
+    progress("")
+    print(target_lines(targets), end="\n\n")
+    print_machine(machine)
+    return 0
 
 
 def save_report(path: Path, machine: dict[str, Any], report: dict[str, Any]) -> None:
@@ -167,6 +189,15 @@ def make_parser(doc: str | None, rounds: int) -> argparse.ArgumentParser:
 def parse_counts(text: str) -> tuple[int, ...]:
     """Parse comma-separated numbers."""
     return tuple(map(int, text.split(",")))
+
+
+def add_names(
+    parser: argparse.ArgumentParser, flag: str, known: Iterable[str], default: str = "all"
+) -> None:
+    """Add an option that selects some of the `known` names."""
+    names = tuple(known)
+    about = f"of {','.join(names)}; all, or '' for none (default %(default)s)"
+    parser.add_argument(flag, type=partial(parse_names, names), default=default, help=about)
 
 
 def parse_names(known: Sequence[str], text: str) -> tuple[str, ...]:

@@ -23,13 +23,7 @@ from pathlib import Path
 from harness import system_info
 from harness.rounds import Competitor, Result, Rounds, run_rounds
 from harness.targets import Target
-from harness.workload import (
-    Workload,
-    make_parser,
-    run_workload,
-    warm_bytecode,
-    work_folder,
-)
+from harness.workload import make_parser
 
 from jobs import competitors, inputs, report
 from jobs import corpus_forms as forms
@@ -38,6 +32,7 @@ from jobs.expected_output import compare
 from jobs.footprint import Footprint
 from jobs.inputs import Corpus, parse_size, size_name
 from jobs.report import MB
+from jobs.table_workload import TableWorkload
 
 BOOK_BYTES = 20_000
 LARGE_BOOK_BYTES = 125_000
@@ -78,18 +73,16 @@ def with_seconds(name: str, wall: float | None) -> str:
     return name if wall is None else f"{name} {wall:.3f} s"
 
 
-class Corpora(Workload):
+class Corpora(TableWorkload):
     """Benchmark with one table for each row of ROWS. A row generates its inputs when it begins."""
 
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         super().__init__(options, work)
         self.data = options.folder.resolve() / "corpora"
-        self.tables: list[report.Table] = []
         self.goals: list[Target] = []
-        self.missing: competitors.Missing = {}
 
-    def prepare(self) -> None:
-        warm_bytecode()
+    def targets(self) -> tuple[Target, ...]:
+        return tuple(self.goals)
 
     def execute(self) -> None:
         for name in self.options.only:
@@ -132,12 +125,9 @@ class Corpora(Workload):
         limits = Rounds(rounds, self.options.timeout, self.options.timeout)
         return run_rounds(taking, files, size, self.work, limits)
 
-    def add_table(self, title: str, *rows: Result) -> dict[str, Result]:
+    def add_rows(self, title: str, *rows: Result) -> dict[str, Result]:
         """Print and keep a table. Returns its rows by name."""
-        table = report.Table("corpora", title, "MB/s are of the plain text.", rows)
-        self.tables.append(table)
-        self.wrong += report.wrong_answers(table)
-        print(report.table_lines(table), end="\n\n", flush=True)
+        self.add_table(report.Table("corpora", title, "MB/s are of the plain text.", rows))
         return {row.name: row for row in rows}
 
     def add_ratio(
@@ -157,7 +147,7 @@ class Corpora(Workload):
         """Measure competitors that read `given` together with P."""
         taking = (self.engine("P", plain.inputs), *taking)
         rows = self.measure(plain.bytes, taking, {plain.inputs, given}, self.options.rounds)
-        return self.add_table(title, *rows)
+        return self.add_rows(title, *rows)
 
     def beside_reader(
         self, what: str, given: Inputs, raw: Inputs, package: str, *program: str
@@ -173,14 +163,14 @@ class Corpora(Workload):
             taking.append(Competitor(name, "floor", workers, lambda _: command))
         read = {self.text.inputs, given, raw}
         rows = self.measure(self.text.bytes, taking, read, self.options.rounds)
-        self.add_ratio(title, self.add_table(title, *rows), "engine", ["P", name], 1.25)
+        self.add_ratio(title, self.add_rows(title, *rows), "engine", ["P", name], 1.25)
 
     def watched(self, title: str, size: int, given: Inputs) -> Footprint | None:
         """Return the peaks of one word count, or None if its output is wrong."""
         peaks = Footprint(self.work)
         ours = self.engine("engine, sampled", given)._replace(watch=peaks.sample)
         (row,) = self.measure(size, [ours], [given], rounds=0)
-        self.add_table(title, row._replace(first=row.first._replace(tree=peaks.memory)))
+        self.add_rows(title, row._replace(first=row.first._replace(tree=peaks.memory)))
         return peaks if seconds(row) else None
 
     # --- rows ------------------------------------------------------------------------------------
@@ -233,9 +223,7 @@ class Corpora(Workload):
                 continue
             command = competitors.program_command([*program, str(size)], workers, given)
             taking.append(Competitor(peer.name, "peer", workers, command, ours.check))
-        rows = self.add_table(
-            title, *self.measure(text.bytes, taking, [given], self.options.rounds)
-        )
+        rows = self.add_rows(title, *self.measure(text.bytes, taking, [given], self.options.rounds))
         wall = seconds(rows[ours.name])
         peers = {peer.name: seconds(rows.get(peer.name)) for peer in NGRAM_PEERS}
         best = min(filter(None, peers.values()), default=None)
@@ -280,7 +268,7 @@ class Corpora(Workload):
             self.goals.append(Target(f"{title}: peak {what}", value, 1000, "MB"))
         taking = [self.engine("large", large), self.engine("small", small)]
         first, second = self.measure(size, taking, [large, small], min(3, self.options.rounds))
-        rows = self.add_table(title, first, second._replace(bytes=text.bytes))
+        rows = self.add_rows(title, first, second._replace(bytes=text.bytes))
         ours, base = size / MB / rows["large"].wall, text.bytes / MB / rows["small"].wall
         rates = f"{title}: {ours:.0f} MB/s, relative to {base:.0f} MB/s of the small archive"
         ratio = ours / base if all(map(seconds, rows.values())) else None
@@ -341,12 +329,4 @@ def parse() -> argparse.Namespace:
 
 
 def main() -> int:
-    options = parse()
-    with work_folder(options.folder, "corpora") as work:
-        machine = system_info.describe(work, options.peers_python)
-        print(report.machine_lines(machine), end="\n\n", flush=True)
-        run = Corpora(options, work)
-        code = run_workload(run)
-    results = report.Results(machine, tuple(run.tables), tuple(run.goals), run.missing)
-    report.finish(results, options.folder / "corpora.json")
-    return code
+    return Corpora.main("corpora", parse())

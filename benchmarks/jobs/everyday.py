@@ -29,8 +29,8 @@ from itertools import pairwise
 from pathlib import Path
 
 from harness import system_info
-from harness.rounds import Competitor, Rounds, run_rounds
-from harness.workload import make_parser
+from harness.rounds import Competitor
+from harness.workload import add_names, make_parser
 
 from jobs import competitors, inputs, report
 from jobs.competitors import PEERS, Candidate, Inputs, Peer
@@ -54,16 +54,14 @@ START_SECONDS = 120
 
 def parse() -> argparse.Namespace:
     parser = make_parser(__doc__, rounds=5)
+    add_names(parser, "--jobs", SIZES)
     add = parser.add_argument
-    add("--jobs", default=",".join(SIZES), help="by comma (default %(default)s)")
     add("--size", help=f"of the input, such as 100M (default {SIZES})")
     add("--workers", type=int, default=2, help="of each competitor (default %(default)s)")
     add("--patience", type=float, default=400, help="seconds for the rounds of a competitor")
     add("--quick", action="store_true", help="small inputs and one run each, to test the programs")
+    parser.set_defaults(only=(), timeout=1800)
     options = parser.parse_args()
-    options.jobs = options.jobs.split(",")
-    if unknown := set(options.jobs) - set(SIZES):
-        parser.error(f"there is no job {', '.join(sorted(unknown))}")
     if options.quick:
         options.size, options.rounds = options.size or "300K", 0
     return options
@@ -205,13 +203,9 @@ class Everyday(TableWorkload):
         )
 
     def measure(self, job: str, offers: Sequence[Candidate], given: Inputs) -> None:
-        selected, missing = competitors.select_runnable(offers, [])
-        self.missing |= missing
         size = sum(path.stat().st_size for path in given.paths)
-        rounds = Rounds(self.options.rounds, 1800, self.options.patience)
-        rows = run_rounds(selected, given.paths, size, self.work, rounds)
         about = f"{size / 1e6:,.0f} MB; {self.options.workers} workers."
-        self.add_table(report.Table("everyday", job, about, tuple(rows)))
+        self.add_table(report.Table("everyday", job, about, self.compete(offers, given)))
 
 
 def main() -> int:

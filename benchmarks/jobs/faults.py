@@ -250,7 +250,3 @@ def main() -> int:
     if options.quick:
         options.size, options.python_size, options.rounds = 100_000_000, 2_000_000, 0
     return run_and_report("faults", JobFaults, options, show)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -22,8 +22,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from harness.rounds import Competitor, Rounds, run_rounds
-from harness.workload import make_parser
+from harness.rounds import Competitor
+from harness.workload import add_names, make_parser
 
 from jobs import competitors, inputs, report
 from jobs.competitors import PEERS, Inputs, Peer
@@ -46,8 +46,8 @@ OWN_NETWORK = ("unshare", "--map-root-user", "--net")
 
 def parse() -> argparse.Namespace:
     parser = make_parser(__doc__, rounds=5)
+    add_names(parser, "--jobs", JOBS)
     add = parser.add_argument
-    add("--jobs", default=",".join(JOBS), help="by comma (default %(default)s)")
     add("--only", default="", help="competitors whose name contains one of these, by comma")
     add("--size", help=f"of the input, such as 100M (default {SIZES})")
     add("--workers", type=int, default=2, help="of each competitor (default %(default)s)")
@@ -57,9 +57,6 @@ def parse() -> argparse.Namespace:
     add("--quick", action="store_true", help="small inputs and one run each, to test the programs")
     options = parser.parse_args()
     options.only = [word.strip() for word in options.only.split(",") if word.strip()]
-    options.jobs = options.jobs.split(",")
-    if unknown := set(options.jobs) - set(JOBS):
-        parser.error(f"there is no job {', '.join(sorted(unknown))}")
     if options.quick:
         options.size, options.rounds = options.size or "500K", 0
     return options
@@ -97,12 +94,8 @@ class PythonJobs(TableWorkload):
         offers += [
             (one.name, partial(self.peer, one, job, given)) for one in (BY_HAND, *FRAMEWORKS)
         ]
-        selected, missing = competitors.select_runnable(offers, options.only)
-        self.missing |= missing
-        rounds = Rounds(options.rounds, options.timeout, options.patience)
-        rows = run_rounds(selected, given.paths, corpus.bytes, self.work, rounds)
         about = f"{corpus.about}; {keys:,} keys; {options.workers} workers."
-        return report.Table("python job", job, about, tuple(rows))
+        return report.Table("python job", job, about, self.compete(offers, given))
 
     def peer(self, peer: Peer, job: str, given: Inputs) -> Competitor | str:
         """Return the competitor, or the reason why it is missing."""

@@ -23,7 +23,7 @@ from operator import le
 from pathlib import Path
 
 from harness import system_info
-from harness.rounds import Competitor, Rounds, run_rounds
+from harness.rounds import Competitor
 from harness.workload import evict, make_parser
 
 from jobs import competitors, inputs, report
@@ -125,15 +125,13 @@ class Sort(TableWorkload):
             ("GNU sort", self.gnu_sort),
             ("synced copy", self.copy),
         ]
-        selected, self.missing = competitors.select_runnable(offers, options.only)
-        rounds = Rounds(options.rounds, options.timeout, options.patience)
-        rows = run_rounds(selected, self.given.paths, size, self.work, rounds)
+        rows = self.compete(offers, self.given)
         about = (
             f"{size // RECORD_BYTES:,} random records of {RECORD_BYTES} bytes;"
             f" {options.workers} workers or threads with {options.memory} MiB together."
         )
         title, figures = f"sort, {inputs.size_name(size)}", {"memory": options.memory << 20}
-        self.add_table(report.Table("sort", title, about, tuple(rows), figures))
+        self.add_table(report.Table("sort", title, about, rows, figures))
 
     def engine(self, name: str, *flags: str) -> Competitor:
         workers = self.options.workers

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import argparse
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from harness import system_info
+from harness.rounds import Result, Rounds, run_rounds
+from harness.targets import Target
 from harness.workload import Workload, run_workload, warm_bytecode, work_folder
 
 from jobs import competitors, report
@@ -26,6 +29,19 @@ class TableWorkload(Workload):
     def prepare(self) -> None:
         warm_bytecode()
 
+    def compete(
+        self, offers: Sequence[competitors.Candidate], given: competitors.Inputs
+    ) -> tuple[Result, ...]:
+        """Measure the competitors that can run, with the rounds and limits of the options."""
+        options, size = self.options, sum(path.stat().st_size for path in given.paths)
+        selected, missing = competitors.select_runnable(offers, options.only)
+        self.missing |= missing
+        rounds = Rounds(options.rounds, options.timeout, options.patience)
+        return tuple(run_rounds(selected, given.paths, size, self.work, rounds))
+
+    def targets(self) -> tuple[Target, ...]:
+        return check_targets(self.tables)
+
     def add_table(self, table: report.Table) -> None:
         self.tables.append(table)
         self.wrong += report.wrong_answers(table)
@@ -39,7 +55,8 @@ class TableWorkload(Workload):
             machine = system_info.describe(work, workload.build.python)
             print(report.machine_lines(machine), end="\n\n", flush=True)
             code = run_workload(workload)
-        tables = tuple(workload.tables)
-        results = report.Results(machine, tables, check_targets(tables), workload.missing)
+        results = report.Results(
+            machine, tuple(workload.tables), workload.targets(), workload.missing
+        )
         report.finish(results, options.folder / f"{name}.json")
         return code

@@ -31,8 +31,8 @@ from harness.targets import target_lines
 from harness.workload import (
     HERE,
     Workload,
+    add_names,
     engine_command,
-    parse_names,
     progress,
     run_workload,
     warm_bytecode,
@@ -61,12 +61,8 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     add("--workers", type=int, default=0, help="processes or threads each (default: every core)")
     add("--only", default="", help="competitors whose name contains one of these, by comma")
     add("--all-peers", action="store_true", help="also the slow ones, not only Rust")
-    for flag, names, default in (
-        ("--parts", PARTS, "start,words"),
-        ("--corpora", CORPORA, "books,repeated,natural"),
-    ):
-        about = f"of {','.join(names)}, or all (default %(default)s)"
-        add(flag, type=partial(parse_names, names), default=default, help=about)
+    add_names(parser, "--parts", PARTS, "start,words")
+    add_names(parser, "--corpora", CORPORA, "books,repeated,natural")
     add("--quick", action="store_true", help="small corpora and quick peers: under a minute")
     add("--limit-source", type=Path, metavar="FILE", help="wc_limit.c, instead of limit.c")
     add("--texts", type=Path, metavar="DIR", help="real books instead of generated ones")

@@ -27,6 +27,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -286,15 +287,12 @@ class ManyWatchesWorkload(Workload):
     def execute(self) -> None:
         rounds = range(self.options.rounds)
         for number, lanes in product(rounds, self.options.lanes):
-            group = EngineCluster(self.work / f"ours-{lanes}-{number}")
-            try:
+            with closing(EngineCluster(self.work / f"ours-{lanes}-{number}")) as group:
                 series = ProbeSeries(group, lanes, self.options)
                 try:
                     series.run()
                 finally:
                     self.phases += series.phases
-            finally:
-                group.close()
 
 
 def medians(phases: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:

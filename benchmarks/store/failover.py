@@ -19,8 +19,6 @@ from pathlib import Path
 from harness.workload import progress
 
 from engine.bench.stopwatch import last_lines
-from engine.bench.store_benchmark import measure_failover
-from engine.bench.store_workload import MIXES, Load
 from store.servers.base import VALUE_BYTES, Servers
 from store.servers.engine_store import EngineStore
 
@@ -36,25 +34,20 @@ def measure_engine(work: Path, kills: int) -> dict[str, list[float]]:
         ours.fill()
         for failure, turn in product(SIGNALS, range(kills)):
             progress(f"failover: ours, {failure}, {turn + 1}/{kills}")
-            load, fault = Load(MIXES["W"], clients=1), SIGNALS[failure]
-            result = measure_failover(ours.generator, ours.temporary, load, 1.0, fault)
-            taken[failure].append(result.failover_ms)
+            taken[failure].append(ours.measure_failover(SIGNALS[failure]))
     return taken
 
 
 def measure_peer(peer: type[Servers], work: Path, load: Path, kills: int) -> list[float]:
     """Measure failovers of a peer after SIGKILL, with the peer's own client."""
     taken = []
-    servers = peer(work / f"{peer.name}-killed", load)
-    try:
+    with closing(peer(work / f"{peer.name}-killed", load)) as servers:
         servers.fill()
         for turn in range(kills):
             progress(f"failover: {peer.name}, killed, {turn + 1}/{kills}")
             servers.find_leader()
             taken.append(_kill_peer_leader_once(servers))
             servers.restart_killed()
-    finally:
-        servers.close()
     return taken
 
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 import csv
 import shutil
 import subprocess
+from contextlib import closing
 from statistics import median
 from typing import Any, ClassVar
 
@@ -74,15 +75,12 @@ def main() -> int:
     if not shutil.which("redis-benchmark"):
         parser.error("redis-benchmark is not here: install redis-tools")
     with work_folder(options.folder, "gateway") as work:
-        store = GatewayStore(work / "store")
-        try:
+        with closing(GatewayStore(work / "store")) as store:
             store.fill()
             for way in GOALS:
                 store.measure(*NATIVE[way], 1.0)
                 store.redis(*way, 20_000)
             found = measure(store, options.rounds, options.seconds)
-        finally:
-            store.close()
         machine = describe(work)
     save_report(options.folder / "gateway.json", machine, {"gateway": found})
     progress("")

@@ -26,7 +26,6 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from hashlib import sha1
 from importlib.util import find_spec
 from pathlib import Path
@@ -34,17 +33,8 @@ from statistics import median
 from typing import NamedTuple, TypeVar
 
 import psutil
-from harness.system_info import describe
-from harness.targets import Target, target_lines, target_values
-from harness.workload import (
-    HERE,
-    make_parser,
-    parse_names,
-    print_machine,
-    progress,
-    save_report,
-    work_folder,
-)
+from harness.targets import Target
+from harness.workload import HERE, add_names, make_parser, run_parts
 
 from engine.bench.stopwatch import rotated
 from engine.testing import TemporaryStore
@@ -258,8 +248,8 @@ PARTS = {"list": one_list, "script": script, "celery": celery, "bullmq": bullmq,
 
 def main() -> int:
     parser = make_parser(__doc__, rounds=5)
-    add, about = parser.add_argument, f"of {','.join(PARTS)} (default: all)"
-    add("--parts", type=partial(parse_names, tuple(PARTS)), default="all", help=about)
+    add_names(parser, "--parts", PARTS)
+    add = parser.add_argument
     add("--seconds", type=float, default=3.0, help="of a turn of list and script")
     add("--clients", type=int, default=64, help="for each command; BullMQ's concurrency")
     add("--jobs", type=int, default=5000, help="of a turn of celery and bullmq")
@@ -270,15 +260,4 @@ def main() -> int:
     for program in ("redis-server", *["npm"] * ("bullmq" in options.parts)):
         if not shutil.which(program):
             parser.error(f"{program} is not here: install the package of that name")
-    targets: list[Target] = []
-    with work_folder(options.folder, "queues") as work:
-        for name in options.parts:
-            progress(name)
-            (work / name).mkdir()
-            targets += PARTS[name](options, work / name)
-        machine = describe(work)
-    save_report(options.folder / "queues.json", machine, {"goals": target_values(targets)})
-    progress("")
-    print(target_lines(targets), end="\n\n")
-    print_machine(machine)
-    return 0
+    return run_parts("queues", PARTS, options)

@@ -30,21 +30,10 @@ from pathlib import Path
 from statistics import median
 
 import psutil
-from harness.system_info import describe
-from harness.targets import Target, target_lines, target_values
-from harness.workload import (
-    make_parser,
-    parse_names,
-    print_machine,
-    progress,
-    run_workload,
-    save_report,
-    work_folder,
-)
+from harness.targets import Target
+from harness.workload import add_names, make_parser, run_parts, run_workload
 
 from engine.bench.stopwatch import rotated
-from engine.bench.store_benchmark import measure_failover
-from engine.bench.store_workload import MIXES, Load
 from engine.kv.client import Store
 from engine.testing import TemporaryStore
 from store import failover, shards
@@ -171,9 +160,7 @@ def stopped_leader(options: Options, work: Path) -> Iterator[Target]:
         ours.fill()
         for _ in range(options.rounds):
             ours.run("put", 1000, 3 * options.seconds)
-            load = Load(MIXES["W"], clients=1)
-            turn = measure_failover(ours.generator, ours.temporary, load, 1.0, signal.SIGSTOP)
-            taken.append(turn.failover_ms)
+            taken.append(ours.measure_failover(signal.SIGSTOP))
     text = f"next write after the leader was stopped ({min(taken):.0f} to {max(taken):.0f} ms)"
     yield Target(text, median(taken), failover.GOALS["stopped"][0], "ms")
 
@@ -213,20 +200,8 @@ PARTS = {
 
 def main() -> int:
     parser = make_parser(__doc__, rounds=5)
-    add, about = parser.add_argument, f"of {','.join(PARTS)} (default: all)"
-    add("--parts", type=partial(parse_names, tuple(PARTS)), default="all", help=about)
+    add_names(parser, "--parts", PARTS)
+    add = parser.add_argument
     add("--release", metavar="PYTHON", help="interpreter that has release 0.2 of engine")
     add("--seconds", type=float, default=1.0, help="of each turn")
-    options = parser.parse_args()
-    targets: list[Target] = []
-    with work_folder(options.folder, "requests") as work:
-        for name in options.parts:
-            progress(name)
-            (work / name).mkdir()
-            targets += PARTS[name](options, work / name)
-        machine = describe(work)
-    save_report(options.folder / "requests.json", machine, {"goals": target_values(targets)})
-    progress("")
-    print(target_lines(targets), end="\n\n")
-    print_machine(machine)
-    return 0
+    return run_parts("requests", PARTS, parser.parse_args())

@@ -304,7 +304,3 @@ def main() -> int:
         for name in flags.names or MEASUREMENTS:
             MEASUREMENTS[name](flags.rounds)
     return 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -32,7 +32,6 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -40,9 +39,9 @@ import psutil
 from harness.targets import target_values
 from harness.workload import (
     Workload,
+    add_names,
     make_parser,
     parse_counts,
-    parse_names,
     progress,
     run_and_report,
 )
@@ -197,13 +196,9 @@ class StoreWorkload(Workload):
 
 def main() -> int:
     parser = make_parser(__doc__, rounds=5)
+    add_names(parser, "--peers", PEERS, "etcd,redis")
+    add_names(parser, "--loads", PROTOCOLS, "put,get")
     add = parser.add_argument
-    for flag, names, default in (
-        ("--peers", PEERS, "etcd,redis"),
-        ("--loads", PROTOCOLS, "put,get"),
-    ):
-        about = f"of {','.join(names)}; all, or '' for none (default %(default)s)"
-        add(flag, type=partial(parse_names, tuple(names)), default=default, help=about)
     add("--seconds", type=float, default=1.0, help="of each turn")
     add("--kills", type=int, default=0, help="failovers of engine, and a third as many of a peer")
     add("--keys", type=int, default=0, help="measure memory and recovery with this many keys")

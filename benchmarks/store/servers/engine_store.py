@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from pathlib import Path
+from signal import Signals
 from typing import Any, ClassVar
 
+from engine.bench.store_benchmark import measure_failover
 from engine.bench.store_engine import StoreTarget
 from engine.bench.store_load import LoadGenerator, warm_up_seconds
 from engine.bench.store_target import Target
@@ -53,16 +55,12 @@ class EngineStore(Store):
         return work  # its load generator is a part of the package
 
     def start(self) -> None:
-        self.cluster = self.start_replicas()
-        target = self.resources.enter_context(StoreTarget(self.cluster, timeout=WAIT_SECONDS))
-        self.generator = key_generator(target)
-
-    def start_replicas(self) -> str:
-        """Start the store, and return its folder."""
         self.folder.mkdir()
         store = TemporaryStore(proxy=False, dir=self.folder, **self.options)
         self.temporary = self.resources.enter_context(store)
-        return store.cluster
+        self.cluster = store.cluster
+        target = self.resources.enter_context(StoreTarget(self.cluster, timeout=WAIT_SECONDS))
+        self.generator = key_generator(target)
 
     def find_leader(self) -> None:
         self.pids, self.leader = self.temporary.pids(), self.temporary.leader()
@@ -80,6 +78,11 @@ class EngineStore(Store):
 
     def run(self, protocol: str, clients: int, seconds: float) -> dict[str, Any]:
         return run_load(self.generator, protocol, clients, seconds)
+
+    def measure_failover(self, fault: Signals) -> float:
+        """Send the leader a signal, and return the milliseconds until one client's next write."""
+        load = Load(MIXES["W"], clients=1)
+        return measure_failover(self.generator, self.temporary, load, 1.0, fault).failover_ms
 
     def close(self) -> None:
         self.resources.close()
