@@ -147,16 +147,23 @@ class Keeper(Closeable):
     def close(self) -> None:
         """End the keeper and all its descendants, and remove the folders; a second call does
         nothing."""
-        with suppress(OSError):  # `close` is not enough: a forked process may have a copy
-            self._channel.shutdown(socket.SHUT_RDWR)
-        self._channel.close()
-        try:
-            self._process.wait(EXIT_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        end_by_channel(self._process, self._channel, EXIT_SECONDS)
         for folder in filter(None, (self.folder, self.sockets)):
             shutil.rmtree(folder, ignore_errors=True)
+
+
+def end_by_channel(
+    process: subprocess.Popen[bytes] | KeptProcess, channel: socket.socket, timeout: float
+) -> None:
+    """Close the channel that a process serves, and kill the process if it does not exit then."""
+    with suppress(OSError):  # `close` is not enough: a forked process may have a copy
+        channel.shutdown(socket.SHUT_RDWR)
+    channel.close()
+    try:
+        process.wait(timeout)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
 
 
 class KeptProcess:

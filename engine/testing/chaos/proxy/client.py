@@ -30,7 +30,7 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
-from engine.testing.chaos.keeper import Keeper, KeptProcess
+from engine.testing.chaos.keeper import Keeper, KeptProcess, end_by_channel
 from engine.testing.chaos.proxy.links import DIRECTIONS, Counts
 from engine.testing.simulator.message_faults import MessageFaults
 from engine.wire.addresses import check_dial
@@ -186,19 +186,7 @@ class Proxy(Closeable):
 
     def close(self) -> None:
         """End the proxy process and all connections through it, and remove its folder."""
-        if self._channel.fileno() >= 0:
-            # Closing is not enough: a process forked meanwhile may hold a copy, and the proxy would
-            # never see the end of the channel.
-            try:
-                self._channel.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                pass  # the proxy has exited already
-            self._channel.close()
-        try:
-            self._process.wait(EXIT_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        end_by_channel(self._process, self._channel, EXIT_SECONDS)
         if self.directory:
             shutil.rmtree(self.directory, ignore_errors=True)
 
