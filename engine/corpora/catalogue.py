@@ -79,11 +79,11 @@ def find_catalogue() -> str:
     raise FileNotFoundError(f"{FILE} is in none of {', '.join(folders)}: install engine again.")
 
 
-def load_catalogue(path: str | None = None) -> Catalogue:
-    """Load a catalogue, by default the installed one."""
+def load_catalogue() -> Catalogue:
+    """Load the installed catalogue."""
     import tomllib
 
-    with open(path or find_catalogue(), "rb") as file:
+    with open(find_catalogue(), "rb") as file:
         data = tomllib.load(file)
     assert data["version"] == 1, f"catalogue version {data['version']}"
     editions = {name: _edition(name, entry) for name, entry in data["editions"].items()}

@@ -47,7 +47,6 @@ DIGEST_BYTES = 32
 CHUNK_BYTES_MAX = 1 << 30
 SYNC_BYTES = 1 << 20
 """Bytes written between syncs: a burst would delay the syncs of the log."""
-READ_BYTES = 1 << 20
 TAKING, RECEIVING = ".taking", ".receiving"
 
 
