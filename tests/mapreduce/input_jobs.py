@@ -33,6 +33,16 @@ class Collect(Job):
         yield from values
 
 
+class Rows(Job):
+    records = "csv"
+
+    def map(self, document, row):
+        yield "", row
+
+    def reduce(self, key, rows):
+        return ((key, row) for row in rows)
+
+
 def request(*inputs, skip_bad=0, resume=False, encoding="", **options) -> Request:
     """Return the request to run `Collect` in this process, with `out` in the working directory."""
     return Request(

@@ -3,11 +3,26 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import NamedTuple
 
 from support import import_or_skip
 
-from engine.mapreduce import Job, client
+from engine.mapreduce import Job, Pipeline, client
+from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.outputs.output_reader import read_output
+
+
+class TwoSteps(Pipeline):
+    class Same(Job):
+        def reduce(self, key, values):
+            yield key, sum(values)
+
+    steps = (WordCount, Same)
+
+
+class Span(NamedTuple):
+    low: int
+    high: int
 
 
 def run(job, form, out="out", inputs=("in.txt",), **fields):

@@ -20,11 +20,6 @@ from engine.mapreduce import Count, CountDistinct, Distinct, Job, Max, Mean, Min
 pytestmark = pytest.mark.forked_programs
 
 
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def through_tables(aggregation, pairs, cuts):
     """Return the results after the pairs have passed a table, with a step before each of `cuts`."""
     table, segments = GroupTable(1, 1 << 20, "any", aggregation), []

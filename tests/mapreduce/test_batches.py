@@ -28,11 +28,6 @@ class Rows(Job):
         yield None, batch
 
 
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def rows(name, data, columns=(), job=Rows, **arguments):
     Path(name).write_bytes(data)
     job = type("Some", (job,), {"batch_columns": dict(columns), "__module__": __name__})

@@ -16,11 +16,10 @@ from engine.storage.journal import Journal
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
+def folder(tmp_path):
     (tmp_path / "in").mkdir()
     (tmp_path / "in" / "a.txt").write_text("a rose is a rose\n")
     (tmp_path / "in" / "b.txt").write_text("is a\n")
-    monkeypatch.chdir(tmp_path)
     return tmp_path
 
 

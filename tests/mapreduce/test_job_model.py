@@ -20,21 +20,14 @@ from engine.kernels.shuffle import LargeGroup
 from engine.mapreduce import Job, progress, run
 from engine.mapreduce.outputs.output_formats import OutputFormat
 
-pytestmark = pytest.mark.usefixtures("folder")
-
-
-@pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
 
 def write(lines, name="in.txt"):
     Path(name).write_text("".join(f"{line}\n" for line in lines))
     return name
 
 
-def numbers(count=30_000, seed=1):
-    random = Random(seed)
+def numbers(count=30_000):
+    random = Random(1)
     return [int(random.gauss(0, 10_000)) for _ in range(count)]
 
 

@@ -19,11 +19,6 @@ from engine.errors import UsageError
 from engine.mapreduce import Job, JoinJob, client, run
 
 
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def write(lines, name="in.txt"):
     Path(name).parent.mkdir(parents=True, exist_ok=True)
     Path(name).write_text("".join(f"{line}\n" for line in lines))

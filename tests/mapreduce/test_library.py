@@ -38,7 +38,6 @@ LONGEST = [("b", "bee"), ("n", "not"), ("o", "or"), ("t", "to")]
 
 @pytest.fixture(autouse=True)
 def books(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
     (tmp_path / "temporary").mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "temporary"))
     (tmp_path / "books").mkdir()

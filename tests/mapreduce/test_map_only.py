@@ -24,11 +24,6 @@ class Lines(Job):
         yield None, line
 
 
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 @pytest.fixture
 def lines():
     """Return the lines of `in`, which has small files, a large one and a stream."""

@@ -69,8 +69,7 @@ COMMAND = ("mr", "run", "steps.py", "in.txt", "--out", "out", "--reducers", "1",
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text("to be or not to be\n")
     Path("steps.py").write_text(PROGRAM)
 

@@ -33,7 +33,6 @@ PARTITIONS = 2
 def folder(tmp_path, monkeypatch):
     with tarfile.open(STORED) as archive:
         archive.extractall(tmp_path, filter="data")
-    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
 
 

@@ -10,16 +10,16 @@ import zipfile
 from pathlib import Path
 
 import pytest
+from mapreduce.input_jobs import leave_killed_job
 
 from engine.errors import JobFailed, RefusedError
 from engine.kernels.checksum import crc32c
 from engine.kernels.words import LETTERS
-from engine.mapreduce import messages, runners
+from engine.mapreduce import messages
 from engine.mapreduce.apps import index
 from engine.mapreduce.client import Request, run
 from engine.mapreduce.inputs.input_files import InputFile, file_identity
 from engine.mapreduce.inputs.input_list import DisplayNames
-from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.storage.journal import Journal
 
 JOB = """
@@ -40,7 +40,6 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     (tmp_path / "in" / "a.txt").write_text("nai\u0308ve\n")  # decomposed: a letter and its mark
     (tmp_path / "resume_helper.py").write_text("N = 1\n")
     (tmp_path / "job.py").write_text(JOB)
-    monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(str(tmp_path))
     yield tmp_path
     sys.modules.pop("resume_helper", None)
@@ -54,26 +53,8 @@ def output(folder: Path) -> str:
     return (folder / "out" / "mr-out-0").read_text()
 
 
-def leave_killed_job(monkeypatch: pytest.MonkeyPatch, job_request: Request) -> None:
-    """Leave the files of a job that was killed when its plan was in the journal."""
-
-    class Killed(BaseException):
-        pass
-
-    def die(*_: object, **more: object) -> None:
-        raise Killed
-
-    with monkeypatch.context() as patch:
-        patch.setattr(runners, "_run_scheduler", die)
-        patch.setattr(runners, "remove_tree", lambda path: None)
-        patch.setattr(OutputDirectory, "release", lambda self, keep=False: self._unlock())
-        with pytest.raises(Killed):
-            run(job_request)
-    assert os.path.exists("out/.job/journal")
-
-
-def test_a_changed_module_is_noticed_like_a_changed_job_file(folder, monkeypatch):
-    leave_killed_job(monkeypatch, request("job.py"))
+def test_a_changed_module_is_noticed_like_a_changed_job_file(folder):
+    leave_killed_job(request("job.py"))
     (folder / "resume_helper.py").write_text("N = 1000\n")
     with pytest.raises(RefusedError, match="a module that it imports has changed"):
         run(request("job.py", resume=True))
@@ -96,7 +77,7 @@ def test_a_module_in_a_zip_file_is_compared_too(folder, monkeypatch):
     (folder / "resume_helper.py").unlink()
     monkeypatch.syspath_prepend("library.zip")
     pack("N = 1\n")
-    leave_killed_job(monkeypatch, request("job.py"))
+    leave_killed_job(request("job.py"))
     pack("N = 1000\n")
     with pytest.raises(RefusedError, match="a module that it imports has changed"):
         run(request("job.py", resume=True))
@@ -107,7 +88,7 @@ def test_a_module_in_a_zip_file_is_compared_too(folder, monkeypatch):
 
 def test_import_error_on_resume_keeps_the_killed_job(folder, monkeypatch):
     """The environment may be wrong by mistake; the job can still be resumed in the right one."""
-    leave_killed_job(monkeypatch, request("job.py"))
+    leave_killed_job(request("job.py"))
     (folder / "resume_helper.py").rename(folder / "elsewhere.py")
     sys.modules.pop("resume_helper", None)
     with pytest.raises(JobFailed, match="cannot import 'resume_helper'"):
@@ -117,8 +98,8 @@ def test_import_error_on_resume_keeps_the_killed_job(folder, monkeypatch):
     assert output(folder) == "n 1\n"
 
 
-def test_another_encoding_is_refused(folder, monkeypatch):
-    leave_killed_job(monkeypatch, request("wordcount"))
+def test_another_encoding_is_refused(folder):
+    leave_killed_job(request("wordcount"))
     with pytest.raises(RefusedError, match="--encoding was different"):
         run(request("wordcount", resume=True, encoding="cp1252"))
 
@@ -141,14 +122,14 @@ def starts_over(monkeypatch: pytest.MonkeyPatch, job_request: Request) -> bool:
 def test_inline_job_that_uses_hash_starts_over(folder, monkeypatch):
     """The killed process had another hash seed, so its runs would not match later ones."""
     (folder / "job.py").write_text(HASHING)
-    leave_killed_job(monkeypatch, request("job.py"))
+    leave_killed_job(request("job.py"))
     assert starts_over(monkeypatch, request("job.py"))
     assert output(folder) == "n 1\n"
 
 
 @pytest.mark.parametrize("app", ["job.py", "index"])
 def test_inline_job_without_hash_is_resumed(folder, monkeypatch, app):
-    leave_killed_job(monkeypatch, request(app))
+    leave_killed_job(request(app))
     assert not starts_over(monkeypatch, request(app))
 
 
@@ -159,7 +140,7 @@ def test_inline_job_of_a_program_starts_over(folder, monkeypatch):
     monkeypatch.syspath_prepend(str(folder))
     job = find_job_class("job:Count")
     job_request = request(job_name_of(job), job=job)
-    leave_killed_job(monkeypatch, job_request)
+    leave_killed_job(job_request)
     assert starts_over(monkeypatch, job_request)
     sys.modules.pop("job")
 
@@ -173,9 +154,9 @@ def test_job_on_workers_starts_over_when_program_values_changed(folder, monkeypa
     (folder / "job.py").write_text(text.replace("resume_helper.N", "int(STARTED > 0)"))
     job = find_job_class("job:Count")
     job_request = request(job_name_of(job), job=job, on="local", workers=1)
-    leave_killed_job(monkeypatch, job_request)
+    leave_killed_job(job_request)
     assert not starts_over(monkeypatch, job_request)
-    leave_killed_job(monkeypatch, job_request._replace(force=True))
+    leave_killed_job(job_request._replace(force=True))
     sys.modules["job"].STARTED += 1
     assert starts_over(monkeypatch, job_request)
     assert output(folder) == "n 1\n"
@@ -254,7 +235,7 @@ def test_a_job_that_e89d710_began_reads_the_files_of_a_backup_folder(folder):
 def test_inputs_keep_their_names_when_the_job_is_resumed_from_another_folder(folder, monkeypatch):
     (folder / "in" / "b").mkdir()
     (folder / "in" / "b" / "a.txt").write_text("ve\n")
-    leave_killed_job(monkeypatch, request("index"))
+    leave_killed_job(request("index"))
     monkeypatch.chdir(folder / "in")
     run(request("index", inputs=(".",), out="../out", resume=True))
     assert output(folder) == "nai\u0308ve 1 in/a.txt\nve 1 in/b/a.txt\n"
@@ -284,10 +265,10 @@ def test_names_of_many_inputs_take_linear_time():
     assert calls(400) < 5 * calls(100)
 
 
-def test_a_compressed_input_is_decoded_again_when_a_job_starts_over(folder, monkeypatch):
+def test_a_compressed_input_is_decoded_again_when_a_job_starts_over(folder):
     (folder / "in" / "b.gz").write_bytes(gzip.compress(b"one\ntwo\n"))
     (folder / "job.py").write_text(HASHING)
-    leave_killed_job(monkeypatch, request("job.py"))
+    leave_killed_job(request("job.py"))
     run(request("job.py", resume=True))
     assert output(folder) == "n 3\n"
 

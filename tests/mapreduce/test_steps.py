@@ -24,8 +24,7 @@ EXAMPLES = ROOT / "tests/mapreduce/jobs"
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text("to be or not to be\n")
 
 

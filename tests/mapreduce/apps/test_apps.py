@@ -185,12 +185,11 @@ def test_a_native_job_loads_without_regular_expressions() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-def test_documents_with_equal_base_names_are_distinguished(tmp_path, monkeypatch):
+def test_documents_with_equal_base_names_are_distinguished(tmp_path):
     """They are named by their paths as given, as in the output of `grep -r`."""
     for name in ("site/a/index.html", "site/b/index.html", "site/only.html"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text("whale\n")
-    monkeypatch.chdir(tmp_path)
     client.run(client.Request("index", ("site/",), "out", on="inline", reducers=1))
     names = "only.html,site/a/index.html,site/b/index.html"
     assert (tmp_path / "out" / "mr-out-0").read_text() == f"whale 3 {names}\n"
@@ -200,9 +199,8 @@ def test_documents_with_equal_base_names_are_distinguished(tmp_path, monkeypatch
     assert lines == "site/a/index.html:whale\nsite/b/index.html:whale\n"
 
 
-def test_job_output_as_input_is_read_without_its_manifest(tmp_path, monkeypatch):
+def test_job_output_as_input_is_read_without_its_manifest(tmp_path):
     (tmp_path / "in.txt").write_text("a b b\n")
-    monkeypatch.chdir(tmp_path)
     client.run(client.Request("wordcount", ("in.txt",), "first", on="inline"))
     client.run(client.Request("wordcount", ("first",), "second", on="inline", reducers=1))
     assert (tmp_path / "second" / "mr-out-0").read_text() == "a 1\nb 1\n"

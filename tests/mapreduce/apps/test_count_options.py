@@ -21,6 +21,7 @@ from mapreduce.corpora import (
     write,
 )
 from mapreduce.input_jobs import leave_killed_job
+from mapreduce.orders import files_of
 from support import ci_or_full
 
 from engine.errors import EngineError, RefusedError, UsageError
@@ -30,16 +31,6 @@ from engine.mapreduce.inputs import gutenberg
 from engine.mapreduce.outputs.output_committer import read_manifest
 
 both_executors = pytest.mark.parametrize("job", ["wordcount", PythonCount])
-
-
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
-def output_of(folder: str) -> dict[str, bytes]:
-    """Return the files of an output, with its manifest."""
-    return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
 
 
 # --- n-grams and --min-count ---------------------------------------------------------------------
@@ -219,7 +210,7 @@ def test_half_done_job_resumes_to_the_same_output(app, options, monkeypatch):
     limit, scanned = None, []
     resumed = client.run(request(app, **options)._replace(resume=True))
     assert len(scanned) < total
-    assert output_of("out") == output_of("whole")
+    assert files_of("out") == files_of("whole")
     assert (resumed.counters, resumed.warnings) == (whole.counters, whole.warnings)
 
 
@@ -359,7 +350,7 @@ def test_fast_path_equals_the_python_executor(pattern, field, monkeypatch):
     monkeypatch.setattr(text_executors, "make_text_executor", python_executor.PythonExecutor)
     plain = client.run(job._replace(out="plain"))
     assert read_manifest("fast") == read_manifest("plain")
-    assert output_of("fast") == output_of("plain")
+    assert files_of("fast") == files_of("plain")
     for name in ("counters", "warnings", "samples", "words", "distinct"):
         assert getattr(fast, name) == getattr(plain, name)
 

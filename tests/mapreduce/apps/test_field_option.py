@@ -56,11 +56,6 @@ JOBS = ["wordcount", "index", "grep", PythonCount, PythonIndex, PythonGrep]
 COUNTING_JOBS = ["wordcount", PythonCount]
 
 
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def check_job(job, name: str, texts: list[str], field: str = "text", **arguments):
     """Compare the result of one of `JOBS` for a file with that for its texts, and return it."""
     options, expected = {"field": field}, sorted(corpora.count_ngrams(texts).items())

@@ -19,8 +19,7 @@ SUM = "awk '{ n[$1]++ } END { for (word in n) print word \"\\t\" n[word] }' | so
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text("b\t2\na\t3\tx\nb\t1\nc\n")
 
 

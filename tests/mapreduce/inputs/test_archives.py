@@ -45,11 +45,6 @@ MEMBERS = [(name, text.encode()) for name, text in TEXTS]
 BOOKS = [(f"book{n}.txt", corpora.random_text(Random(n), 100).encode()) for n in range(3)]
 
 
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def failure(name: str, error=JobFailed, job="wordcount", **arguments) -> str:
     """Return the message with which a job fails, after checking that nothing is published."""
     with pytest.raises(error) as raised:

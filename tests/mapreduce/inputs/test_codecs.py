@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 import support
+from mapreduce.corpora import write
 from mapreduce.input_jobs import records
 
 from engine.errors import JobFailed, UsageError
@@ -32,20 +33,9 @@ FROM_SPARK = {
 EMPTY_FROM_SPARK = {"deflate": "789c030000000001", "lz4": "00000000", "snappy": "00000000"}
 
 
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 @pytest.fixture
 def pa():
     return support.import_or_skip("pyarrow", "parquet")
-
-
-def save(name: str, data: bytes) -> str:
-    Path(name).parent.mkdir(exist_ok=True)
-    Path(name).write_bytes(data)
-    return name
 
 
 def count_words(*inputs: str) -> str:
@@ -83,12 +73,12 @@ SUFFIXES = ["deflate", "snappy", "hadoop.lz4", "lz4", "br"]
 
 @pytest.mark.parametrize("codec", FROM_SPARK)
 def test_text_that_spark_has_compressed_is_read(pa, codec):
-    path = save(f"in/part-0.txt.{codec}", bytes.fromhex(FROM_SPARK[codec]))
-    save(f"in/part-1.txt.{codec}", bytes.fromhex(EMPTY_FROM_SPARK[codec]))
-    assert count_words("in") == count_words(save("plain.txt", TEXT))
+    path = write(f"in/part-0.txt.{codec}", bytes.fromhex(FROM_SPARK[codec]))
+    write(f"in/part-1.txt.{codec}", bytes.fromhex(EMPTY_FROM_SPARK[codec]))
+    assert count_words("in") == count_words(write("plain.txt", TEXT))
     with zipfile.ZipFile("one.zip", "w") as archive:
         archive.write(path)
-    twice = save(f"A.{codec.upper()}.gz", gzip.compress(Path(path).read_bytes()))
+    twice = write(f"A.{codec.upper()}.gz", gzip.compress(Path(path).read_bytes()))
     for name in ("in", shutil.make_archive("in", "gztar", "in"), "one.zip", twice):
         assert records(name) == ROSES, name
 
@@ -99,7 +89,7 @@ def test_large_file_is_read_by_the_name_under_its_suffix(pa, suffix):
     rows = [{"id": str(number), "key": draw.randbytes(60).hex()} for number in range(3000)]
     text = "id,key\n" + "".join(f"{row['id']},{row['key']}\n" for row in rows)
     name = f"a.csv.{suffix.removeprefix('hadoop.')}"
-    assert records(save(name, compress(pa, suffix, text.encode()))) == rows
+    assert records(write(name, compress(pa, suffix, text.encode()))) == rows
 
 
 @pytest.mark.parametrize("suffix", SUFFIXES)
@@ -107,9 +97,9 @@ def test_file_that_is_cut_is_called_incomplete(pa, suffix):
     data = compress(pa, suffix, random.Random(1).randbytes(110_000).hex().encode())
     for size in (40, len(data) // 2, len(data) - 5):
         with pytest.raises(JobFailed, match=rf"a\.{suffix}: the file is damaged or incomplete"):
-            records(save(f"a.{suffix}", data[:size]))
+            records(write(f"a.{suffix}", data[:size]))
     with pytest.raises(JobFailed, match="the gzip data ends too early"):
-        records(save(f"a.{suffix}.gz", gzip.compress(data)[:-30_000]))
+        records(write(f"a.{suffix}.gz", gzip.compress(data)[:-30_000]))
 
 
 @pytest.mark.parametrize("codec", ["snappy", "lz4"])
@@ -117,7 +107,7 @@ def test_changed_bytes_of_hadoops_blocks_never_crash_the_reader(pa, codec):
     data, refused = bytes.fromhex(FROM_SPARK[codec]), 0
     for at in range(0, len(data), 2):
         try:
-            records(save(f"a.{codec}", data[:at] + b"\xff" + data[at + 1 :]))
+            records(write(f"a.{codec}", data[:at] + b"\xff" + data[at + 1 :]))
         except (JobFailed, UsageError):
             refused += 1
     assert refused >= 8
@@ -126,14 +116,14 @@ def test_changed_bytes_of_hadoops_blocks_never_crash_the_reader(pa, codec):
 def test_zlib_is_read_without_isal(monkeypatch):
     monkeypatch.setitem(sys.modules, "isal.igzip_lib", None)
     monkeypatch.setattr(compression, "_find_decoder", compression._find_decoder.__wrapped__)
-    assert records(save("no-suffix", zlib.compress(TEXT))) == ROSES
+    assert records(write("no-suffix", zlib.compress(TEXT))) == ROSES
 
 
 def test_codec_of_pyarrow_is_refused_without_it(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     monkeypatch.delitem(sys.modules, "engine.mapreduce.inputs.decoding.arrow_codecs", raising=False)
     with pytest.raises(UsageError, match=r"a\.snappy is .*Hadoop's Snappy.* pip install .*pyarrow"):
-        records(save("a.snappy", bytes.fromhex(FROM_SPARK["snappy"])))
+        records(write("a.snappy", bytes.fromhex(FROM_SPARK["snappy"])))
 
 
 def zstd_with_window(bits: int) -> bytes:
@@ -143,16 +133,16 @@ def zstd_with_window(bits: int) -> bytes:
 
 
 def test_zstd_with_a_long_window_is_read():
-    assert records(save("a.zst", zstd_with_window(31))) == ROSES
+    assert records(write("a.zst", zstd_with_window(31))) == ROSES
     with pytest.raises(UsageError, match=r"a\.zst has a zstd window of more than 2 GiB"):
-        records(save("a.zst", zstd_with_window(32)))
+        records(write("a.zst", zstd_with_window(32)))
 
 
 def test_zstd_with_a_dictionary_is_not_called_damaged():
     zstd = import_module(ZSTD_MODULE)
     known = zstd.train_dict([b"%d roses and %d" % (n, n * n) for n in range(500)], 1000)
     with pytest.raises(UsageError, match="with a zstd dictionary"):
-        records(save("a.zst", zstd.compress(TEXT, zstd_dict=known)))
+        records(write("a.zst", zstd.compress(TEXT, zstd_dict=known)))
 
 
 REFUSED = {
@@ -175,7 +165,7 @@ REFUSED = {
 def test_other_format_is_refused_by_name(name):
     data, what = REFUSED[name]
     with pytest.raises(UsageError, match=f"{name} is .*{what}"):
-        count_words(save(name, data))
+        count_words(write(name, data))
 
 
 @pytest.mark.parametrize("rows", [0, 3, 20_000])
@@ -206,13 +196,13 @@ def test_orc_and_arrow_are_refused_as_text_and_as_parquet(pa, rows):
     ],
 )
 def test_text_that_resembles_another_format_is_read(name, text):
-    assert records(save(name, text.encode())) == [text]
+    assert records(write(name, text.encode())) == [text]
 
 
 def test_parquet_with_the_suffix_of_its_codec_is_read(pa):
     file = io.BytesIO()
     import_module("pyarrow.parquet").write_table(pa.table({"a": [1]}), file)
-    assert records(save("a.parquet.snappy", file.getvalue())) == [{"a": 1}]
+    assert records(write("a.parquet.snappy", file.getvalue())) == [{"a": 1}]
 
 
 PAGE = b"\n<!DOCTYPE html>\n<title>404 Not Found</title>"
@@ -230,8 +220,8 @@ FAILED_DOWNLOADS = [
 
 @pytest.mark.parametrize(("name", "data", "reason"), FAILED_DOWNLOADS)
 def test_failed_download_is_not_read_as_text(name, data, reason):
-    save(f"in/{name}", data)
-    save("in/b.txt", TEXT)
+    write(f"in/{name}", data)
+    write("in/b.txt", TEXT)
     for source in ("in", shutil.make_archive("in", "tar", "in")):
         for read in (count_words, records):
             with pytest.raises(JobFailed, match=rf"{name}.* \({reason}"):

@@ -9,23 +9,13 @@ from random import Random
 import pytest
 from mapreduce import corpora
 from mapreduce.corpora import PythonCount, compress, run_inline, tar_of, write
+from mapreduce.input_jobs import Rows
 from support import ci_or_full
 
-from engine.mapreduce import Job
 from engine.mapreduce.inputs.records import csv_syntax
 
 PIECES = ["one", "two", "été", "𐐀", "12", " ", *",;\t|:", *"\"\"''\\^#", "\n", "\r\n", "\n#"]
 SEEDS = range(ci_or_full(16, 2000))
-
-
-class Rows(Job):
-    records = "csv"
-
-    def map(self, document, row):
-        yield "", row
-
-    def reduce(self, key, rows):
-        return ((key, row) for row in rows)
 
 
 def random_dialect(rng: Random) -> dict:
@@ -86,8 +76,7 @@ def random_file(rng: Random) -> tuple[str, dict[str, str], list[dict[str, str]]]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_jobs_get_the_rows_of_the_csv_module(seed, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def test_jobs_get_the_rows_of_the_csv_module(seed, monkeypatch):
     rng = Random(seed)
     text, options, expected = random_file(rng)
     corpora.cut_small(monkeypatch, rng)

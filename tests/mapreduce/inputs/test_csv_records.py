@@ -29,7 +29,6 @@ from engine.mapreduce.inputs.records import csv_syntax
 from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.loading.job_loader import create_job
 
-pytestmark = pytest.mark.usefixtures("folder")
 ROWS = [{"name": "Lovelace, Ada", "note": 'a "b"'}, {"name": "Zoë", "note": ""}]
 TEXT = 'name,note\n"Lovelace, Ada","a ""b"""\nZoë,\n'
 SEMICOLONS = 'name;note\nLovelace, Ada;"a ""b"""\nZoë;\n'
@@ -48,11 +47,6 @@ SAVED = {
     "spaces": 'name, note\n"Lovelace, Ada", "a ""b"""\nZoë, \n'.encode(),
     "concatenated": TEXT.replace("Zoë", "\ufeffname,note\nZoë").encode("utf-8-sig"),
 }
-
-
-@pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
 
 
 def save(data: str | bytes, name: str = "a.csv") -> str:

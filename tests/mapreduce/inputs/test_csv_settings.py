@@ -12,7 +12,7 @@ import pytest
 from documented_examples import run_page
 from mapreduce import corpora
 from mapreduce.corpora import PythonCount, command, compress, counts, run_inline, write
-from mapreduce.input_jobs import leave_killed_job, request
+from mapreduce.input_jobs import Rows, leave_killed_job, request
 from mapreduce.web_servers import Answer, scripted_server
 from support import import_or_skip
 
@@ -25,26 +25,11 @@ TABLE = "city,amount\nOslo,1\nLima,2\n"
 FILMS = 'id\ttitle\tyear\n1\t"Unfinished\t1999\n2\tPlain\t2000\n3\tThe 12"\t2001\n4\tLast\t2002\n'
 
 
-class Rows(Job):
-    records = "csv"
-
-    def map(self, document, row):
-        yield "", row
-
-    def reduce(self, key, rows):
-        return ((key, row) for row in rows)
-
-
 class ByCity(Rows):
     records = "auto"
 
     def map(self, document, row):
         yield row["city"], row["amount"]
-
-
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
 
 
 def read(text: str | bytes, name: str = "a.csv", job=Rows, **flags) -> tuple[list, str]:

@@ -24,11 +24,6 @@ from engine.testing.chaos.small_disk import SmallDisk
 MEGABYTE = 1 << 20
 
 
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 @pytest.fixture
 def disk(tmp_path):
     try:

@@ -29,11 +29,6 @@ TABLES = {
 """Two data files, and the metadata."""
 
 
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def make(folder, *names):
     for name in names:
         path = Path(folder, name)

@@ -27,15 +27,13 @@ def jobs(tmp_path_factory):
 
 
 @pytest.fixture
-def web(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def web():
     with scripted_server() as server:
         yield server
 
 
 @pytest.mark.parametrize("program", ["nginx", "apache2", "caddy"])
-def test_index_pages_give_all_files_under_their_real_names(program, jobs, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def test_index_pages_give_all_files_under_their_real_names(program, jobs):
     with tempfile.TemporaryDirectory(dir="/tmp") as top:  # only its owner can enter `tmp_path`
         home, folder = Path(top), Path(top, "site", "my logs")
         for name in (*NAMES, "_SUCCESS", ".hidden/a.txt", "../outside.txt", "../linked/a.txt"):

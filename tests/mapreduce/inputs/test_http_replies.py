@@ -36,8 +36,7 @@ def jobs(tmp_path_factory):
 
 
 @pytest.fixture
-def web(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def web():
     with scripted_server() as server:
         yield server
 

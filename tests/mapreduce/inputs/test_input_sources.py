@@ -20,11 +20,6 @@ from engine.mapreduce.inputs.input_list import DisplayNames
 from engine.mapreduce.inputs.listing import find_inputs
 
 
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def create(*names: str) -> None:
     """Write files whose only line is their name."""
     for name in names:

@@ -41,11 +41,6 @@ class InReduce(Texts):
         yield key, json.loads(values[0])["text"]
 
 
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 @pytest.mark.parametrize(
     ("job", "form"),
     [(AsValue, "text"), (AsKey, "text"), *((InReduce, one) for one in ("text", "csv", "pairs"))],

@@ -22,8 +22,7 @@ from engine.mapreduce.outputs.output_reader import read_output
 
 
 @pytest.fixture(autouse=True)
-def arrow(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def arrow():
     return import_or_skip("pyarrow", "parquet")
 
 

@@ -21,11 +21,6 @@ CITIES = ["Oslo", "São Paulo", "a/b=c", "100%", "%41", "a+b", "10:30", "", None
 ROWS = [{"n": str(n), "_day": "01", "city": city} for n, city in enumerate(CITIES)]
 
 
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def save_dataset(form: str = "parquet") -> str:
     """Write `ROWS` in folders, as pyarrow does."""
     table = import_or_skip("pyarrow", "parquet").Table.from_pylist(ROWS)

@@ -165,9 +165,8 @@ def with_newlines(text: str) -> str:
 
 
 @pytest.fixture
-def rng(request, seed, tmp_path, monkeypatch) -> Random:
+def rng(request, seed, monkeypatch) -> Random:
     """Return the generator of a case, which has chosen the cuts and the decoder of gzip."""
-    monkeypatch.chdir(tmp_path)
     rng = Random(request.node.name)
     corpora.cut_small(monkeypatch, rng)
     if rng.random() < 0.3:

@@ -20,8 +20,7 @@ INTEGERS = [0, 6, -1, 2**53 + 1, 2**60, -(2**63), 2**64 + 1, 10**25 + 1]
 
 
 @pytest.fixture(autouse=True)
-def arrow(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def arrow():
     return import_or_skip("pyarrow", "parquet")
 
 

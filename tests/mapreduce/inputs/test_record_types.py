@@ -10,6 +10,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from mapreduce.corpora import write
 from mapreduce.input_jobs import (
     Collect,
     collected,
@@ -28,28 +29,18 @@ from engine.mapreduce.inputs.records import parquet_records
 from engine.mapreduce.outputs.pair_files import pair_encoder
 
 
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
-def save(name: str, data: bytes) -> str:
-    Path(name).write_bytes(data)
-    return name
-
-
 def pair_lines(pairs: list) -> bytes:
     return b"".join(pair_encoder()(*pair) + b"\n" for pair in pairs)
 
 
 def test_auto_reads_each_file_by_its_name():
     inputs = [
-        save("a.CSV", b"x,y\n1,2\n"),
-        save("b.tsv.gz", gzip.compress(b"x,y\tz\n1,2\t3\n")),
-        save("c.ndjson", b'{"x": 1}\n'),
-        save("d.jsonl.gz", gzip.compress('"é"\r\n'.encode("utf-16"))),
-        save("e.pairs", pair_lines([(1, None)])),
-        save("f.json", b"{}\n"),
+        write("a.CSV", b"x,y\n1,2\n"),
+        write("b.tsv.gz", gzip.compress(b"x,y\tz\n1,2\t3\n")),
+        write("c.ndjson", b'{"x": 1}\n'),
+        write("d.jsonl.gz", gzip.compress('"é"\r\n'.encode("utf-16"))),
+        write("e.pairs", pair_lines([(1, None)])),
+        write("f.json", b"{}\n"),
     ]
     assert records(*inputs) == [
         {"x": "1", "y": "2"}, {"x,y": "1,2", "z": "3"}, {"x": 1}, "é", (1, None), "{}"
@@ -62,13 +53,13 @@ def test_auto_reads_each_file_by_its_name():
 
 def test_json_lines_are_any_values_and_blank_lines_are_none():
     text = '\ufeff{"a": "x\u2028y"}\r\n\n  \n null \n\ufeff1.5\n2'
-    assert records(save("a.jsonl", text.encode())) == [{"a": "x\u2028y"}, None, 1.5, 2]
+    assert records(write("a.jsonl", text.encode())) == [{"a": "x\u2028y"}, None, 1.5, 2]
 
 
 @pytest.mark.parametrize("line", ['{"a": 1', "{} {}", "[" * 100_000, "9" * 5000], ids=range(4))
 def test_line_that_is_not_json_is_named_or_skipped(line):
     sys.set_int_max_str_digits(4300)  # the default, which `engine kv` in this process has lifted
-    path = save("a.jsonl", f"1\n\n{line}\n2\n".encode())
+    path = write("a.jsonl", f"1\n\n{line}\n2\n".encode())
     with pytest.raises(JobFailed, match=r"byte 3 of \S+ \(line 3: .* not one JSON value"):
         records(path)
     assert records(path, skip_bad=1) == [1, 2]
@@ -80,13 +71,13 @@ def test_line_that_is_not_json_is_named_or_skipped(line):
 @pytest.mark.parametrize("head", [b"\x1f\x8b\x08", b"\xff\xfe", b"%PDF-", b"a\r"])
 def test_fixed_records_are_never_decoded(head):
     expected = [head.ljust(7, b"\0"), *(b"%07d" % n for n in range(20_000))]
-    path = save("a.bin", b"".join(expected))
+    path = write("a.bin", b"".join(expected))
     assert records(path, records="fixed", record_bytes=7, encoding="cp1252") == expected
 
 
 def test_wrong_record_size_is_refused():
     with pytest.raises(UsageError, match="has 5 bytes, which is not a multiple of the 2 bytes"):
-        records(save("a.bin", b"12345"), records="fixed", record_bytes=2)
+        records(write("a.bin", b"12345"), records="fixed", record_bytes=2)
     with pytest.raises(UsageError, match="needs record_bytes"):
         records("a.bin", records="fixed")
 
@@ -94,16 +85,16 @@ def test_wrong_record_size_is_refused():
 @pytest.mark.parametrize("compress", [bytes, gzip.compress])
 def test_pairs_are_not_taken_for_text(compress):
     pairs = [(0, "a\r\nb\r\n".encode("utf-16-le")), ("\r", b"\r\n"), ("\ufeff", 13)]
-    assert records(save("a.pairs", compress(pair_lines(pairs))), encoding="cp1252") == pairs
+    assert records(write("a.pairs", compress(pair_lines(pairs))), encoding="cp1252") == pairs
 
 
 def test_pairs_and_texts_are_not_mistaken_for_each_other():
     data = pair_lines([("a", 1), ("b", 2)])
     with pytest.raises(UsageError, match=r'a file of pairs, .* records = "pairs"'):
-        run(Request("wordcount", (save("a.pairs", data),), "out"))
+        run(Request("wordcount", (write("a.pairs", data),), "out"))
     for wrong in (b"a 1\n", data[:-1], data[:-2] + b"\n", b"\x92\xc1\n"):
         with pytest.raises(JobFailed, match="it is not a pair"):
-            records(save("a.pairs", wrong))
+            records(write("a.pairs", wrong))
 
 
 # --- Parquet -------------------------------------------------------------------------------------
@@ -126,7 +117,7 @@ def test_parquet_rows_are_dicts_of_python_values():
     (found,) = records_in(Collect(), range_blocks(Collect(), path, 0, Path(path).stat().st_size))
     assert found == row
     assert type(found["t"]) is datetime.datetime
-    assert records(path, save("b.parquet.gz", gzip.compress(Path(path).read_bytes()))) == [row] * 2
+    assert records(path, write("b.parquet.gz", gzip.compress(Path(path).read_bytes()))) == [row] * 2
     assert records(save_parquet({"a": pyarrow.array([], pyarrow.int8())})) == []
 
 
@@ -172,9 +163,9 @@ def test_parquet_errors_name_the_file_and_the_remedy(monkeypatch):
     with pytest.raises(UsageError, match=r'a Parquet file, .* records = "parquet"'):
         records(path, records="csv")
     with pytest.raises(UsageError, match=r'not a Parquet file .*records = "csv"'):
-        records(save("b.csv", b"a,b\n"), records="parquet")
+        records(write("b.csv", b"a,b\n"), records="parquet")
     with pytest.raises(JobFailed, match=r"c.parquet: the Parquet file is damaged"):
-        records(save("c.parquet", Path(path).read_bytes()[:-9]))
+        records(write("c.parquet", Path(path).read_bytes()[:-9]))
     monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
     with pytest.raises(UsageError, match=r"without pyarrow; install it with: .* 'pyarrow>="):
         records(path)

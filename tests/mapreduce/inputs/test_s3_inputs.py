@@ -75,8 +75,7 @@ def jobs(server, tmp_path_factory):
 
 
 @pytest.fixture
-def bucket(server, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def bucket(server):
     Path("scratch").mkdir()
     Path("in.txt").write_text("line\n")
     objects = Bucket()

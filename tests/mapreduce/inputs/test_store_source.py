@@ -39,10 +39,9 @@ def running_store(request, tmp_path_factory):
 
 
 @pytest.fixture
-def store(running_store, tmp_path, monkeypatch):
+def store(running_store):
     """Client of the store in `./store`, which is empty."""
     folder, client = running_store
-    monkeypatch.chdir(tmp_path)
     Path("store").symlink_to(folder)
     for entry in list(client.range()):
         client.delete(entry.key)
@@ -125,7 +124,6 @@ def test_keys_are_of_one_revision_while_transactions_change_them(store, monkeypa
 
 
 def test_store_that_is_down_is_named(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(store_source, "TIMEOUT_SECONDS", 0.1)
     with pytest.raises(ConnectionFailed):
         records(f"kv://ipc://{tmp_path}/none")

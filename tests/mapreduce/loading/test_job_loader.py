@@ -20,11 +20,10 @@ if __name__ == "__main__":
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
+def folder(tmp_path):
     (tmp_path / "one.py").write_text(ONE)
     (tmp_path / "two.py").write_text(ONE + "\nclass Other(Job):\n    pass\n")
     (tmp_path / "job_of_module.py").write_text(ONE)
-    monkeypatch.chdir(tmp_path)
     return tmp_path
 
 

@@ -17,9 +17,8 @@ WHERE = ([], ["--on", "inline"], ["--workers", "2"])
 
 
 @pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def folder(tmp_path: Path) -> Path:
     (tmp_path / "in.txt").write_text(TEXT)
-    monkeypatch.chdir(tmp_path)
     return tmp_path
 
 

@@ -33,7 +33,6 @@ PAGE = Path(__file__).parents[3] / "docs/jobs/running.md"
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     Path("jobs.py").write_text(JOBS)
     Path("in").mkdir()

@@ -47,8 +47,7 @@ worker.join(sys.argv[1])
 
 
 @pytest.fixture
-def start(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def start(tmp_path):
     Path("jobs.py").write_text(JOBS + HEAVY)
     Path("in").write_text("a\nb\n")
     with programs(tmp_path) as run:

@@ -8,13 +8,12 @@ import shutil
 from pathlib import Path
 
 import pytest
-from mapreduce.output_jobs import Killed, contents, emitting, kill_at, run
+from mapreduce.output_jobs import Killed, TwoSteps, contents, emitting, kill_at, run
 from support import import_or_skip
 
 from engine import mapreduce
 from engine.errors import NotFoundError, RefusedError, UsageError
-from engine.mapreduce import Job, Pipeline
-from engine.mapreduce.apps.wordcount import WordCount
+from engine.mapreduce import Job
 from engine.mapreduce.outputs.output_committer import read_manifest
 from engine.mapreduce.outputs.output_reader import read_output
 from engine.mapreduce.step_folder import LocalStepFolder
@@ -23,14 +22,6 @@ from engine.mapreduce.top_k import top_k
 PLACES = {"": "out/manifest.json", "hidden": "out/_manifest.json", "beside": ".out.manifest.json"}
 COUNTS = ["and 1", "sea 1", "the 2", "whale 1"]
 moved = pytest.mark.parametrize("where", ["hidden", "beside"])
-
-
-class TwoSteps(Pipeline):
-    class Same(Job):
-        def reduce(self, key, values):
-            yield key, sum(values)
-
-    steps = (WordCount, Same)
 
 
 class Concatenate(Job):
@@ -42,8 +33,7 @@ class Concatenate(Job):
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text("the whale and the sea\n")
 
 

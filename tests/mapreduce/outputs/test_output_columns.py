@@ -6,10 +6,9 @@ import os
 import signal
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
-from mapreduce.output_jobs import emitting, run, written
+from mapreduce.output_jobs import Span, emitting, run, written
 from support import ci_or_full, engine
 
 from engine.errors import JobFailed
@@ -21,11 +20,6 @@ from engine.mapreduce.outputs.output_reader import read_output
 ANN = {"id": 1, "email": "a@x", "city": "Oslo"}
 WITHOUT_EMAIL = [(1, ANN), (2, {"id": 2, "city": "Lima"})]
 EMAIL_FIRST = ("email", "id", "city")
-
-
-class Span(NamedTuple):
-    low: int
-    high: int
 
 
 @dataclass
@@ -48,8 +42,7 @@ class Lengths(Job):
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text("the whale and the sea\n")
 
 

@@ -83,8 +83,7 @@ def looks_like_formula(cell):
 
 
 @pytest.mark.parametrize("seed", range(ci_or_full(15, 1500)))
-def test_outputs_hold_the_table(seed, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def test_outputs_hold_the_table(seed):
     Path("in.txt").write_text("one line\n")
     rng = random.Random(seed)
     names = list(dict.fromkeys(random_text(rng) or "a" for _ in range(rng.randint(1, 5))))

@@ -13,15 +13,14 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from importlib import import_module
 from pathlib import Path
-from typing import NamedTuple
 from uuid import UUID
 
 import pytest
-from mapreduce.output_jobs import Killed, contents, emitting, kill_at, run, written
+from mapreduce.output_jobs import Killed, Span, TwoSteps, contents, emitting, kill_at, run, written
 from support import import_or_skip
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
-from engine.mapreduce import Job, Pipeline
+from engine.mapreduce import Job
 from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.outputs import output_rows, parquet_output
 from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
@@ -44,28 +43,14 @@ class Point:
     y: float
 
 
-class Span(NamedTuple):
-    low: int
-    high: int
-
-
 class PythonCount(WordCount):
     def map(self, document, record):
         for word in record.split():
             yield word, 1
 
 
-class TwoSteps(Pipeline):
-    class Same(Job):
-        def reduce(self, key, values):
-            yield key, sum(values)
-
-    steps = (WordCount, Same)
-
-
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text(TEXT)
 
 

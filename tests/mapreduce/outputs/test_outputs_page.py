@@ -11,8 +11,7 @@ from support import engine
 PAGE = Path(__file__).resolve().parents[3] / "docs/jobs/outputs.md"
 
 
-def test_examples(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
+def test_examples(capsys):
     try:
         run_page(PAGE, capsys)
     except BaseException:

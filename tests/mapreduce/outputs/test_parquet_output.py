@@ -23,8 +23,7 @@ EAST = timezone(timedelta(hours=2))
 
 
 @pytest.fixture(autouse=True)
-def arrow(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def arrow():
     return import_or_skip("pyarrow", "parquet")
 
 

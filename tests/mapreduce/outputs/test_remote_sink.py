@@ -24,8 +24,7 @@ URL = "memory://bucket/out"
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text("the whale and the sea\n")
     os.mkdir("scratch")
 

@@ -47,8 +47,7 @@ class Formulas(Pipeline):
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text("the whale and the sea\n")
 
 

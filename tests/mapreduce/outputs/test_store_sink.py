@@ -104,8 +104,7 @@ def target(replicas):
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder(monkeypatch):
     monkeypatch.setattr(store_sink, "TIMEOUT_SECONDS", WATCHDOG)
     Path("in.txt").write_text(TEXT)
     os.mkdir("scratch")

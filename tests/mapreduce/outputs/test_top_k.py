@@ -14,8 +14,7 @@ from engine_cmd.mr.results import print_summary
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def folder():
     Path("in.txt").write_text("the whale and the sea\n")
 
 

@@ -36,7 +36,6 @@ def s3():
 @pytest.fixture
 def bucket(s3, tmp_path, monkeypatch):
     """Work in a folder with orders, which a new bucket has too. Return its name."""
-    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     s3.create_bucket(Bucket=(name := os.urandom(6).hex()))
     write_orders(tmp_path)

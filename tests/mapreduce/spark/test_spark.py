@@ -373,14 +373,13 @@ def test_input_that_executors_cannot_reach(cluster, project):
 # --- the manual ----------------------------------------------------------------------------------
 
 
-def test_documented_examples(cluster, tmp_path, monkeypatch, capsys):
+def test_documented_examples(cluster, tmp_path, capsys):
     settings = cluster.settings() | SETTINGS
     text = (ROOT / "docs/jobs/spark.md").read_text()
     text = text.replace("--on spark://master:7077", shlex.join(flags_of(cluster)))
     text = text.replace('"spark://master:7077"', f"{cluster.address!r}, conf={settings!r}")
     page = tmp_path / "spark.md"
     page.write_text(text)
-    monkeypatch.chdir(tmp_path)
     programs = [block for _, block in blocks_of(page) if block.startswith("$ python")]
     run_page(page, capsys, left_out=programs)
     if ci_or_full(False, True):

@@ -44,9 +44,8 @@ class Words(Job):
 
 
 @pytest.fixture
-def no_master(tmp_path, monkeypatch):
+def no_master(monkeypatch):
     """Return a request whose master is a port of this test that accepts no connections."""
-    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     Path("in.txt").write_text("a b\n")
     with socket.socket() as unused:
