@@ -8,17 +8,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
 from raft.cluster import Cluster
 from scenario_runner import check_golden, scenarios
 
-SCENARIOS = scenarios(__file__)
 
-
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
+@scenarios(__file__, at_least=60)
 def test_scenario(path: Path) -> None:
     check_golden(path, Cluster())
-
-
-def test_scenarios_exist() -> None:
-    assert len(SCENARIOS) >= 60

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from time import monotonic
 from typing import Any
 from unittest.mock import patch
 
 import pytest
-import zmq
+from curve_keys import ListenerThread
 from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError, UsageError
@@ -18,56 +19,33 @@ from engine.mapreduce.messages import Scanned, Stop
 from engine.rpc import RetryingCall
 from engine.runtime import environment
 from engine.runtime.blocking_client import CallRunner, Client
-from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Received
+from engine.sansio import SECOND, Link, LinkChanged, Nanos
 from engine.wire import token_auth
-from engine.wire.endpoint import Listener
 
 UNANSWERED = -5
 
 
-class Service:
-    """Server thread that answers `Scanned(n)` with `Stop("n")`; a negative number only when it
-    is repeated, and `UNANSWERED` never."""
+class Service(ListenerThread):
+    """Answers a negative number only when it is repeated, and `UNANSWERED` never."""
 
     def __init__(self, address: str = "ipc://*", **options: Any) -> None:
-        self.listener = Listener(address, **({"roles": ("client",)} | options))
-        self.address = self.listener.address
-        self.events: list[Event] = []
-        self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
+        super().__init__(address=address, **({"token": None, "roles": ("client",)} | options))
 
-    def _run(self) -> None:
-        polled = [(source.socket, zmq.POLLIN) for source in self.listener.pollables()]
-        while not self._ended.is_set():
-            zmq.zmq_poll(polled, 10)
-            for event in self.listener.poll(100, 1 << 20):
-                self.events.append(event)
-                number = event.message.attempt if isinstance(event, Received) else UNANSWERED
-                if number >= 0 or (number != UNANSWERED and self.received().count(number) > 1):
-                    self.listener.send(event.link, Stop(str(number)))
+    def answer(self, link: Link, number: int) -> None:
+        if number >= 0 or (number != UNANSWERED and self.received().count(number) > 1):
+            super().answer(link, number)
 
     def received(self) -> list[int]:
-        return [e.message.attempt for e in self.events if isinstance(e, Received)]
+        return [message.attempt for message in self.messages()]
 
-    def close(self) -> None:
-        if not self._ended.is_set():
-            self._ended.set()
-            self._thread.join()
-            self.listener.close()
+
+Serve = Callable[..., Service]
 
 
 @pytest.fixture
-def serve() -> Iterator[Callable[..., Service]]:
-    services: list[Service] = []
-
-    def start(*arguments: Any, **options: Any) -> Service:
-        services.append(Service(*arguments, **options))
-        return services[-1]
-
-    yield start
-    for service in services:
-        service.close()
+def serve() -> Iterator[Serve]:
+    with ExitStack() as stack:
+        yield lambda *address, **options: stack.enter_context(closing(Service(*address, **options)))
 
 
 @pytest.fixture
@@ -125,7 +103,7 @@ class EchoClient(Client):
 # --- answers -------------------------------------------------------------------------------------
 
 
-def test_run_returns_answer_and_keeps_connection(serve: Callable[..., Service]) -> None:
+def test_run_returns_answer_and_keeps_connection(serve: Serve) -> None:
     service = serve()
     with EchoClient(service.address) as client:
         for number in range(1, 5):
@@ -136,7 +114,7 @@ def test_run_returns_answer_and_keeps_connection(serve: Callable[..., Service]) 
     assert [e.up for e in service.events if isinstance(e, LinkChanged)] == [True, False]
 
 
-def test_run_waits_for_late_server(serve: Callable[..., Service], folder: Path) -> None:
+def test_run_waits_for_late_server(serve: Serve, folder: Path) -> None:
     address = f"ipc://{folder}/s"
     with EchoClient(address, timeout=None) as client:
         starter = threading.Timer(0.1, serve, (address,))
@@ -145,9 +123,7 @@ def test_run_waits_for_late_server(serve: Callable[..., Service], folder: Path) 
         starter.join()
 
 
-def test_request_is_repeated_after_server_restart(
-    serve: Callable[..., Service], folder: Path
-) -> None:
+def test_request_is_repeated_after_server_restart(serve: Serve, folder: Path) -> None:
     address = f"ipc://{folder}/s"
     first = serve(address)
     with EchoClient(address) as client:
@@ -158,15 +134,13 @@ def test_request_is_repeated_after_server_restart(
     assert set(second.received()) == {2}
 
 
-def test_first_of_several_answers_is_returned(serve: Callable[..., Service]) -> None:
+def test_first_of_several_answers_is_returned(serve: Serve) -> None:
     service = serve()
     with EchoClient("ipc:///nowhere/at/all", service.address) as client:
         assert client.request(3) == (service.address, Stop("3"))
 
 
-def test_via_and_token_are_passed_to_connections(
-    serve: Callable[..., Service], tmp_path: Path
-) -> None:
+def test_via_and_token_are_passed_to_connections(serve: Serve, tmp_path: Path) -> None:
     token = str(tmp_path / "token")
     token_auth.make_token(token)
     service = serve("tcp://127.0.0.1:*", token=token)
@@ -176,7 +150,7 @@ def test_via_and_token_are_passed_to_connections(
         assert client.request(1) == ("ipc:///its/name", Stop("1"))
 
 
-def test_role_is_sent_to_server(serve: Callable[..., Service]) -> None:
+def test_role_is_sent_to_server(serve: Serve) -> None:
     service = serve(roles=("server",))
     with EchoClient(service.address, role="server") as client:
         client.request(1)
@@ -197,9 +171,7 @@ def test_missing_server_raises_connection_failed(monkeypatch: pytest.MonkeyPatch
             client.request(2)
 
 
-def test_unanswered_request_raises_outcome_unknown(
-    serve: Callable[..., Service],
-) -> None:
+def test_unanswered_request_raises_outcome_unknown(serve: Serve) -> None:
     service = serve()
     with EchoClient(service.address) as client:
         assert client.request(-1) == (service.address, Stop("-1")), "a request is repeated"
@@ -208,9 +180,7 @@ def test_unanswered_request_raises_outcome_unknown(
         assert client.request(2) == (service.address, Stop("2")), "the next call is a new one"
 
 
-def test_request_to_disconnected_server_raises_connection_failed(
-    serve: Callable[..., Service],
-) -> None:
+def test_request_to_disconnected_server_raises_connection_failed(serve: Serve) -> None:
     service = serve()
     with EchoClient(service.address) as client:
         client.request(1)
@@ -227,7 +197,7 @@ def test_request_to_disconnected_server_raises_connection_failed(
             client.request_briefly(3)
 
 
-def test_error_of_call_is_raised(serve: Callable[..., Service]) -> None:
+def test_error_of_call_is_raised(serve: Serve) -> None:
     service = serve()
     with EchoClient(service.address) as client:
         with pytest.raises(UsageError, match="Seven"):
@@ -235,7 +205,7 @@ def test_error_of_call_is_raised(serve: Callable[..., Service]) -> None:
         assert client.request(8) == (service.address, Stop("8"))
 
 
-def test_refused_connection_raises_at_once(serve: Callable[..., Service]) -> None:
+def test_refused_connection_raises_at_once(serve: Serve) -> None:
     service = serve(roles=("worker",))
     with (
         EchoClient(service.address, timeout=None) as client,
@@ -266,7 +236,7 @@ def test_missing_token_raises_at_once(tmp_path: Path) -> None:
         client.request(1)
 
 
-def test_refusal_of_uncontacted_server_is_ignored(serve: Callable[..., Service]) -> None:
+def test_refusal_of_uncontacted_server_is_ignored(serve: Serve) -> None:
     service = serve()
     with EchoClient(service.address) as client:
         with pytest.raises(RefusedError):
@@ -274,13 +244,13 @@ def test_refusal_of_uncontacted_server_is_ignored(serve: Callable[..., Service])
         assert client.request(2) == (service.address, Stop("2"))
 
 
-def test_refusal_of_one_server_does_not_end_call(serve: Callable[..., Service]) -> None:
+def test_refusal_of_one_server_does_not_end_call(serve: Serve) -> None:
     service = serve()
     with EchoClient("nonsense", service.address) as client:
         assert client.request(1) == (service.address, Stop("1"))
 
 
-def test_refused_connection_can_succeed_later(serve: Callable[..., Service]) -> None:
+def test_refused_connection_can_succeed_later(serve: Serve) -> None:
     service = serve(roles=("worker",))
     with EchoClient(service.address) as client:
         with pytest.raises(RefusedError):
@@ -306,7 +276,7 @@ def test_timeout_is_converted_to_nanoseconds(timeout: float | None, nanos: Nanos
     caller.close()
 
 
-def test_client_closes_connections_after_exception(serve: Callable[..., Service]) -> None:
+def test_client_closes_connections_after_exception(serve: Serve) -> None:
     service = serve()
     client = EchoClient(service.address)
     with pytest.raises(UsageError), client:

@@ -19,6 +19,9 @@ import psutil
 import pytest
 from support import ci_or_full, eventually, is_running, run
 
+from engine.errors import UsageError
+from engine.runtime.workers.supervisor import Supervisor
+
 ROOT = Path(__file__).resolve().parents[2]
 LINUX = sys.platform == "linux"
 FORK, SPAWN, FRESH, SPAWN_SEEDED = (
@@ -30,6 +33,7 @@ FORK, SPAWN, FRESH, SPAWN_SEEDED = (
 METHODS = [FORK, SPAWN, FRESH, SPAWN_SEEDED] if LINUX else [SPAWN, SPAWN_SEEDED]
 """Arguments of the supervisor for each way to start workers."""
 ZYGOTES = [FORK, FRESH]
+Family = tuple[subprocess.Popen[str], list[psutil.Process]]
 
 TARGETS = """
 import os, signal, sys, time
@@ -145,9 +149,7 @@ def wait_for_exit(family: list[psutil.Process] | list[int]) -> None:
 
 
 @pytest.fixture(params=ZYGOTES if LINUX else [SPAWN])
-def running(
-    program: Program, request: pytest.FixtureRequest
-) -> Iterator[tuple[subprocess.Popen[str], list[psutil.Process]]]:
+def running(program: Program, request: pytest.FixtureRequest) -> Iterator[Family]:
     """Start a program with three workers that wait forever, and its zygote."""
     process = program.start(
         f"""
@@ -299,9 +301,7 @@ def test_program_without_close_leaves_no_workers(program: Program, method: str) 
 
 
 @pytest.mark.skipif(not LINUX, reason="PR_SET_PDEATHSIG is Linux's")
-def test_sigkill_of_the_parent_leaves_no_workers(
-    running: tuple[subprocess.Popen[str], list[psutil.Process]],
-) -> None:
+def test_sigkill_of_the_parent_leaves_no_workers(running: Family) -> None:
     process, family = running
     assert len(family) == 4
     process.kill()
@@ -389,9 +389,7 @@ def test_process_that_cannot_be_started_is_reported(program: Program) -> None:
     assert "worker 5 cannot be started: Resource temporarily unavailable" in errors
 
 
-def test_ctrl_c_reaches_only_the_parent(
-    running: tuple[subprocess.Popen[str], list[psutil.Process]],
-) -> None:
+def test_ctrl_c_reaches_only_the_parent(running: Family) -> None:
     process, family = running
     for member in (*family, psutil.Process(process.pid)):
         member.send_signal(signal.SIGINT)
@@ -404,9 +402,7 @@ def test_ctrl_c_reaches_only_the_parent(
 
 
 @pytest.mark.skipif(not LINUX, reason="/proc is Linux's")
-def test_ps_shows_titles(
-    running: tuple[subprocess.Popen[str], list[psutil.Process]],
-) -> None:
+def test_ps_shows_titles(running: Family) -> None:
     _, family = running
 
     def titles() -> list[str]:
@@ -480,9 +476,6 @@ def test_system_without_pidfds_uses_spawn(program: Program, missing: str) -> Non
 
 
 def test_unknown_start_method_is_rejected() -> None:
-    from engine.errors import UsageError
-    from engine.runtime.workers.supervisor import Supervisor
-
     with pytest.raises(UsageError, match="fork or spawn"):
         Supervisor(print, method="forkserver")  # type: ignore[arg-type]
 
@@ -696,9 +689,6 @@ def test_close_does_not_wait_for_a_zygote_that_still_imports(program: Program) -
 
 
 def test_hash_seed_needs_an_importable_entry() -> None:
-    from engine.errors import UsageError
-    from engine.runtime.workers.supervisor import Supervisor
-
     for method in ("", "spawn"):
         with pytest.raises(UsageError, match="importable"):
             Supervisor(lambda *_: None, hash_seed=0, method=method)

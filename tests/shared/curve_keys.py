@@ -12,7 +12,7 @@ import zmq
 from support import WATCHDOG
 
 from engine.mapreduce.messages import Scanned, Stop
-from engine.sansio import Event, LinkChanged, Received
+from engine.sansio import Event, Link, LinkChanged, Received
 from engine.wire import keyring
 from engine.wire.endpoint import Listener
 from engine.wire.keyring import Allowed
@@ -69,10 +69,10 @@ class KeyFolders:
 
 
 class ListenerThread:
-    """Listener with keys that runs in a thread. It answers `Scanned(n)` with `Stop("n")`."""
+    """Listener that runs in a thread. It answers `Scanned(n)` with `Stop("n")`."""
 
-    def __init__(self, keys: str, address: str = LOOPBACK, **options: Any) -> None:
-        self.listener = Listener(address, token=keys, **options)
+    def __init__(self, token: str | None, address: str = LOOPBACK, **options: Any) -> None:
+        self.listener = Listener(address, token=token, **options)
         self.address, self.counts = self.listener.address, self.listener.counts
         self.events: list[Event] = []
         self._ended = threading.Event()
@@ -86,7 +86,10 @@ class ListenerThread:
             for event in self.listener.poll(100, 1 << 20):
                 self.events.append(event)
                 if isinstance(event, Received) and isinstance(event.message, Scanned):
-                    self.listener.send(event.link, Stop(str(event.message.attempt)))
+                    self.answer(event.link, event.message.attempt)
+
+    def answer(self, link: Link, number: int) -> None:
+        self.listener.send(link, Stop(str(number)))
 
     def links(self) -> list[tuple[str, str, bool]]:
         linked = [e for e in self.events if isinstance(e, LinkChanged)]
@@ -95,11 +98,11 @@ class ListenerThread:
     def messages(self) -> list[Any]:
         return [e.message for e in self.events if isinstance(e, Received)]
 
-    def close(self) -> None:
+    def close(self, linger_ms: int = 0) -> None:
         if not self._ended.is_set():
             self._ended.set()
             self._thread.join()
-            self.listener.close()
+            self.listener.close(linger_ms)
 
 
 class RawDealer:

@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
+import pytest
+
 from engine.errors import EngineError
 from engine.record import Record
 from engine.rpc import RetryingCall
@@ -43,9 +45,11 @@ class Runner(Protocol):
         """Return the output lines of one command."""
 
 
-def scenarios(test: str) -> list[Path]:
-    """Return the scripts beside a test file."""
-    return sorted((Path(test).parent / "scenarios").glob("*.txt"))
+def scenarios(test: str, at_least: int) -> pytest.MarkDecorator:
+    """Parametrize a test's `path` with the scripts beside its file."""
+    paths = sorted((Path(test).parent / "scenarios").glob("*.txt"))
+    assert len(paths) >= at_least, "scripts are missing"
+    return pytest.mark.parametrize("path", paths, ids=lambda path: path.stem)
 
 
 def run_script(text: str, runner: Runner) -> str:

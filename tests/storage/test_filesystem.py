@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 import pytest
-from memory_directory import MemoryDirectory
+from storage.memory_directory import MemoryDirectory
 
 from engine.storage.filesystem import IOV_MAX, Directory, LocalDirectory
 

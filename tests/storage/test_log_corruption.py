@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from memory_directory import MemoryDirectory
-from reference_log import (
+from storage.memory_directory import MemoryDirectory
+from storage.reference_log import (
     LogWriter,
     ReferenceLog,
     end_of,

@@ -1,21 +1,25 @@
 """Format of log segments: golden files, reference decoder, positions, headers.
 
-The golden files were written by version 1 and never change. `python
+The golden files were written by version 1 and never change. `PYTHONPATH=tests python
 tests/storage/test_log_format.py` writes them, for a new version.
 """
 
 from __future__ import annotations
 
 import struct
-import sys
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-import reference_log_format as oracle
-from memory_directory import MemoryDirectory
-from reference_log import LogWriter, ReferenceGroup, ReferenceLog, entry, log_contents, salts
+from storage import reference_log_format as oracle
+from storage.memory_directory import MemoryDirectory
+from storage.reference_log import (
+    LogWriter,
+    ReferenceGroup,
+    ReferenceLog,
+    entry,
+    log_contents,
+    salts,
+)
 
 from engine.kernels.wal_records import RecordBatch
 from engine.storage import log_format

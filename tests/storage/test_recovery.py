@@ -8,8 +8,8 @@ from bisect import bisect_right
 from typing import Any
 
 import pytest
-from memory_directory import Crash, MemoryDirectory, crash_states, fail_at
-from reference_log import (
+from storage.memory_directory import Crash, MemoryDirectory, crash_states, fail_at
+from storage.reference_log import (
     TINY,
     LogWriter,
     ReferenceGroup,

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from memory_directory import Crash, MemoryDirectory, crash_states, fail_at
+from storage.memory_directory import Crash, MemoryDirectory, crash_states, fail_at
 from support import ci_or_full
 
 from engine.errors import DamagedData, RefusedError

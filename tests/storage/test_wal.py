@@ -9,8 +9,8 @@ import threading
 from pathlib import Path
 
 import pytest
-from memory_directory import MemoryDirectory, crash_states, fail_at
-from reference_log import TINY, LogWriter, entry, log_contents, run_random_writes, salts
+from storage.memory_directory import MemoryDirectory, crash_states, fail_at
+from storage.reference_log import TINY, LogWriter, entry, log_contents, run_random_writes, salts
 from support import ci_or_full
 
 from engine.errors import EngineError

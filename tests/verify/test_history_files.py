@@ -7,7 +7,7 @@ import random
 from typing import Any
 
 import pytest
-from oracles import random_history
+from verify.oracles import random_history
 
 from engine.errors import UsageError
 from engine.verify import history

@@ -14,7 +14,8 @@ from itertools import groupby
 from typing import Any
 
 import pytest
-from oracles import (
+from support import ci_or_full
+from verify.oracles import (
     MISTAKES,
     corrupted,
     is_linearizable,
@@ -22,7 +23,6 @@ from oracles import (
     random_history,
     search_orders,
 )
-from support import ci_or_full
 
 from engine.verify import linearizable
 from engine.verify.history import Operation

@@ -9,7 +9,7 @@ from html.parser import HTMLParser
 from typing import Any
 
 import pytest
-from oracles import corrupted, random_history
+from verify.oracles import corrupted, random_history
 
 from engine.verify.history import Operation
 from engine.verify.linearizable import (

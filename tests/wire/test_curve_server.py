@@ -7,7 +7,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -301,15 +301,14 @@ def test_messages_of_revoked_connection_are_dropped(people: KeyFolders, serve: S
 
 def test_client_connects_after_key_is_allowed(people: KeyFolders, serve: Serve) -> None:
     service = serve(roles=("client",))
-    outgoing = ReconnectingDialer(service.address, role="client", token=people.path("stranger"))
-    try:
+    with closing(
+        ReconnectingDialer(service.address, role="client", token=people.path("stranger"))
+    ) as outgoing:
         poll_until(outgoing, lambda: outgoing.last_error)
         assert "does not allow our key stranger" in str(outgoing.last_error)
         people.allow("n1", stranger="client")
         poll_until(outgoing, lambda: outgoing.link)
         assert outgoing.last_error is None
-    finally:
-        outgoing.close()
 
 
 @pytest.mark.parametrize("how", ["nonsense\n", None])
@@ -442,8 +441,7 @@ def test_impostor_server_receives_no_hello(people: KeyFolders) -> None:
     """The impostor has a key, but not one that the client allows."""
     people.allow("stranger", stranger="replica", client="client")
     people.allow("client", n1="replica", n2="replica")
-    service = ListenerThread(people.path("stranger"), roles=("client",))
-    try:
+    with closing(ListenerThread(people.path("stranger"), roles=("client",))) as service:
         with (
             Dialer(service.address, role="client", token=people.path("client")) as dialer,
             pytest.raises(ConnectionFailed, match="has no key that"),
@@ -451,23 +449,18 @@ def test_impostor_server_receives_no_hello(people: KeyFolders) -> None:
             dialer.connect(WATCHDOG)
         assert service.events == []
         assert service.counts["received"] == 0
-    finally:
-        service.close()
 
 
 def test_server_without_keys_receives_no_hello(people: KeyFolders, tmp_path: Path) -> None:
     token = str(tmp_path / "token")
     token_auth.make_token(token)
-    service = ListenerThread(token, roles=("client",))
-    try:
+    with closing(ListenerThread(token, roles=("client",))) as service:
         with (
             Dialer(service.address, role="client", token=people.path("client")) as dialer,
             pytest.raises(ConnectionFailed, match=r"does not authenticate with|has no key that"),
         ):
             dialer.connect(WATCHDOG)
         assert service.counts["received"] == 0
-    finally:
-        service.close()
 
 
 def test_client_finds_server_key_among_several(people: KeyFolders, serve: Serve) -> None:
@@ -492,36 +485,35 @@ def test_server_key_is_accepted_only_at_its_address(people: KeyFolders, serve: S
 
 def test_client_disconnects_from_revoked_server(people: KeyFolders, serve: Serve) -> None:
     service = serve(roles=("client",))
-    outgoing = ReconnectingDialer(service.address, role="client", token=people.path("client"))
-    try:
+    with closing(
+        ReconnectingDialer(service.address, role="client", token=people.path("client"))
+    ) as outgoing:
         poll_until(outgoing, lambda: outgoing.link)
         people.allow("client", n1="revoked")
         poll_until(outgoing, lambda: outgoing.link is None)
         assert not outgoing.send(Scanned(1))
         poll_until(outgoing, lambda: outgoing.last_error)
         poll_until(outgoing, lambda: ("client", "client", False) in service.links())
-    finally:
-        outgoing.close()
 
 
 def test_worker_disconnects_from_revoked_server(people: KeyFolders) -> None:
     """This includes a worker that only waits for its next message."""
     people.allow("n1", n1="coordinator")
-    service = ListenerThread(people.path("n1"))
-    try:
-        with Dialer(service.address, role="worker", token=people.path("worker")) as dialer:
-            dialer.connect(WATCHDOG)
-            people.allow("worker", n1="revoked")
-            with pytest.raises(ConnectionFailed, match="has no key that"):
-                dialer.receive(WATCHDOG)
-    finally:
-        service.close()
+    with (
+        closing(ListenerThread(people.path("n1"))) as service,
+        Dialer(service.address, role="worker", token=people.path("worker")) as dialer,
+    ):
+        dialer.connect(WATCHDOG)
+        people.allow("worker", n1="revoked")
+        with pytest.raises(ConnectionFailed, match="has no key that"):
+            dialer.receive(WATCHDOG)
 
 
 def test_client_reconnects_to_restarted_server(people: KeyFolders, serve: Serve) -> None:
     service = serve(roles=("client",))
-    outgoing = ReconnectingDialer(service.address, role="client", token=people.path("client"))
-    try:
+    with closing(
+        ReconnectingDialer(service.address, role="client", token=people.path("client"))
+    ) as outgoing:
         poll_until(outgoing, lambda: outgoing.link)
         service.close()
         poll_until(outgoing, lambda: outgoing.link is None)
@@ -530,8 +522,6 @@ def test_client_reconnects_to_restarted_server(people: KeyFolders, serve: Serve)
         outgoing.send(Scanned(4))
         poll_until(outgoing, again.messages)
         assert again.messages() == [Scanned(4)]
-    finally:
-        outgoing.close()
 
 
 # --- misbehaving clients -------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 import support
-import test_curve_server as tests
+from wire import test_curve_server as tests
 
 from engine.errors import EngineError
 from engine.wire import curve_server, keyring

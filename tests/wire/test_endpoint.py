@@ -8,17 +8,19 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 import zmq
+from curve_keys import ListenerThread, RawDealer
 from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.mapreduce.messages import Join, Scanned, Stop
-from engine.sansio import Event, Link, LinkChanged, Received
-from engine.wire import envelope, token_auth
+from engine.sansio import Link, LinkChanged, Received
+from engine.wire import codec, envelope, token_auth
 from engine.wire.endpoint import Dialer, Listener
 from engine.wire.frames import encode_frame
 from engine.wire.handshake import HandshakeRefused, Hello, Proof, Welcome
@@ -26,47 +28,21 @@ from engine.wire.listener import ASSIGNED_NODE_FIRST
 from engine.wire.monitored_socket import MonitoredSocket
 
 
-class Service:
-    """A listener in a thread, which answers `Scanned(n)` with `Stop("n")`."""
+class Service(ListenerThread):
+    def __init__(self, address: str = "ipc://*", token: str | None = None, **options: Any) -> None:
+        super().__init__(token, address, **options)
 
-    def __init__(self, address: str = "ipc://*", **options: Any) -> None:
-        self.listener = Listener(address, **options)
-        self.address = self.listener.address
-        self.events: list[Event] = []
-        self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
-
-    def _run(self) -> None:
-        polled = [(source.socket, zmq.POLLIN) for source in self.listener.pollables()]
-        while not self._ended.is_set():
-            zmq.zmq_poll(polled, 10)
-            for event in self.listener.poll(100, 1 << 20):
-                self.events.append(event)
-                if isinstance(event, Received) and isinstance(event.message, Scanned):
-                    self.listener.send(event.link, Stop(str(event.message.attempt)))
-
-    def links(self) -> list[tuple[int, bool]]:
+    def nodes(self) -> list[tuple[int, bool]]:
         return [(e.link.node, e.up) for e in self.events if isinstance(e, LinkChanged)]
 
-    def close(self, linger_ms: int = 0) -> None:
-        if not self._ended.is_set():
-            self._ended.set()
-            self._thread.join()
-            self.listener.close(linger_ms)
+
+Serve = Callable[..., Service]
 
 
 @pytest.fixture
-def serve() -> Iterator[Callable[..., Service]]:
-    services: list[Service] = []
-
-    def start(*arguments: Any, **options: Any) -> Service:
-        services.append(Service(*arguments, **options))
-        return services[-1]
-
-    yield start
-    for service in services:
-        service.close()
+def serve() -> Iterator[Serve]:
+    with ExitStack() as stack:
+        yield lambda *address, **options: stack.enter_context(closing(Service(*address, **options)))
 
 
 @pytest.fixture
@@ -81,28 +57,13 @@ def exchange(dialer: Dialer, number: int) -> Any:
     return dialer.receive()
 
 
-class Raw:
+class Raw(RawDealer):
     """A client that sends arbitrary bytes."""
 
-    def __init__(self, address: str) -> None:
-        self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        self.socket = self.context.socket(zmq.DEALER)
-        self.socket.setsockopt(zmq.LINGER, 0)
-        self.socket.setsockopt(zmq.RCVTIMEO, int(WATCHDOG * 1000))
-        self.socket.connect(address)
-
     def exchange(self, frame: bytes) -> tuple[envelope.Envelope, Any]:
-        from engine.wire import codec
-
         self.socket.send(frame)
         answer = envelope.unpack(self.socket.recv())
         return answer, codec.decode(answer.kind, answer.body)
-
-    def __enter__(self) -> Raw:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self.context.destroy()
 
 
 def test_interrupted_socket_calls_are_retried() -> None:
@@ -124,7 +85,7 @@ def test_interrupted_socket_calls_are_retried() -> None:
 # --- authentication ------------------------------------------------------------------------------
 
 
-def test_messages_carry_authenticated_link(serve: Callable[..., Service]) -> None:
+def test_messages_carry_authenticated_link(serve: Serve) -> None:
     service = serve()
     with Dialer(service.address, role="worker", node=3, incarnation=7) as dialer:
         link = dialer.connect(WATCHDOG)
@@ -138,7 +99,7 @@ def test_messages_carry_authenticated_link(serve: Callable[..., Service]) -> Non
     assert service.listener.links == []
 
 
-def test_listener_assigns_unique_node_numbers(serve: Callable[..., Service]) -> None:
+def test_listener_assigns_unique_node_numbers(serve: Serve) -> None:
     service = serve()
     dialers = [Dialer(service.address, role="worker") for _ in range(3)]
     nodes = [dialer.connect(WATCHDOG).node for dialer in dialers]
@@ -152,7 +113,7 @@ def test_listener_assigns_unique_node_numbers(serve: Callable[..., Service]) -> 
         dialer.close()
 
 
-def test_dialer_waits_for_late_listener(serve: Callable[..., Service], tmp_path: Path) -> None:
+def test_dialer_waits_for_late_listener(serve: Serve, tmp_path: Path) -> None:
     folder = Path(os.environ["TMPDIR"]) / "later"
     folder.mkdir(0o700)
     address = f"ipc://{folder}/s"
@@ -168,9 +129,7 @@ def test_dialer_waits_for_late_listener(serve: Callable[..., Service], tmp_path:
     assert (folder / "s").exists()
 
 
-def test_tcp_handshake_proves_token_of_both_sides(
-    serve: Callable[..., Service], token: str
-) -> None:
+def test_tcp_handshake_proves_token_of_both_sides(serve: Serve, token: str) -> None:
     service = serve("tcp://127.0.0.1:*", token=token)
     with Dialer(service.address, role="worker", node=2, token=token) as dialer:
         assert dialer.connect(WATCHDOG) == Link("worker", 2)
@@ -180,9 +139,7 @@ def test_tcp_handshake_proves_token_of_both_sides(
 # --- refusals ------------------------------------------------------------------------------------
 
 
-def test_dialer_rejects_listener_without_token(
-    serve: Callable[..., Service], token: str, tmp_path: Path
-) -> None:
+def test_dialer_rejects_listener_without_token(serve: Serve, token: str, tmp_path: Path) -> None:
     other = str(tmp_path / "other")
     token_auth.make_token(other)
     service = serve("tcp://127.0.0.1:*", token=token)
@@ -194,7 +151,7 @@ def test_dialer_rejects_listener_without_token(
     assert service.events == []
 
 
-def test_listener_rejects_dialer_without_token(serve: Callable[..., Service], token: str) -> None:
+def test_listener_rejects_dialer_without_token(serve: Serve, token: str) -> None:
     service = serve("tcp://127.0.0.1:*", token=token)
     with Raw(service.address) as stranger:
         _, challenge = stranger.exchange(encode_frame(Hello("worker", 1, 0, bytes(16)), 0, 0))
@@ -210,7 +167,7 @@ def test_listener_rejects_dialer_without_token(serve: Callable[..., Service], to
     assert service.events == []
 
 
-def test_repeated_hello_gets_same_challenge(serve: Callable[..., Service], token: str) -> None:
+def test_repeated_hello_gets_same_challenge(serve: Serve, token: str) -> None:
     """A slow listener may receive it before the proof that answers the first challenge."""
     service = serve("tcp://127.0.0.1:*", token=token)
     hello = Hello("worker", 1, 0, bytes(16))
@@ -225,9 +182,7 @@ def test_repeated_hello_gets_same_challenge(serve: Callable[..., Service], token
         assert other.nonce != first.nonce
 
 
-def test_mismatched_handshakes_are_refused_and_counted(
-    serve: Callable[..., Service],
-) -> None:
+def test_mismatched_handshakes_are_refused_and_counted(serve: Serve) -> None:
     service = serve(cluster=5)
     hello = encode_frame(Hello("worker", 1, 0, bytes(16)), 0, 0)
     newer = hello[:4] + b"\x63" + hello[5:]
@@ -256,9 +211,7 @@ def test_mismatched_handshakes_are_refused_and_counted(
         dialer.connect(WATCHDOG)
 
 
-def test_repeated_hello_keeps_link_and_later_incarnation_replaces_it(
-    serve: Callable[..., Service],
-) -> None:
+def test_repeated_hello_keeps_link_and_later_incarnation_replaces_it(serve: Serve) -> None:
     service = serve()
     with Raw(service.address) as peer:
         first, welcome = peer.exchange(encode_frame(Hello("worker", 1, 5, b"a" * 16), 0, 0))
@@ -272,10 +225,10 @@ def test_repeated_hello_keeps_link_and_later_incarnation_replaces_it(
         assert refused.why == "link"
         _, stop = peer.exchange(encode_frame(Scanned(9), 0, later.link))
         assert stop == Stop("9")
-    assert service.links()[:3] == [(1, True), (1, False), (1, True)]
+    assert service.nodes()[:3] == [(1, True), (1, False), (1, True)]
 
 
-def test_malformed_frames_are_counted_and_ignored(serve: Callable[..., Service]) -> None:
+def test_malformed_frames_are_counted_and_ignored(serve: Serve) -> None:
     service = serve()
     rng = random.Random(3)
     good = encode_frame(Hello("worker", 1, 0, bytes(16)), 0, 0)
@@ -307,9 +260,7 @@ def test_listener_poll_respects_limit() -> None:
 # --- lost connections ----------------------------------------------------------------------------
 
 
-def test_undeliverable_message_is_dropped_and_counted(
-    serve: Callable[..., Service],
-) -> None:
+def test_undeliverable_message_is_dropped_and_counted(serve: Serve) -> None:
     with Listener("ipc://*") as listener:
         assert not listener.send(Link("worker", 1), Stop(""))
         with Raw(listener.address) as peer:
@@ -324,7 +275,7 @@ def test_undeliverable_message_is_dropped_and_counted(
         assert not listener.send(Link("worker", 1), Stop(""))
 
 
-def test_dialer_detects_server_exit(serve: Callable[..., Service]) -> None:
+def test_dialer_detects_server_exit(serve: Serve) -> None:
     service = serve()
     with Dialer(service.address, role="worker", reconnect_timeout=0.2) as dialer:
         dialer.connect(WATCHDOG)
@@ -336,9 +287,7 @@ def test_dialer_detects_server_exit(serve: Callable[..., Service]) -> None:
             dialer.send(Join(1))
 
 
-def test_messages_sent_before_server_exit_are_received(
-    serve: Callable[..., Service],
-) -> None:
+def test_messages_sent_before_server_exit_are_received(serve: Serve) -> None:
     service = serve()
     with Dialer(service.address, role="worker", reconnect_timeout=0.1) as dialer:
 
@@ -356,7 +305,7 @@ def test_messages_sent_before_server_exit_are_received(
         assert [dialer.receive(0), dialer.receive(0)] == [Stop("1"), Stop("2")]
 
 
-def test_restarted_server_refuses_old_link(serve: Callable[..., Service], tmp_path: Path) -> None:
+def test_restarted_server_refuses_old_link(serve: Serve, tmp_path: Path) -> None:
     folder = Path(os.environ["TMPDIR"]) / "replaced"
     folder.mkdir(0o700, exist_ok=True)
     address = f"ipc://{folder}/s"
@@ -369,7 +318,7 @@ def test_restarted_server_refuses_old_link(serve: Callable[..., Service], tmp_pa
             dialer.receive()
 
 
-def test_closed_watched_pipe_ends_connection(serve: Callable[..., Service]) -> None:
+def test_closed_watched_pipe_ends_connection(serve: Serve) -> None:
     service = serve()
     read, write = os.pipe()
     with Dialer(service.address, role="worker", watched_fds=(read,)) as dialer:
@@ -405,7 +354,7 @@ def test_connect_without_timeout_ends_with_server_process(tmp_path: Path) -> Non
     os.close(read)
 
 
-def test_external_polling_misses_no_message(serve: Callable[..., Service]) -> None:
+def test_external_polling_misses_no_message(serve: Serve) -> None:
     service = serve()
     with Dialer(service.address, role="worker", reconnect_timeout=0.1) as dialer:
         dialer.connect(WATCHDOG)
@@ -466,7 +415,7 @@ class CuttableProxy:
         self.cut()
 
 
-def test_link_survives_reconnect(serve: Callable[..., Service]) -> None:
+def test_link_survives_reconnect(serve: Serve) -> None:
     service = serve()
     folder = Path(os.environ["TMPDIR"]) / "relay"
     folder.mkdir(0o700)
@@ -477,7 +426,7 @@ def test_link_survives_reconnect(serve: Callable[..., Service]) -> None:
         wire.cut()
         # It sends no messages, and is still reachable: it resumed its link by itself.
         assert dialer.receive(0.3) is None
-        eventually(lambda: service.links()[-1] == (4, True) and service.listener.links == [link])
+        eventually(lambda: service.nodes()[-1] == (4, True) and service.listener.links == [link])
         service.listener.send(link, Stop("found"))
         assert dialer.receive() == Stop("found")
         assert exchange(dialer, 2) == Stop("2")

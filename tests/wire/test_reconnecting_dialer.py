@@ -71,6 +71,11 @@ class Endpoints:
     def wait_for_link(self, dialer: ReconnectingDialer) -> None:
         self.poll_until(lambda: dialer.link is not None, "a link")
 
+    def connect(self, address: str = "", **options: Any) -> ReconnectingDialer:
+        dialer = self.dial(address, **options)
+        self.wait_for_link(dialer)
+        return dialer
+
     def exchange(self, dialer: ReconnectingDialer, number: int) -> None:
         """Send a request and receive its answer."""
         assert dialer.send(Scanned(number))
@@ -201,8 +206,7 @@ def test_peer_name_defaults_to_address(scene: Endpoints) -> None:
 
 def test_role_and_incarnation_reach_listener(scene: Endpoints) -> None:
     scene.listen()
-    dialer = scene.dial(role="server", node=4, incarnation=9)
-    scene.wait_for_link(dialer)
+    dialer = scene.connect(role="server", node=4, incarnation=9)
     scene.exchange(dialer, 1)
     assert {event.link for event in scene.listener_events} == {Link("server", 4, 9)}
 
@@ -217,8 +221,7 @@ def no_second_hello(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("cluster", [5, 0], ids=["the same cluster", "a number of its own"])
 def test_dialer_reconnects_to_restarted_listener(scene: Endpoints, cluster: int) -> None:
     first = scene.listen(cluster=cluster)
-    dialer = scene.dial()
-    scene.wait_for_link(dialer)
+    dialer = scene.connect()
     scene.exchange(dialer, 1)
     for number in range(2, 5):
         scene.end(first)
@@ -396,19 +399,19 @@ def test_established_link_can_be_refused(scene: Endpoints, raw_listener: RawList
 
 def test_tcp_handshake_proves_token_of_both_sides(scene: Endpoints, token: str) -> None:
     it = scene.listen("tcp://127.0.0.1:*", token=token)
-    dialer = scene.dial(it.address, token=token)
-    scene.wait_for_link(dialer)
+    dialer = scene.connect(it.address, token=token)
     scene.exchange(dialer, 1)
     assert dialer.last_error is None
 
 
-def test_dialer_rejects_listener_without_token(
-    scene: Endpoints, token: str, tmp_path: Path
-) -> None:
-    other = str(tmp_path / "other")
-    token_auth.make_token(other)
+def dial_with_other_token(scene: Endpoints, token: str) -> ReconnectingDialer:
+    token_auth.make_token(f"{token}.other")
     it = scene.listen("tcp://127.0.0.1:*", token=token)
-    dialer = scene.dial(it.address, token=other)
+    return scene.dial(it.address, token=f"{token}.other")
+
+
+def test_dialer_rejects_listener_without_token(scene: Endpoints, token: str) -> None:
+    dialer = dial_with_other_token(scene, token)
     sent = recorded(dialer)
     scene.poll_until(lambda: len(sent) == 3, "three attempts")
     assert {type(value) for value in sent} == {Hello}, (
@@ -418,13 +421,8 @@ def test_dialer_rejects_listener_without_token(
     assert scene.listener_events == []
 
 
-def test_failed_proof_is_reported_and_retried_after_delay(
-    scene: Endpoints, token: str, tmp_path: Path
-) -> None:
-    other = str(tmp_path / "other")
-    token_auth.make_token(other)
-    it = scene.listen("tcp://127.0.0.1:*", token=token)
-    dialer = scene.dial(it.address, token=other)
+def test_failed_proof_is_reported_and_retried_after_delay(scene: Endpoints, token: str) -> None:
+    dialer = dial_with_other_token(scene, token)
     sent = recorded(dialer)
     scene.poll_until(lambda: sent, "the first hello")
     began = monotonic_ns()
@@ -455,13 +453,10 @@ def test_foreign_protocol_is_reported_and_retried_after_delay(
 
 
 def test_dialer_without_token_gets_refusal(
-    scene: Endpoints, token: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    scene: Endpoints, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A dialer that responds to any challenge still cannot prove that it has the token."""
-    other = str(tmp_path / "other")
-    token_auth.make_token(other)
-    it = scene.listen("tcp://127.0.0.1:*", token=token)
-    dialer = scene.dial(it.address, token=other)
+    dialer = dial_with_other_token(scene, token)
     believe = token_auth.proof_matches
     guesses: list[bytes] = []
 
@@ -566,12 +561,10 @@ def test_dialers_can_share_one_context(scene: Endpoints, folder: Path) -> None:
 @pytest.mark.parametrize("context", ["shared", "own"])
 def test_close_releases_all_descriptors(scene: Endpoints, context: str) -> None:
     it = scene.listen()
-    warm = scene.dial()
-    scene.wait_for_link(warm)
+    warm = scene.connect()
     before = descriptors()
     for _ in range(5):
-        dialer = scene.dial(context=scene.context if context == "shared" else None)
-        scene.wait_for_link(dialer)
+        dialer = scene.connect(context=scene.context if context == "shared" else None)
         assert descriptors() > before
         scene.dialers.remove(dialer)
         dialer.close()
@@ -583,8 +576,7 @@ def test_close_releases_all_descriptors(scene: Endpoints, context: str) -> None:
 
 def test_pending_messages_are_sent_within_linger_time(scene: Endpoints) -> None:
     scene.listen()
-    dialer = scene.dial()
-    scene.wait_for_link(dialer)
+    dialer = scene.connect()
     assert dialer.send(Scanned(5))
     scene.dialers.remove(dialer)
     dialer.close(linger_ms=10_000)
@@ -625,8 +617,7 @@ def test_disconnected_link_expires_after_timeout(
     scene: Endpoints, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     it = scene.listen()
-    stays = scene.dial(role="server", node=1)
-    scene.wait_for_link(stays)
+    stays = scene.connect(role="server", node=1)
     raw = Raw(scene)
     links = [raw.exchange(hello(bytes([n])))[0] for n in range(20)]
     assert sizes(it) == [21, 21, 21, 0]
@@ -718,8 +709,7 @@ def test_expired_link_with_open_connection_sends_new_hello(
 ) -> None:
     """The listener expired the link by mistake; the client notices with its next message."""
     it = scene.listen()
-    dialer = scene.dial()
-    scene.wait_for_link(dialer)
+    dialer = scene.connect()
     (number,) = it._peers
     it._mark_down(number)
     monkeypatch.setattr(listener, "LINK_TIMEOUT", 0.0)

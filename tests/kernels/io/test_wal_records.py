@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import itertools
 import random
-import sys
 from array import array
-from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from storage import reference_log_format as oracle
 from support import ci_or_full
 
 from engine.kernels.checksum import crc32c
 from engine.kernels.wal_records import RecordBatch, decode, record_size, scan, search
 from engine.storage.entries import CONFIG, Entry
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "storage"))
-import reference_log_format as oracle
 
 NUMBERS = st.integers(0, 2**64 - 1)
 BODIES = st.binary(max_size=40)

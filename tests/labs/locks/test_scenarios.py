@@ -23,7 +23,6 @@ from engine.labs.locks.messages import DONE, Answer, Forward, ForwardAck, Operat
 from engine.labs.sessions import SessionTable
 from engine.sansio import Core
 
-SCENARIOS = scenarios(__file__)
 CLIENTS_MAX = 3
 
 
@@ -70,11 +69,7 @@ class Locks(Network):
         return type(message).__name__
 
 
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
+@scenarios(__file__, at_least=10)
 def test_scenario_gives_expected_output(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock_server, "SessionTable", lambda: SessionTable(CLIENTS_MAX))
     check_golden(path, Locks())
-
-
-def test_scenario_files_exist() -> None:
-    assert len(SCENARIOS) >= 10

@@ -40,7 +40,6 @@ from engine.labs.sessions import SessionTable
 from engine.labs.views.messages import NO_SERVER, Ping, View
 from engine.sansio import Received, Send, peer
 
-SCENARIOS = scenarios(__file__)
 CLIENTS_MAX = 3
 VIEWS = "views"
 UNKNOWN = -1
@@ -147,12 +146,8 @@ class Store(Network):
         return f"view {message.view} {type(message).__name__} {text}"
 
 
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
+@scenarios(__file__, at_least=12)
 def test_scenario_gives_expected_output(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_table, "BATCH_BYTES", 1)
     monkeypatch.setattr(key_table, "SessionTable", lambda: SessionTable(CLIENTS_MAX))
     check_golden(path, Store())
-
-
-def test_scenario_files_exist() -> None:
-    assert len(SCENARIOS) >= 12

@@ -17,14 +17,11 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-import pytest
 from scenario_runner import STEPS_MAX, check_golden, find_command, scenarios, stall_events
 
 from engine.labs.views.messages import PING_INTERVAL, GetView, Ping, View
 from engine.labs.views.view_service import Config, ViewService
 from engine.sansio import SECOND, Event, Link, Received
-
-SCENARIOS = scenarios(__file__)
 
 
 class Views:
@@ -130,10 +127,6 @@ class Views:
         return [f"view {service.number} is {acknowledged}, its backup is {ready}"]
 
 
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
+@scenarios(__file__, at_least=15)
 def test_scenario_gives_expected_output(path: Path) -> None:
     check_golden(path, Views())
-
-
-def test_scenario_files_exist() -> None:
-    assert len(SCENARIOS) >= 15

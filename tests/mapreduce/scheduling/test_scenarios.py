@@ -19,7 +19,6 @@ import random
 from pathlib import Path
 from typing import Any
 
-import pytest
 from scenario_runner import check_golden, find_command, scenarios
 
 from engine.mapreduce import messages as m
@@ -37,7 +36,6 @@ from engine.sansio import (
 )
 
 PHASES = ("idle", "reading", "mapping", "committing", "reducing")
-SCENARIOS = scenarios(__file__)
 
 
 class Runner:
@@ -202,10 +200,6 @@ class Runner:
         return f"{name} {' '.join(map(str, shown))}".rstrip()
 
 
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
+@scenarios(__file__, at_least=8)
 def test_scenario(path: Path) -> None:
     check_golden(path, Runner())
-
-
-def test_there_are_scenarios() -> None:
-    assert len(SCENARIOS) >= 8

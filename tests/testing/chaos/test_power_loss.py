@@ -14,6 +14,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from support import IN_CI, ci_or_full, eventually, run
@@ -57,6 +58,14 @@ def program(power: PowerLoss, text: str, code: int = -signal.SIGKILL, site: bool
     )
     assert ended.code == code, ended.err
     return ended.out if code != REFUSED else ended.err
+
+
+def start(power: PowerLoss, text: str, **options: Any) -> subprocess.Popen[str]:
+    """Start a program in the recorded folder, with pipes for its input and unbuffered output."""
+    command = [sys.executable, "-u", "-I", "-S", "-c", "import errno, os, sys\n" + text]
+    options |= {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    environ = {**os.environ, **power.environment()}
+    return subprocess.Popen(command, cwd=power.folders[0], env=environ, **options)
 
 
 def names(folder: Path) -> list[str]:
@@ -251,17 +260,9 @@ def test_sync_keeps_only_earlier_writes(
     """The sync must have returned, and writes during the sync are not kept."""
     (folder / "a").write_text("old")
     power.delay_syncs(500 if returns else 100_000)
-    with subprocess.Popen(
-        [sys.executable, "-I", "-S", "-c", "import os, sys\n" + SYNCING],
-        cwd=folder,
-        env={**os.environ, **power.environment()},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-    ) as process:
-        assert process.stdin is not None
-        assert process.stdout is not None
+    with start(power, SYNCING) as process:
         eventually(lambda: power.injected.slow_syncs == 1, description="the sync to begin")
-        process.stdin.write(b"go on\n")
+        process.stdin.write("go on\n")
         process.stdin.flush()
         assert process.stdout.readline()
         assert not returns or process.stdout.readline()
@@ -317,23 +318,16 @@ def test_threads_and_children_are_covered(folder: Path, power: PowerLoss, fork: 
     for _ in range(ci_or_full(4, 40)):
         for name in names(folder):
             (folder / name).unlink()
-        with subprocess.Popen(
-            [sys.executable, "-I", "-S", "-c", "import os\n" + THREADS.format(fork=fork)],
-            cwd=folder,
-            env={**os.environ, **power.environment()},
-            stdout=subprocess.PIPE,
-            start_new_session=True,
-        ) as process:
-            assert process.stdout is not None
+        with start(power, THREADS.format(fork=fork), start_new_session=True) as process:
             reported: dict[str, int] = {}
             while reported.keys() != writers or sum(reported.values()) < 200:
                 name, number = process.stdout.readline().split()
-                reported[name.decode()] = int(number)
+                reported[name] = int(number)
             os.killpg(process.pid, signal.SIGKILL)
             for line in process.stdout.read().splitlines(keepends=True):
-                if line.endswith(b"\n"):
+                if line.endswith("\n"):
                     name, number = line.split()
-                    reported[name.decode()] = int(number)
+                    reported[name] = int(number)
         loss = power.apply("all")
         lost += loss.writes_lost
         for writer, number in reported.items():
@@ -450,19 +444,9 @@ LINES = TRY + (
 )
 
 
-def test_stderr_writes_fail_until_healed(power: PowerLoss, folder: Path) -> None:
+def test_stderr_writes_fail_until_healed(power: PowerLoss) -> None:
     """Other writes succeed."""
-    with subprocess.Popen(
-        [sys.executable, "-u", "-I", "-S", "-c", "import errno, os, sys\n" + LINES * 2],
-        cwd=folder,
-        env={**os.environ, **power.environment()},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as process:
-        assert process.stdin is not None
-        assert process.stdout is not None
+    with start(power, LINES * 2, stderr=subprocess.PIPE) as process:
         power.fail_stderr()
         process.stdin.write("\n")
         process.stdin.flush()
@@ -497,16 +481,7 @@ def test_writes_fail_after_byte_limit(
     power: PowerLoss, folder: Path, error: int, expected: list[str]
 ) -> None:
     power.fail_writes(100, error)
-    with subprocess.Popen(
-        [sys.executable, "-u", "-I", "-S", "-c", "import errno, os, sys\n" + GROW],
-        cwd=folder,
-        env={**os.environ, **power.environment()},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    ) as process:
-        assert process.stdin is not None
-        assert process.stdout is not None
+    with start(power, GROW) as process:
         said = [process.stdout.readline().strip() for _ in range(5)]
         assert power.injected.failed_writes >= 2
         power.heal()

@@ -391,11 +391,8 @@ def test_processes_do_not_crash_by_default() -> None:
 
 @pytest.mark.parametrize("point", [p for p in CRASH_POINTS if p != "written"])
 def test_crash_keeps_the_effects_before_its_crash_point(
-    point: str, monkeypatch: pytest.MonkeyPatch
+    harness: ClusterHarness, point: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    harness = ClusterHarness()
-    harness.start("server")
-    harness.start("client", "client")
     harness.connect("client", "server")
     client = harness.cluster.processes["client"]
     crashes: list[str] = []

@@ -27,6 +27,11 @@ def make_disk(seed: int = 0, *, capacity: int | None = None) -> SimulatedDisk:
     return SimulatedDisk(Random(seed), capacity)
 
 
+@pytest.fixture
+def disk() -> SimulatedDisk:
+    return make_disk()
+
+
 def durable_file(disk: SimulatedDisk, name: str, data: bytes) -> SimulatedFile:
     """Create a file that a power loss cannot change."""
     disk.restore_file(name, data)
@@ -116,8 +121,7 @@ def test_simulated_disk_behaves_like_a_real_directory(seed: int, tmp_path: Path)
     }
 
 
-def test_empty_write_changes_nothing() -> None:
-    disk = make_disk()
+def test_empty_write_changes_nothing(disk: SimulatedDisk) -> None:
     file = durable_file(disk, "log", b"data")
     file.write(10, [])
     file.write(10, [b""])
@@ -126,8 +130,7 @@ def test_empty_write_changes_nothing() -> None:
     assert content(disk, "log") == disk.durable_content("log") == b"data"
 
 
-def test_create_rename_and_remove() -> None:
-    disk = make_disk()
+def test_create_rename_and_remove(disk: SimulatedDisk) -> None:
     disk.create("b").write(0, [b"of b"])
     disk.create("a").write(0, [b"of a"])
     assert disk.names() == ["a", "b"]
@@ -367,8 +370,7 @@ def test_synced_rename_survives_power_loss_with_its_content(seed: int) -> None:
 # --- syncs ---------------------------------------------------------------------------------------
 
 
-def test_sync_covers_earlier_writes_once_finished() -> None:
-    disk = make_disk()
+def test_sync_covers_earlier_writes_once_finished(disk: SimulatedDisk) -> None:
     file = durable_file(disk, "log", b"")
     file.write(0, [b"a"])
     file.sync()
@@ -390,8 +392,7 @@ def test_sync_covers_earlier_writes_once_finished() -> None:
     assert disk.unsynced_count() == 1
 
 
-def test_syncs_finish_in_any_order() -> None:
-    disk = make_disk()
+def test_syncs_finish_in_any_order(disk: SimulatedDisk) -> None:
     file = durable_file(disk, "log", b"")
     file.write(0, [b"a"])
     file.sync()
@@ -421,8 +422,7 @@ def test_syncs_of_a_dead_process_have_no_effect(
     assert disk.durable_content("log") == before
 
 
-def test_synchronous_disk_syncs_at_once() -> None:
-    disk = make_disk()
+def test_synchronous_disk_syncs_at_once(disk: SimulatedDisk) -> None:
     disk.synchronous = True
     file = disk.create("log")
     file.write(0, [b"a"])
@@ -478,8 +478,7 @@ def test_failed_directory_sync_drops_name_changes() -> None:
 
 @pytest.mark.parametrize("operation", ["read", "write", "sync", "create", "open", "rename"])
 @pytest.mark.parametrize("nth", [1, 3])
-def test_fail_affects_only_the_nth_call(operation: str, nth: int) -> None:
-    disk = make_disk()
+def test_fail_affects_only_the_nth_call(disk: SimulatedDisk, operation: str, nth: int) -> None:
     file = durable_file(disk, "log", b"data")
     number = 0
 
@@ -563,8 +562,7 @@ def rewrite(disk: SimulatedDisk) -> None:
 
 
 @pytest.mark.parametrize("nth", range(1, 7))
-def test_crashed_process_performs_no_further_operation(nth: int) -> None:
-    disk = make_disk()
+def test_crashed_process_performs_no_further_operation(disk: SimulatedDisk, nth: int) -> None:
     disk.synchronous = True
     disk.restore_file("log", b"before")
     disk.crash_at(nth)
@@ -600,8 +598,7 @@ def test_crash_leaves_earlier_writes_unsynced() -> None:
 # --- corruption ----------------------------------------------------------------------------------
 
 
-def test_flipped_bit_shows_on_disk_and_in_cache() -> None:
-    disk = make_disk()
+def test_flipped_bit_shows_on_disk_and_in_cache(disk: SimulatedDisk) -> None:
     file = durable_file(disk, "log", bytes(10))
     file.write(8, [b"\0\0\0"])
     disk.flip_bit("log", 3 * 8 + 1)
@@ -632,8 +629,7 @@ def test_random_bit_flip_hits_only_durable_bytes_in_range() -> None:
     assert hit == {byte * 8 + bit for byte in (4, 5, 9, 10, 11) for bit in range(8)}
 
 
-def test_file_without_durable_name_has_no_durable_ranges() -> None:
-    disk = make_disk()
+def test_file_without_durable_name_has_no_durable_ranges(disk: SimulatedDisk) -> None:
     file = disk.create("log")
     file.write(0, [b"data"])
     file.sync()
