@@ -22,7 +22,7 @@ import psutil
 import pytest
 from curve_keys import LOOPBACK, KeyFolders
 from fixed_leader import FIXED_TIMING
-from harness import Program, programs
+from harness import programs
 from kv.running_cluster import Cluster, cluster, complete_status
 from store_checks import stores_checked  # noqa: F401
 from support import WATCHDOG, CommandResult, engine, eventually, is_running
@@ -54,7 +54,6 @@ ADMIN_VERBS = ("status", "member", "snapshot", "hash")
 """Verbs that take a folder or admin endpoints; the others take client endpoints."""
 SHORT_TIMEOUT = ("--timeout", "0.4")
 ALL_BYTES = bytes(range(256)) * 2
-Start = Callable[..., Program]
 
 
 @pytest.fixture(autouse=True)

@@ -21,6 +21,11 @@ from engine.storage.snapshots import HEADER, Snapshot, SnapshotStore, pack_heade
 PIECES = [b"first piece", b"x" * 100, b"\0" * 40, b"."]
 
 
+def in_memory() -> tuple[MemoryDirectory, SnapshotStore]:
+    folder = MemoryDirectory()
+    return folder, SnapshotStore(folder, 1)
+
+
 def write(
     snapshots: SnapshotStore, last: int, term: int = 1, pieces: list[bytes] = PIECES
 ) -> Snapshot:
@@ -54,11 +59,10 @@ def test_empty_snapshot_round_trips() -> None:
 
 
 def test_every_flipped_bit_is_detected_before_use() -> None:
-    folder = MemoryDirectory()
-    snapshots = SnapshotStore(folder, 1)
+    folder, snapshots = in_memory()
     good = write(snapshots, 5, 3)
     data = folder.files[good.name].data
-    for bit in range(0, len(data) * 8, ci_or_full(1, 1)):
+    for bit in range(len(data) * 8):
         data[bit // 8] ^= 1 << bit % 8
         assert not snapshots.verify(good)
         found = SnapshotStore(folder, 1).find()
@@ -73,8 +77,7 @@ def test_every_flipped_bit_is_detected_before_use() -> None:
 
 
 def test_truncated_snapshot_is_detected() -> None:
-    folder = MemoryDirectory()
-    snapshots = SnapshotStore(folder, 1)
+    folder, snapshots = in_memory()
     good = write(snapshots, 5)
     whole = bytes(folder.files[good.name].data)
     for cut in range(len(whole)):
@@ -86,8 +89,7 @@ def test_truncated_snapshot_is_detected() -> None:
 
 
 def test_chunks_of_two_snapshots_do_not_mix() -> None:
-    folder = MemoryDirectory()
-    snapshots = SnapshotStore(folder, 1)
+    folder, snapshots = in_memory()
     one, other = write(snapshots, 5), write(snapshots, 6, 1, PIECES[::-1])
     first, second = folder.files[one.name].data, folder.files[other.name].data
     begin = HEADER.size + len(one.config)
@@ -147,8 +149,7 @@ def test_received_snapshot_must_match_announcement() -> None:
 
 
 def test_new_transfer_replaces_partial_one() -> None:
-    folder = MemoryDirectory()
-    snapshots = SnapshotStore(folder, 1)
+    folder, snapshots = in_memory()
     snapshots.receiver(5, 1, 1000).write(b"half")
     SnapshotStore(folder, 2).receiver(5, 1, 1000).write(b"of another group")
     assert snapshots.receiver(6, 1, 1000).next_offset == 0
@@ -160,8 +161,7 @@ def test_new_transfer_replaces_partial_one() -> None:
 
 
 def test_newest_valid_snapshots_are_kept() -> None:
-    folder = MemoryDirectory()
-    snapshots = SnapshotStore(folder, 1)
+    folder, snapshots = in_memory()
     other = write(SnapshotStore(folder, 2), 1)
     several = [write(snapshots, last) for last in range(1, 6)]
     folder.files[several[4].name].data[-1] ^= 1
@@ -238,8 +238,7 @@ def test_find_during_removal_does_not_miss_newest(count: int) -> None:
 
 def test_removed_snapshot_is_not_found_or_read() -> None:
     """The file is removed after its name was listed."""
-    folder = MemoryDirectory()
-    snapshots = SnapshotStore(folder, 1)
+    folder, snapshots = in_memory()
     one, other = write(snapshots, 1), write(snapshots, 2)
     names = folder.names
     folder.names = lambda: sorted({*names(), one.name})  # type: ignore[method-assign]
@@ -320,8 +319,7 @@ def test_large_snapshots_are_synced_while_written() -> None:
 
 
 def test_snapshot_of_other_version_is_rejected() -> None:
-    folder = MemoryDirectory()
-    snapshots = SnapshotStore(folder, 1)
+    folder, snapshots = in_memory()
     one = write(snapshots, 5)
     data = folder.files[one.name].data
     data[8] = 2

@@ -139,13 +139,10 @@ def test_faulty_copies_are_detected(mistake: str) -> None:
             operations = random_history(rng, name, 50, 4, 0.02, unique=True, mistake=mistake)
             expected = search_orders(operations, MODELS[name])
             assert expected is not None
-            assert verdict(operations, MODELS[name]) == (
-                LINEARIZABLE if expected else NOT_LINEARIZABLE
-            ), seed
+            wanted = LINEARIZABLE if expected else NOT_LINEARIZABLE
+            assert verdict(operations, MODELS[name]) == wanted, seed
             if seed % 5 == 0:
-                assert verdict(operations, PythonModel(MODELS[name])) == (
-                    LINEARIZABLE if expected else NOT_LINEARIZABLE
-                )
+                assert verdict(operations, PythonModel(MODELS[name])) == wanted
             verdicts[expected] += 1
     assert verdicts[False] > verdicts.total() / 4, verdicts
 
@@ -285,21 +282,10 @@ def test_keys_are_independent() -> None:
 def test_search_is_fast_with_many_concurrent_operations() -> None:
     """Fifteen concurrent operations have 15! orders, but few distinct configurations."""
     together = [operation("put", "same", 0, 100) for _ in range(15)]
-    assert (
-        find_nonlinearizable_key(
-            [*together, operation("get", "", 101, 102, "other")], NullableText()
-        )
-        == "k"
-    )
-    assert (
-        find_nonlinearizable_key(
-            [*together, operation("get", "", 101, 102, "same")], NullableText()
-        )
-        is None
-    )
-    chain: list[Operation] = []
-    for number in range(3000):
-        chain.append(operation("put", str(number), 3 * number, 3 * number + 4))
+    for read, wrong_key in (("other", "k"), ("same", None)):
+        history = [*together, operation("get", "", 101, 102, read)]
+        assert find_nonlinearizable_key(history, NullableText()) == wrong_key
+    chain = [operation("put", str(n), 3 * n, 3 * n + 4) for n in range(3000)]
     chain.append(operation("get", "", 10_000, 10_001, "2999"))
     assert find_nonlinearizable_key(chain, NullableText()) is None
 

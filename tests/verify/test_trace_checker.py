@@ -16,7 +16,6 @@ from support import ci_or_full, engine
 
 from engine.errors import NotFoundError, UsageError
 from engine.verify.trace_checker import TraceReport, check_traces
-from engine_cmd import main as program
 
 Row = dict[str, Any]
 MEMBERS = (1, 2, 3)
@@ -597,36 +596,31 @@ def test_empty_trace_file_is_valid(tmp_path: Path) -> None:
 # --- the command ---------------------------------------------------------------------------------
 
 
-def call(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str, str]:
-    code = program.main(["verify", *arguments])
-    return (code, *capsys.readouterr())
-
-
-def test_command_accepts_a_valid_trace(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_accepts_a_valid_trace(tmp_path: Path, call) -> None:
     paths = valid_trace().save(tmp_path)
-    code, output, _ = call(capsys, "--trace", *paths)
+    code, output, _ = call("--trace", *paths)
     assert code == 0
     assert output.startswith("all rules hold: ")
     assert "3 members, 4 lives, 1 elections, 2 entries" in output
-    code, output, _ = call(capsys, "--json", "--trace", *paths)
+    code, output, _ = call("--json", "--trace", *paths)
     assert code == 0
     result = json.loads(output)
     assert (result["verdict"], result["violations"], result["lives"]) == ("ok", [], 4)
 
 
-def test_command_reports_violations(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_reports_violations(tmp_path: Path, call) -> None:
     trace = valid_trace()
     forgets_a_vote(trace)
     paths = trace.save(tmp_path)
     line = 1 + [row for node_id, row in trace.rows if node_id == 2].index(
         trace.rows[trace.find(2, "life", term=1)][1]
     )
-    code, output, _ = call(capsys, "--trace", *paths)
+    code, output, _ = call("--trace", *paths)
     assert code == 1
     assert output.startswith("a rule is broken: ")
     assert "  recovery: member 2 had term 1, vote 1" in output
     assert f"({paths[1]}, line {line})\n" in output
-    code, output, _ = call(capsys, "--trace", *paths, "--json")
+    code, output, _ = call("--trace", *paths, "--json")
     result = json.loads(output)
     assert (code, result["verdict"], result["error"]) == (1, "violation", None)
     one = result["violations"][0]
@@ -646,22 +640,9 @@ def test_command_reports_violations(tmp_path: Path, capsys: pytest.CaptureFixtur
         (["x.jsonl"], 2, "--model"),
     ],
 )
-def test_misuse_is_one_sentence(
-    arguments: list[str],
-    code: int,
-    why: str,
-    tmp_path: Path,
-    capsys: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_misuse_is_one_sentence(arguments, code, why, tmp_path, check_misuse) -> None:
     (tmp_path / "x.jsonl").write_text("hello\n")
-    monkeypatch.chdir(tmp_path)
-    found = call(capsys, *arguments)
-    assert found[0] == code
-    assert why in found[2]
-    assert found[2].count("\n") == 1
-    found = call(capsys, *arguments, "--json")
-    assert found[0] == json.loads(found[1])["exit_code"] == code
+    check_misuse(arguments, code, why)
 
 
 def test_installed_command_checks_traces(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from support import engine, run
 
 from engine.errors import DamagedData
 from engine.verify.history import Operation, history_lines
+from engine.verify.models import MODELS
 from engine_cmd import main as program
 from engine_cmd.instruments import verify
 
@@ -28,27 +29,18 @@ def saved(folder: Path, operations: list[Operation]) -> str:
     return str(path)
 
 
-def call(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str, str]:
-    code = program.main(["verify", *arguments])
-    return (code, *capsys.readouterr())
-
-
-def test_linearizable_history_exits_with_0(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_linearizable_history_exits_with_0(tmp_path: Path, call) -> None:
     out = tmp_path / "wrong.html"
     flags = ("--model", "register", "--html", str(out))
-    code, output, _ = call(capsys, saved(tmp_path, GOOD), *flags)
+    code, output, _ = call(saved(tmp_path, GOOD), *flags)
     assert (code, output) == (0, "linearizable: 2 operations on 1 keys\n")
     assert not out.exists(), "there is nothing to draw"
 
 
-def test_violation_exits_with_1_and_is_drawn(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_violation_exits_with_1_and_is_drawn(tmp_path: Path, call) -> None:
     out = tmp_path / "wrong.html"
     flags = ("--model", "register", "--html", str(out))
-    code, output, _ = call(capsys, saved(tmp_path, BAD), *flags)
+    code, output, _ = call(saved(tmp_path, BAD), *flags)
     assert code == 1
     assert output.startswith("not linearizable: 3 operations on 2 keys, 1 of the keys wrong\n")
     assert '"y": no order of its 1 operations' in output
@@ -57,24 +49,24 @@ def test_violation_exits_with_1_and_is_drawn(
     assert "Not linearizable" in out.read_text()
 
 
-def test_timeout_is_undecided(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_timeout_is_undecided(tmp_path: Path, call) -> None:
     path = saved(tmp_path, [*GOOD, *HARD])
     flags = ("--model", "register", "--timeout", "0.05")
-    code, output, _ = call(capsys, path, *flags)
+    code, output, _ = call(path, *flags)
     assert code == 5
     assert output.startswith("undecided: 29 operations on 2 keys, 1 of the keys")
     assert "z: out of seconds after" in output
     assert output.endswith("; the limit is --timeout 0.05\n")
-    code, output, _ = call(capsys, path, *flags, "--json")
+    code, output, _ = call(path, *flags, "--json")
     assert (code, json.loads(output)["verdict"]) == (5, "undecided")
 
 
 def test_configuration_limit_is_undecided(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(verify, "CONFIGURATIONS_MAX", 1000)
     path = saved(tmp_path, HARD)
-    code, output, _ = call(capsys, path, "--model", "register", "--json", "--timeout", "never")
+    code, output, _ = call(path, "--model", "register", "--json", "--timeout", "never")
     assert (code, json.loads(output)["undecided"]) == (5, [{"key": "z", "bound": "configurations"}])
 
 
@@ -152,9 +144,9 @@ def test_full_stdout_is_no_violation(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("operations", "code"), [(GOOD, 0), (BAD, 1), ([], 0)])
 def test_json_output_is_one_object(
-    operations: list[Operation], code: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    operations: list[Operation], code: int, tmp_path: Path, call
 ) -> None:
-    found = call(capsys, saved(tmp_path, operations), "--model", "register", "--json")
+    found = call(saved(tmp_path, operations), "--model", "register", "--json")
     output: dict[str, Any] = json.loads(found[1])
     assert found[0] == code
     assert output["verdict"] == ("violation" if code else "ok")
@@ -163,7 +155,7 @@ def test_json_output_is_one_object(
     assert (output["html"], output["error"]) == (None, None)
 
 
-def test_from_stdin(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_from_stdin(call, monkeypatch: pytest.MonkeyPatch) -> None:
     for text, code in (
         ("".join(history_lines(BAD)), 1),
         ("".join(history_lines(GOOD)), 0),
@@ -171,7 +163,7 @@ def test_from_stdin(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.Monk
     ):
         stdin = io.TextIOWrapper(io.BytesIO(text.encode()))
         monkeypatch.setattr(sys, "stdin", stdin)
-        assert call(capsys, "-", "--model", "register")[0] == code
+        assert call("-", "--model", "register")[0] == code
 
 
 @pytest.mark.parametrize(
@@ -186,22 +178,9 @@ def test_from_stdin(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.Monk
         (["history.jsonl", "--model", "register", "--html", "no/x"], 6, "no/x cannot be written"),
     ],
 )
-def test_misuse_is_one_sentence(
-    arguments: list[str],
-    code: int,
-    reason: str,
-    tmp_path: Path,
-    capsys: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_misuse_is_one_sentence(arguments, code, reason, tmp_path, check_misuse) -> None:
     saved(tmp_path, BAD)
-    monkeypatch.chdir(tmp_path)
-    found = call(capsys, *arguments)
-    assert found[0] == code
-    assert reason in found[2]
-    assert found[2].count("\n") == 1
-    found = call(capsys, *arguments, "--json")
-    assert found[0] == json.loads(found[1])["exit_code"] == code
+    check_misuse(arguments, code, reason)
 
 
 def test_installed_command_checks_histories(tmp_path: Path) -> None:
@@ -212,6 +191,4 @@ def test_installed_command_checks_histories(tmp_path: Path) -> None:
 
 
 def test_command_offers_every_model() -> None:
-    from engine.verify.models import MODELS
-
     assert tuple(MODELS) == verify.MODELS

@@ -52,21 +52,12 @@ def _answered() -> Iterator[None]:
 
 
 class OurServers:
-    """Implementation of `test_pbservice.Servers`. Additional tests use `cluster`, and another
-    `program` for the view service."""
+    """Implementation of `test_pbservice.Servers`. Additional tests use `cluster`."""
 
     interval = PING_INTERVAL / SECOND
 
-    def __init__(self, folder: Path, seed: int, program: str = "engine_cmd.main") -> None:
-        self._program = program
-        self.cluster = Cluster(folder, seed=seed, keeper=shared_keeper())
-        for name in ("views", *SERVERS):
-            self.cluster.address(name)
-        self._views = Views(
-            self.cluster.address("views"),
-            timeout=WATCHDOG,
-            via=self.cluster.via("tester", ["views"]),
-        )
+    def __init__(self, cluster: Cluster, views: Views) -> None:
+        self.cluster, self._views = cluster, views
 
     # --- servers ---------------------------------------------------------------------------------
 
@@ -115,21 +106,14 @@ class OurServers:
     def requests(self, source: str, destination: str) -> int:
         return self.cluster.proxy.total(source, destination).requests_delivered
 
-    # --- context manager --------------------------------------------------------------------------
 
-    def __enter__(self) -> OurServers:
-        try:
-            self.cluster.start("views", "view", "serve", program=self._program)
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        """End all processes. Raises EngineError if one has crashed, also after another error."""
-        self._views.close()
-        self.cluster.__exit__(None, None, None)
-
-
-def make(folder: Path, seed: int) -> OurServers:
-    return OurServers(folder, seed)
+@contextmanager
+def make(folder: Path, seed: int, program: str = "engine_cmd.main") -> Iterator[OurServers]:
+    """Factory: see `conftest.lab`. `program` runs the view service."""
+    with Cluster(folder, seed=seed, keeper=shared_keeper()) as cluster:
+        for name in ("views", *SERVERS):
+            cluster.address(name)
+        via = cluster.via("tester", ["views"])
+        with Views(cluster.address("views"), timeout=WATCHDOG, via=via) as views:
+            cluster.start("views", "view", "serve", program=program)
+            yield OurServers(cluster, views)

@@ -19,8 +19,15 @@ from time import monotonic_ns
 
 import pytest
 from lab_runner import PATIENT_SERVER
-from labs.primary_backup.adapter_pbservice import SERVERS, OurServers
-from labs.primary_backup.test_pbservice import check_appends, pings, running, settled, view_is
+from labs.primary_backup.adapter_pbservice import SERVERS, OurServers, make
+from labs.primary_backup.test_pbservice import (
+    appenders,
+    check_appends,
+    pings,
+    running,
+    settled,
+    view_is,
+)
 from support import WATCHDOG, ci_or_full, eventually
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
@@ -45,7 +52,7 @@ pytestmark = pytest.mark.processes
 def servers(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OurServers]:
     has_timeouts = request.node.get_closest_marker("real_timeouts")
     program = "engine_cmd.main" if has_timeouts else PATIENT_SERVER
-    with OurServers(tmp_path, zlib.crc32(request.node.name.encode()), program) as made:
+    with make(tmp_path, zlib.crc32(request.node.name.encode()), program) as made:
         yield made
 
 
@@ -89,17 +96,10 @@ def test_server_killed_at_loop_failpoint(
     rng = random.Random(f"{point}/{seed}")
     done = [0, 0, 0]
 
-    def client(number: int, stop: threading.Event) -> None:
-        with servers.clerk(f"c{number}") as clerk:
-            while not stop.is_set():
-                clerk.append("k", f"<{number}.{done[number]}>")
-                done[number] += 1
-
     def go_on() -> None:
         enough = min(done) + 5
         eventually(lambda: min(done) >= enough, description="clients to go on")
 
-    clients = [lambda stop, number=number: client(number, stop) for number in range(3)]
     points = [str(tmp_path / f"points-{run}") for run in range(2)]
     with (
         FailpointControl(points[0], create=True) as one,
@@ -109,7 +109,7 @@ def test_server_killed_at_loop_failpoint(
         view_is(servers, "s1", "")
         add_backup(servers)
         await_copy(servers, "s1", "s2")
-        with running(*clients):
+        with running(*appenders(servers, "k", done)):
             for control, next_points in ((one, [f"@{two.path}"]), (two, [])):
                 control.arm([f"{point}:{rng.randrange(200, 300)}"])
                 dies(servers, "s1")

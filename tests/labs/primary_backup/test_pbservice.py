@@ -16,6 +16,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from time import monotonic
 from typing import Any, Protocol
 
@@ -204,6 +205,18 @@ def kill_primary(lab: Servers) -> str:
 def cut_both(lab: Servers, one: str, other: str) -> None:
     lab.cut(one, other)
     lab.cut(other, one)
+
+
+def appenders(lab: Servers, key: str, done: list[int]) -> list[Callable[[threading.Event], None]]:
+    """Return clients that append `<client.number>` to a key, and count in `done`."""
+
+    def client(number: int, stop: threading.Event) -> None:
+        with lab.clerk(f"c{number}") as clerk:
+            while not stop.is_set():
+                clerk.append(key, f"<{number}.{done[number]}>")
+                done[number] += 1
+
+    return [partial(client, number) for number in range(len(done))]
 
 
 def check_appends(value: str, counts: list[int]) -> None:
@@ -403,14 +416,7 @@ def test_repeated_crash_unreliable(lab: Servers) -> None:
     for name in ("s1", "s2", "s3"):
         lab.unreliable(name)
     done = [0, 0]
-
-    def client(number: int, stop: threading.Event) -> None:
-        with lab.clerk(f"c{number}") as clerk:
-            while not stop.is_set():
-                clerk.append("0", f"<{number}.{done[number]}>")
-                done[number] += 1
-
-    with running(lambda stop: client(0, stop), lambda stop: client(1, stop)):
+    with running(*appenders(lab, "0", done)):
         crash_again_and_again(lab, ci_or_full(3, 20), 2, lambda: min(done))
     with lab.clerk("last") as clerk:
         check_appends(clerk.get("0"), done)
@@ -504,14 +510,7 @@ def test_at_most_once_while_primaries_die(lab: Servers) -> None:
     for name in ("s1", "s2"):
         lab.unreliable(name)
     done = [0, 0]
-
-    def client(number: int, stop: threading.Event) -> None:
-        with lab.clerk(f"c{number}") as clerk:
-            while not stop.is_set():
-                clerk.append("k", f"<{number}.{done[number]}>")
-                done[number] += 1
-
-    with running(lambda stop: client(0, stop), lambda stop: client(1, stop)):
+    with running(*appenders(lab, "k", done)):
         for _ in range(ci_or_full(2, 20)):
             primary = kill_primary(lab)
             before = min(done)

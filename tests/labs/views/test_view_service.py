@@ -172,13 +172,16 @@ def test_view_names_server_incarnations() -> None:
 # --- timeouts ------------------------------------------------------------------------------------
 
 
+def primary_and_backup() -> tuple[ViewService, ViewClient]:
+    """Return a service in view 2, which only the backup `s2` has acknowledged."""
+    client = ViewClient(service())
+    for name, number in (("s1", 0), ("s1", 1), ("s2", 0), ("s2", 2)):
+        client.ping(name, number)
+    return client.machine, client
+
+
 def test_server_is_dead_after_five_missed_pings() -> None:
-    core = service()
-    client = ViewClient(core)
-    for number in (0, 1):
-        client.ping("s1", number)
-    for number in (0, 2):
-        client.ping("s2", number)
+    core, client = primary_and_backup()
     client.ping("s1", 2)
     assert core.ready_backup
     assert client.ping("s2", 2, now=DEAD - 1).primary == "s1"
@@ -203,12 +206,7 @@ def test_service_wakes_when_server_times_out() -> None:
 @pytest.mark.parametrize(("late", "dead"), [(DEAD // 2, True), (DEAD // 2 + 1, False)])
 def test_missed_pings_are_excused_after_stall(late: int, dead: bool) -> None:
     """Small delays of the loop do not count as a stall."""
-    core = service()
-    client = ViewClient(core)
-    for number in (0, 1):
-        client.ping("s1", number)
-    for number in (0, 2):
-        client.ping("s2", number)
+    core, client = primary_and_backup()
     client.ping("s1", 2)
     now = DEAD + late
     core.step(now, [LoopStalled(late), Received(SERVER, Ping(9, "s1", 1, 2))])
@@ -223,10 +221,7 @@ def test_missed_pings_are_excused_after_stall(late: int, dead: bool) -> None:
 
 def test_late_backup_succeeds_a_primary_that_died_meanwhile() -> None:
     """A view without it, made before the primary counts as dead, would never be acknowledged."""
-    core = service()
-    client = ViewClient(core)
-    for name, number in (("s1", 0), ("s1", 1), ("s2", 0), ("s2", 2)):
-        client.ping(name, number)
+    core, client = primary_and_backup()
     client.ping("s1", 2, now=PING_INTERVAL)
     core.step(DEAD, [])
     view = client.ping("s2", 2, now=DEAD + PING_INTERVAL)

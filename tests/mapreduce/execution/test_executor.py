@@ -11,7 +11,7 @@ import resource
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -36,8 +36,6 @@ from engine.sansio import Job as WorldJob
 from engine.sansio import Link, ProgressChanged, Received, Send
 from engine.storage import external_merge
 from engine.wire.endpoint import Dialer, Listener
-
-Execute = Callable[..., Executor]
 
 
 def new_page() -> memoryview:

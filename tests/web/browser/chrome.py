@@ -51,9 +51,6 @@ def program() -> str:
     pytest.skip(advice)
 
 
-CODES = {"Tab": {"windowsVirtualKeyCode": 9}}
-
-
 class Tab:
     """Browser tab; `errors` and `requests` are those since it was opened."""
 

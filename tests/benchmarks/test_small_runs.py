@@ -1,0 +1,75 @@
+"""Small runs of the benchmarks of the checker, of corpora and of everyday jobs: they check the
+results of all competitors."""
+
+import json
+import sys
+
+import pytest
+from code_rules import ROOT
+from support import ci_or_full, import_or_skip, run
+
+BENCHMARK = ROOT / "benchmarks/run.py"
+
+pytestmark = pytest.mark.skipif(not BENCHMARK.exists(), reason="an sdist has no benchmarks")
+
+
+def benchmark(name, folder, *arguments):
+    ran = run([sys.executable, str(BENCHMARK), name, "--folder", str(folder), *arguments])
+    if "in memory: choose another --folder" in ran.err:
+        pytest.skip("benchmarks need a disk")
+    return ran
+
+
+def test_checker_prints_all_tables(tmp_path):
+    completed = benchmark("checker", tmp_path, "--quick")
+    assert completed.code == 0, completed.err
+    for row in ("| register with cas, invalid |", "| key/value, valid |"):
+        assert completed.out.count(row) == 3
+    rows = json.loads((tmp_path / "checker.json").read_text())["rows"]
+    assert {row["table"] for row in rows} == {"The check alone", "The whole command", "Python"}
+    assert all(row["seconds"]["engine"] > 0 for row in rows)
+
+
+def test_wrong_verdict_of_a_peer_fails(tmp_path):
+    peer = tmp_path / "always-wrong"
+    peer.write_text("#!/bin/sh\necho wrong 1000\n")
+    peer.chmod(0o755)
+    completed = benchmark("checker", tmp_path, "--quick", "--porcupine", str(peer))
+    assert completed.code == 1
+    assert "Wrong verdict of Porcupine on: register with cas, valid" in completed.err
+
+
+def run_corpora(folder, *arguments):
+    """Return the result of the command, and its saved results."""
+    sizes = "--size", "200K", "--short-size", "50K", "--large-size", "400K"
+    ran = benchmark("corpora", folder, "--rounds", "0", *sizes, *arguments)
+    assert "Traceback" not in ran.err, ran.err
+    return ran, json.loads((folder / "corpora.json").read_text())
+
+
+def test_corpora_checks_outputs_and_reuses_inputs(tmp_path):
+    some = ["--only", "tar.zip", "devanagari", "bigrams", "million"]
+    ran, saved = run_corpora(tmp_path, *ci_or_full(some, ["--large"]))
+    assert ran.code == 0, ran.err
+    rows = [row for table in saved["tables"] for row in table["rows"]]
+    assert {row["answer"] for row in rows if row["kind"] == "engine"} == {"equal"}
+    assert {row["answer"] for row in rows} <= {"equal", "n/a"}
+    for peer in ("DuckDB", "Polars", "igzip"):
+        assert any(peer in row["name"] for row in rows) != (f"- {peer}: " in ran.out)
+    assert saved["goals"][-1]["value"] > 0
+
+    next(tmp_path.glob("corpora/*-files-40/*/*.txt")).write_text("changed\n")
+    ran, saved = run_corpora(tmp_path, "--only", "million")
+    assert ran.code == 1
+    assert "WRONG ANSWER: engine, sampled on 0.2 MB in 40 files: differs" in ran.err
+    assert [goal["met"] for goal in saved["goals"]] == [None]
+
+
+def test_everyday_checks_every_output(tmp_path):
+    import_or_skip("duckdb", "test-extras")
+    jobs = ["words", "regex", "bigrams", "cities", "filter", *ci_or_full([], ["spark"])]
+    ran = benchmark("everyday", tmp_path, "--quick", "--jobs", ",".join(jobs))
+    assert ran.code == 0, ran.err
+    tables = json.loads((tmp_path / "everyday.json").read_text())["tables"]
+    answers = [row["answer"] for table in tables for row in table["rows"]]
+    assert answers == ["equal"] * (2 * len(jobs) + 1)
