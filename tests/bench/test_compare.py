@@ -1,7 +1,5 @@
 """`engine bench compare`, and the parts of a report that all benchmarks share."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """`engine bench kv` on temporary stores, on stores of a user, and on Redis."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

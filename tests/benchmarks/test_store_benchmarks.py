@@ -1,7 +1,5 @@
 """The benchmarks that load stores, each with one short round."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """Built-in aggregations: their results against exact arithmetic, wherever the values are merged."""
 
-from __future__ import annotations
-
 import math
 from decimal import Decimal
 from fractions import Fraction

@@ -1,7 +1,5 @@
 """Jobs with `map_batch`: their batches in each format, the columns they yield, their errors."""
 
-from __future__ import annotations
-
 import gzip
 import sys
 from datetime import date

@@ -1,7 +1,5 @@
 """`JoinJob`: the side of each file, the rule for None, counters, warnings and joined results."""
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

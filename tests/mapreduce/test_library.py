@@ -1,7 +1,5 @@
 """`run` in programs, threads and tests, and its `Result`."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

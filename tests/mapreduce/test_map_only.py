@@ -1,7 +1,5 @@
 """Jobs without `reduce`: the order of their output, their formats and their errors."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

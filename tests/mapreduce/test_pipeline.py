@@ -1,7 +1,5 @@
 """Pipelines: their results, options and counters, and how they fail and resume."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

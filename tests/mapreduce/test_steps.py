@@ -1,7 +1,5 @@
 """Steps that work together: earlier counters and results, later joins, and loops."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Histogram of durations, compared with the durations themselves."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """`engine mr chaos` as a user runs it: correct jobs pass, and planted faults are explained."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

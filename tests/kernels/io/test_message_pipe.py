@@ -1,7 +1,5 @@
 """Tests of messages over a pair of pipes (`ext/io/message_pipe.pyx`)."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """The sort kernel against `sorted`: any bytes, any splits, any memory; damage and other errors."""
 
-from __future__ import annotations
-
 import os
 import random
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """The kernel of the load generator, on a simulated clock, against plain Python."""
 
-from __future__ import annotations
-
 import math
 import random
 import socket

@@ -1,7 +1,5 @@
 """`engine` with a planted bug: raft_mutant_server.py raft serve … --plant BUG"""
 
-from __future__ import annotations
-
 import os
 import sys
 

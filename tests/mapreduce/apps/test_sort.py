@@ -1,7 +1,5 @@
 """The built-in sort: whole jobs against `sorted` and GNU sort, and its executor under faults."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import random

@@ -1,7 +1,5 @@
 """Streaming jobs: real shell commands as map and reduce."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Folders that are more than a list of files: tables, and the unfinished output of a job."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Messages for JSON that a job cannot read or store."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Finding inputs, detecting changes, and cutting files so that every byte is in one split."""
 
-from __future__ import annotations
-
 import builtins
 import json
 import os

@@ -1,7 +1,5 @@
 """Finding jobs by name, and the error messages if there is none."""
 
-from __future__ import annotations
-
 import pytest
 
 from engine.errors import NotFoundError, UsageError

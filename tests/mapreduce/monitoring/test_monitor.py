@@ -1,7 +1,5 @@
 """Progress meter, progress line, timeline and monitor, on a scheduler with scripted events."""
 
-from __future__ import annotations
-
 import json
 import random
 from types import SimpleNamespace

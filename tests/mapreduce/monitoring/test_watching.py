@@ -1,7 +1,5 @@
 """`--progress`, `--status` and `--report` of real jobs; `tests/web/browser` has the page itself."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

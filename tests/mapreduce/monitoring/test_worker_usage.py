@@ -1,7 +1,5 @@
 """CPU and memory of workers in the status of a job, with real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

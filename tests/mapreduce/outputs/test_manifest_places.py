@@ -1,7 +1,5 @@
 """`--manifest`: everything that relies on the manifest finds it in each of its places."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

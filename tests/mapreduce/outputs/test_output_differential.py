@@ -1,7 +1,5 @@
 """Random tables in CSV and JSON-lines outputs, as the modules `csv` and `json` read them."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import gzip

@@ -1,7 +1,5 @@
 """Other programs read the outputs: with the lines of docs/jobs/outputs.md, and as whole folders."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

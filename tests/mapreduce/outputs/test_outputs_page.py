@@ -1,7 +1,5 @@
 """The examples of docs/jobs/outputs.md."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Jobs for S3 run in processes of their own, since its driver leaves a thread that prevents forks.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """`--spreadsheet` in LibreOffice, and the warning of plain CSV about formulas."""
 
-from __future__ import annotations
-
 import shutil
 from datetime import date
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """`--out kv://…` against real stores: values, refusals, and loads that are interrupted."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`--top` of text outputs whose keys have line breaks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 The job is `apps/faulty.py`; its coordinator is started by `apps/faulty_coordinator.py`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

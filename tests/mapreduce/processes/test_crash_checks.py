@@ -1,7 +1,5 @@
 """The harness fails a test in which a process has crashed, although the job has recovered."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

@@ -4,8 +4,6 @@ Where a fault must happen at an exact point, the program is started with a few l
 method by one that injects the fault there, once; the processes, sockets and files are real.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

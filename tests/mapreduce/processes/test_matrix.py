@@ -5,8 +5,6 @@ A job must end with the outputs and counters of a sequential computation, one ac
 task and no other file, or else with an error that names the cause. See `fault_bench`.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import signal

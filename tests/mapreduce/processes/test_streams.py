@@ -3,8 +3,6 @@
 A job must end with the bytes of a run without faults, which are compared with plain Python.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import itertools

@@ -1,7 +1,5 @@
 """Copies of the tasks of stragglers: when the scheduler starts them, and what the loser causes."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """Spark as it is deployed: a notebook's session, spark-submit, Spark Connect, Spark 3.5 and S3."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 The start of a session takes long, so most tests share one; those that need another run in the soak.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

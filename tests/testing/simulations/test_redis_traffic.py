@@ -1,7 +1,5 @@
 """Redis traffic in the simulations of the store. `test_kv` and `test_shards` find its mutants."""
 
-from __future__ import annotations
-
 import pytest
 from support import ci_or_full, first_seed
 from testing.simulations.seed_checks import (
