@@ -130,13 +130,14 @@ def test_workers_run_at_the_same_time_when_called_from_a_thread():
     assert not Path(f"began-{os.getpid()}").exists()
 
 
-def test_crash_does_not_end_the_program():
+def test_crash_does_not_end_the_program(worker_crashes):
     class Crashes(Places):
         def map(self, document, line):
             os.kill(os.getpid(), signal.SIGUSR1)
 
     with pytest.raises(JobFailed, match=r"record 0 of .* ended 4 workers"):
         run(Crashes, "books/a.txt")
+    worker_crashes.clear()
 
 
 @pytest.mark.parametrize(
