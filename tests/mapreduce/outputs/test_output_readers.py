@@ -11,7 +11,7 @@ import pytest
 import support
 from code_rules import ROOT
 from mapreduce.output_jobs import emitting, run
-from mapreduce.spark.spark_cluster import JVM_FLAGS, START_SECONDS, spark_home
+from mapreduce.spark.spark_cluster import JVM_FLAGS, spark_home
 from support import import_or_skip
 
 FORMATS = ("text", "csv", "jsonl", "parquet")
@@ -103,7 +103,7 @@ def check_reader(program, outputs, places):
         "JAVA_TOOL_OPTIONS": f"{JVM_FLAGS} -Djava.io.tmpdir={outputs}",
     }
     command = [sys.executable, "-c", "\n".join(code)]
-    ran = support.run(command, START_SECONDS, cwd=outputs, env=environment)
+    ran = support.run(command, cwd=outputs, env=environment)
     assert ran.code == 0, ran.err
     for case, printed in zip(cases, ran.out.splitlines(), strict=True):
         names, *rows = json.loads(printed)
