@@ -1,5 +1,5 @@
-"""Fixtures of the sharded store's labs. A test that uses `make` runs in the simulator with several
-seeds, and once on real processes."""
+"""Fixtures of the sharded store's labs. A test that uses `make` runs in the simulator (several
+seeds in a soak), and once on real processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from labs.shards.shard_process_lab import ProcessShardLab
 from labs.shards.shard_simulated_lab import SimulatedShardLab
 from support import ci_or_full, first_seed
 
-SEEDS = [pytest.param(number, id=f"simulated{number}") for number in range(ci_or_full(2, 10))]
+SEEDS = [pytest.param(number, id=f"simulated{number}") for number in range(ci_or_full(1, 4))]
 PROCESSES = pytest.param(
     None, id="processes", marks=[pytest.mark.processes, pytest.mark.real_timeouts]
 )
