@@ -58,6 +58,7 @@ test: $(TOOLS)  ## the quick tests of every part: under five minutes on two core
 # tests/shared/suites.py has the suites.
 test-extras test-instruments test-spark: $(VENV)/.extras
 test-spark: $(OLD_SPARK)
+test-redis test-releases: export ENGINE_TEST_COMPILED = 1
 SUITES := $(shell $(PYTHON) tests/shared/suites.py 2> /dev/null | cut -f 1)
 .PHONY: $(SUITES)
 $(SUITES): test-%: $(TOOLS)

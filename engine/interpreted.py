@@ -1,6 +1,6 @@
 """Runs the Python source of the modules that are also installed in compiled form.
 
-`setup.py` compiles the hot paths of the store from their Python source (`ext/typed`), and the
+`setup.py` compiles the hot paths of the Redis port from their Python source (`ext/typed`), and the
 import system prefers the compiled files. Their classes cannot be patched or stepped through, so the
 simulations, with their planted bugs, run the source. So does a process with ENGINE_INTERPRETED=1.
 """

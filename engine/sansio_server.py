@@ -12,7 +12,6 @@ from engine.sansio import (
     Core,
     Environment,
     Event,
-    Int64,
     LoopStalled,
     Nanos,
     Ready,
@@ -25,7 +24,7 @@ STALL_MIN: Nanos = SECOND // 100
 CPU."""
 
 observers: list[Callable[[Server], None]] = []
-"""Functions that are called with each new server, for tests: a compiled class cannot be patched."""
+"""Functions that are called with each new server, for failpoints."""
 
 
 class Server:
@@ -37,8 +36,8 @@ class Server:
         self.environment = environment
         self.marks_crash_points = True
         """False if the environment ignores them, which saves five calls in each iteration."""
-        self._written_ticket: Int64 = 0
-        self._synced_ticket: Int64 = 0
+        self._written_ticket: int = 0
+        self._synced_ticket: int = 0
         self._wake_at: Nanos = NEVER
         self._held_sends: list[tuple[int, tuple[Send, ...]]] = []
         for observe in observers:
@@ -82,7 +81,7 @@ class Server:
         if self.marks_crash_points:
             self.environment.crash_point(crash_point)
 
-    def _release_sends(self, ticket: Int64) -> None:
+    def _release_sends(self, ticket: int) -> None:
         """Send the messages that have waited for the writes up to this ticket."""
         while self._held_sends and self._held_sends[0][0] <= ticket:
             self.environment.send(self._held_sends.pop(0)[1])

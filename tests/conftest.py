@@ -28,8 +28,7 @@ from compiled_code import stale_sources
 from forking import forked_processes
 from stalls import random_stalls
 from suites import SUITES, suite_of
-from support import REPORT_LINES, WATCHDOG, power_or_skip
-from support import ci_or_full as support_dose
+from support import REPORT_LINES, WATCHDOG, ci_or_full, power_or_skip
 
 __all__ = ["forked_processes"]
 RUN_VARIABLE = "ENGINE_TEST_RUN"
@@ -45,7 +44,7 @@ hypothesis.settings.register_profile(
     "untimed",
     deadline=None,
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
-    derandomize=support_dose(ci=True, full=False),
+    derandomize=ci_or_full(ci=True, full=False),
     database=None,
     print_blob=True,
 )
@@ -96,7 +95,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Select the tests of `--part`. Those that need a quiet computer are in a suite only during a
     soak, and in no run with stalls."""
-    if config.getoption("--stalls") or support_dose(ci=config.getoption("--suite"), full=False):
+    if config.getoption("--stalls") or ci_or_full(ci=config.getoption("--suite"), full=False):
         items[:] = [item for item in items if not item.get_closest_marker("real_timeouts")]
     first, step = map(int, (config.getoption("--part") or "1/1").split("/"))
     items[:] = items[first - 1 :: step]
@@ -158,7 +157,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGQUIT) is signal.SIG_IGN:
         signal.signal(signal.SIGQUIT, signal.SIG_DFL)
     # Every replica fills a spare segment with zeros: of the default size, about 20 GB in a run.
-    os.environ["ENGINE_SEGMENT_BYTES"] = support_dose(ci=str(SEGMENT_BYTES), full="")
+    os.environ["ENGINE_SEGMENT_BYTES"] = ci_or_full(ci=str(SEGMENT_BYTES), full="")
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", tempfile.gettempdir())  # tmp_path stays readable
     folder = tempfile.mkdtemp(prefix="et-")
     os.environ["TMPDIR"] = tempfile.tempdir = folder
@@ -247,9 +246,3 @@ def describe_process(process: psutil.Process) -> str:
         return f"{process.pid} ({process.status()}): {' '.join(process.cmdline()) or '?'}"
     except psutil.Error:
         return f"{process.pid} (gone)"
-
-
-@pytest.fixture
-def dose() -> object:
-    """`dose(ci, full)` as a fixture; `from support import dose` does the same at import time."""
-    return support_dose

@@ -2,8 +2,7 @@
 
 One table has all figures with their targets. What is compared is measured in turns, and a ratio is
 that of the medians. `--release PYTHON` names the interpreter of an environment with release 0.2,
-whose blocking client and store are compared with those of today. So are today's with
-ENGINE_INTERPRETED=1, which shows what compiling them gains.
+whose blocking client and store are compared with those of today.
 
 * *clients*: one blocking `Store` beside redis-py, which uses hiredis if that is installed.
 * *peers*: the loads of `run.py store` that have a target here.
@@ -16,7 +15,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -44,7 +42,6 @@ from store.servers.redis import Redis
 from store.throughput import StoreWorkload
 
 Options = argparse.Namespace
-Variables = dict[str, str]
 TURNS = 3
 """Turns of each blocking client in a round: short ones see the same speed of a shared machine."""
 
@@ -54,9 +51,9 @@ def ratio(value: float | None, reference: float | None) -> float | None:
 
 
 @contextmanager
-def started_store(python: str, folder: Path, variables: Variables) -> Iterator[str]:
+def started_store(python: str, folder: Path) -> Iterator[str]:
     command = [python, "-m", "engine_cmd.main", "kv"]
-    run = partial(subprocess.run, check=True, stdout=subprocess.DEVNULL, env=os.environ | variables)
+    run = partial(subprocess.run, check=True, stdout=subprocess.DEVNULL)
     run([*command, "up", "--detach", "--dir", str(folder)])
     try:
         yield str(folder)
@@ -65,13 +62,10 @@ def started_store(python: str, folder: Path, variables: Variables) -> Iterator[s
 
 
 @contextmanager
-def client_loop(
-    python: str, store: str, variables: Variables
-) -> Iterator[Callable[[str, float], list[float]]]:
+def client_loop(python: str, store: str) -> Iterator[Callable[[str, float], list[float]]]:
     """Start a client, and return the function that measures one turn of it."""
     command, pipe = [python, str(PEERS / "client_loop.py"), store], subprocess.PIPE
-    environment = os.environ | variables
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment) as process:
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
 
         def measure(operation: str, seconds: float) -> list[float]:
             assert process.stdin is not None
@@ -83,23 +77,18 @@ def client_loop(
 
 
 def clients(options: Options, work: Path) -> Iterator[Target]:
-    engines = {
-        "ours": (sys.executable, {}),
-        "source": (sys.executable, {"ENGINE_INTERPRETED": "1"}),
-    }
+    engines = {"ours": sys.executable}
     if options.release:
-        engines["release"] = options.release, {}
+        engines["release"] = options.release
     turns: dict[tuple[str, str], list[list[float]]] = {}
     with ExitStack() as stack:
         loops = {}
-        for name, (python, variables) in engines.items():
-            store = stack.enter_context(started_store(python, work / name, variables))
-            loops[name] = stack.enter_context(client_loop(python, store, variables))
+        for name, python in engines.items():
+            store = stack.enter_context(started_store(python, work / name))
+            loops[name] = stack.enter_context(client_loop(python, store))
         if not Redis.unmet_requirements() and find_spec("redis"):
             redis = stack.enter_context(closing(Redis(work / "redis-py", work)))
-            loops["redis"] = stack.enter_context(
-                client_loop(sys.executable, redis.leader_address, {})
-            )
+            loops["redis"] = stack.enter_context(client_loop(sys.executable, redis.leader_address))
         for measure in loops.values():
             measure("put", 3 * options.seconds)  # new replicas prepare their logs
         for operation, turn in product(("put", "get", "put_many"), range(TURNS * options.rounds)):
@@ -110,9 +99,8 @@ def clients(options: Options, work: Path) -> Iterator[Target]:
     cpu = {key: median([one[1] for one in taken]) for key, taken in turns.items()}
     for operation in ("put", "get"):
         ours, text = ("ours", operation), f"{operation} of one `Store`"
-        for name, other, bound in (("release", "release 0.2", 0.5), ("source", "interpreted", 1)):
-            value = ratio(seconds[ours], seconds.get((name, operation)))
-            yield Target(f"{text} ({1000 * seconds[ours]:.2f} ms) ÷ {other}", value, bound, "x")
+        value = ratio(seconds[ours], seconds.get(("release", operation)))
+        yield Target(f"{text} ({1000 * seconds[ours]:.2f} ms) ÷ release 0.2", value, 0.5, "x")
         value = ratio(cpu[ours], cpu.get(("redis", operation)))
         yield Target(f"its CPU time ({1e6 * cpu[ours]:.0f} µs) ÷ redis-py's", value, 1, "x")
     many = seconds["ours", "put_many"]

@@ -26,7 +26,7 @@ from engine.raft.messages import (
     TimeoutNow,
 )
 from engine.raft.role import Role
-from engine.sansio import Int64, Link, Nanos, Send
+from engine.sansio import Link, Nanos, Send
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
@@ -126,7 +126,7 @@ class Follower(Role):
             self._active_at = raft.now
             raft.send_when_state_is_synced(link, raft.append_reply(request, False, 0))
             return
-        verified: Int64 = request.previous
+        verified: int = request.previous
         new = request.entries
         if new and verified < raft.log.last:
             matching = self._matching_count(verified, new)
@@ -178,7 +178,7 @@ class Follower(Role):
         up to it."""
         return self.raft.log.term(request.previous) == request.previous_term
 
-    def _matching_count(self, previous: Int64, entries: tuple[Entry, ...]) -> Int64:
+    def _matching_count(self, previous: int, entries: tuple[Entry, ...]) -> int:
         """Return the number of leading entries that the log already has."""
         log = self.raft.log
         for count, entry in enumerate(entries):
@@ -186,7 +186,7 @@ class Follower(Role):
                 return count
         return len(entries)
 
-    def _new_commit_index(self, request: AppendEntries, verified: Int64) -> Int64:
+    def _new_commit_index(self, request: AppendEntries, verified: int) -> int:
         return min(request.commit, verified)
 
     # --- time ------------------------------------------------------------------------------------

@@ -37,7 +37,7 @@ from engine.raft.messages import (
 from engine.raft.progress import PROBE, SNAPSHOT, STREAM, Progress
 from engine.raft.read_index import ReadIndexQueue
 from engine.raft.role import Role
-from engine.sansio import NEVER, Int64, Link, Nanos
+from engine.sansio import NEVER, Link, Nanos
 from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class Leader(Role):
     def __init__(self, raft: Raft) -> None:
         super().__init__(raft)
         self.progress: dict[int, Progress] = {}
-        self.term_start_index: Int64 = raft.log.last + 1
+        self.term_start_index: int = raft.log.last + 1
         """Index of the first entry of this term. Until it is committed, the leader does not know
         which earlier entries are."""
         self.reads, self.deferred = ReadIndexQueue(self), DeferredReplication(self)
@@ -72,7 +72,7 @@ class Leader(Role):
         target."""
         self._saw_full_disk = False
         """True if any follower has reported a full disk in this term."""
-        self._offered_index: Int64 = 0
+        self._offered_index: int = 0
         """End of the log when entries were last offered to the followers."""
         self._wake_at: Nanos = raft.now
         self._elected_at: Nanos = raft.now
@@ -218,7 +218,7 @@ class Leader(Role):
         progress.last_response_at, progress.quiet_until, progress.chunk_retries = now, now, 0
         if reply.hint == IDLE and reply.accepted and reply.match == raft.log.last:
             self._rest(progress)
-        read_round: Int64 = reply.round
+        read_round: int = reply.round
         if progress.read_round_acked < read_round <= progress.read_round_sent:
             progress.read_round_acked = read_round
         progress.disk_full = reply.full
@@ -286,7 +286,7 @@ class Leader(Role):
     def _advance_commit(self) -> None:
         """Advance the commit index to the last entry of this term that a quorum has on disk."""
         raft = self.raft
-        index: Int64 = raft.membership.quorum_index(self.match_index)
+        index: int = raft.membership.quorum_index(self.match_index)
         if index > raft.commit_index and raft.log.term(index) == raft.term:
             raft.commit_to(index)
 
@@ -430,7 +430,7 @@ class Leader(Role):
             previous = 0  # every log contains index 0
         self._send_append(member, progress, previous, previous)
 
-    def _send_append(self, member: int, progress: Progress, previous: Int64, last: Int64) -> None:
+    def _send_append(self, member: int, progress: Progress, previous: int, last: int) -> None:
         raft = self.raft
         term, commit, read_round = raft.log.term(previous), raft.commit_index, self.reads.round
         assert term >= 0, (raft, previous)

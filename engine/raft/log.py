@@ -14,7 +14,6 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from engine.sansio import Int64
 from engine.storage.entries import Entry, LogEnd
 
 
@@ -24,10 +23,10 @@ class LogView:
     __slots__ = ("base", "base_term", "last", "sizes", "terms")
 
     def __init__(self, base: int, base_term: int, terms: Sequence[int], sizes: Sequence[int]):
-        self.base: Int64 = base
+        self.base: int = base
         self.base_term = base_term
         self.terms, self.sizes = list(terms), list(sizes)
-        self.last: Int64 = base + len(terms)
+        self.last: int = base + len(terms)
         """Index of the last entry; stored because it is read most often."""
 
     @property
@@ -39,7 +38,7 @@ class LogView:
         """Return the last term and index, by which logs are compared (Raft, 5.4.1)."""
         return LogEnd(self.last_term, self.last)
 
-    def term(self, index: Int64) -> int:
+    def term(self, index: int) -> int:
         """Return the term of this entry; -1 if it is unknown, before the base or after the end.
         Index 0, before the first entry, has term 0."""
         if self.base < index <= self.last:
@@ -55,14 +54,14 @@ class LogView:
             self.sizes.append(len(entry.body))
         self.last += len(entries)
 
-    def truncate(self, first: Int64) -> None:
+    def truncate(self, first: int) -> None:
         """Remove all entries from this index on."""
         assert first > self.base, (first, self.base)
         del self.terms[first - self.base - 1 :]
         del self.sizes[first - self.base - 1 :]
         self.last = self.base + len(self.terms)
 
-    def compact(self, index: Int64) -> None:
+    def compact(self, index: int) -> None:
         """Remove the entries up to this index, which a snapshot now covers."""
         term = self.term(index)
         assert self.base <= index <= self.last, (self.base, index, self.last)
@@ -70,12 +69,12 @@ class LogView:
         del self.sizes[: index - self.base]
         self.base, self.base_term = index, term
 
-    def reset(self, index: Int64, term: int) -> None:
+    def reset(self, index: int, term: int) -> None:
         """Remove all entries, and continue after a snapshot."""
         self.base, self.base_term, self.last = index, term, index
         self.terms, self.sizes = [], []
 
-    def find_conflict_by_term(self, index: Int64, term: int) -> int:
+    def find_conflict_by_term(self, index: int, term: int) -> int:
         """Return the last index up to `index` whose term is at most `term`; the base if there is
         none.
 
@@ -85,7 +84,7 @@ class LogView:
         upto = max(0, min(index, self.last) - self.base)
         return self.base + bisect_right(self.terms, term, 0, upto)
 
-    def batch_end(self, first: Int64, entries: Int64, size: Int64) -> Int64:
+    def batch_end(self, first: int, entries: int, size: int) -> int:
         """Return the last index of a message that starts with entry `first`, within the limits on
         the number of entries and their total size. A single entry always fits."""
         if first >= self.last:
@@ -98,7 +97,7 @@ class LogView:
                 return index - 1
         return last
 
-    def last_without_body(self, first: Int64) -> Int64:
+    def last_without_body(self, first: int) -> int:
         """Return the last of the consecutive entries without data that start at `first`; `first` -
         1 if there is none. New leaders start their term with such an entry."""
         last = first - 1
@@ -106,7 +105,7 @@ class LogView:
             last += 1
         return last
 
-    def size_after(self, index: Int64) -> Int64:
+    def size_after(self, index: int) -> int:
         """Return the total size of the entries after this index."""
         return sum(self.sizes[index - self.base :] if index > self.base else self.sizes)
 

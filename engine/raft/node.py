@@ -46,11 +46,8 @@ from engine.raft.messages import (
 )
 from engine.raft.role import Role
 from engine.raft.snapshots import SnapshotMetadata, SnapshotTracker
-
-# Modules, not classes: compiled roles import this module, so they may be incomplete by now.
 from engine.sansio import (
     ApplyRange,
-    Int64,
     Job,
     JobFinished,
     Link,
@@ -111,9 +108,9 @@ class Raft:
         self.membership = Membership(self.node_id, decode_configuration(base.config))
         for index, body in recovered.configs:
             self.membership.append(index, decode_configuration(body))
-        self.commit_index: Int64 = base.last
-        self.applied_index: Int64 = base.last
-        self.synced_index: Int64 = self.log.last
+        self.commit_index: int = base.last
+        self.applied_index: int = base.last
+        self.synced_index: int = self.log.last
         """Index up to which the log is synced to disk."""
         self.missing_until: LogEnd | None = recovered.missing_until
         """End of the log before a part of it was damaged on disk; None if nothing is missing."""
@@ -125,10 +122,10 @@ class Raft:
         """Time until which the leader of an idle group need not send anything."""
         self.failed_campaigns = 0
         """Number of failed campaigns since the last contact with a leader."""
-        self.write_ticket: Int64 = 0
-        self.synced_ticket: Int64 = 0
+        self.write_ticket: int = 0
+        self.synced_ticket: int = 0
         """Tickets of the last submitted and the last synced group of writes."""
-        self.state_ticket: Int64 = 0
+        self.state_ticket: int = 0
         """Ticket of the group of writes with the current term and vote."""
         self.sync_time: Nanos = 0
         """Smoothed duration of a disk sync."""
@@ -301,7 +298,7 @@ class Raft:
                 self.membership.append(first + offset, decode_configuration(entry.body))
         self._writes.append(Append(self.config.group, first, entries))
 
-    def truncate(self, first: Int64) -> None:
+    def truncate(self, first: int) -> None:
         """Remove the entries from this index on, which conflict with the leader's log (5.3)."""
         assert first > self.commit_index, f"truncating {first}, committed {self.commit_index}"
         self.log.truncate(first)
@@ -311,7 +308,7 @@ class Raft:
         for pending in self._unsynced_writes:
             pending[1] = min(pending[1], first - 1)
 
-    def reset_log(self, index: Int64, term: int, configuration: bytes) -> None:
+    def reset_log(self, index: int, term: int, configuration: bytes) -> None:
         """Discard the whole log, and continue after a snapshot."""
         assert index > self.commit_index, (index, self.commit_index)
         self.log.reset(index, term)
@@ -321,10 +318,10 @@ class Raft:
             pending[1] = 0
         self.write_base(index, term, configuration)
 
-    def write_base(self, index: Int64, term: int, configuration: bytes) -> None:
+    def write_base(self, index: int, term: int, configuration: bytes) -> None:
         self._writes.append(SnapshotMarker(self.config.group, index, term, configuration))
 
-    def restore_snapshot(self, index: Int64) -> None:
+    def restore_snapshot(self, index: int) -> None:
         """Restore the state machine from the snapshot that ends with this entry."""
         self.commit_index = self.applied_index = max(self.commit_index, index)
         self._applies = (ApplyRange(index, index, True),)
@@ -334,19 +331,19 @@ class Raft:
         spans, self._applies = self._applies, ()
         return spans[0] if spans else None
 
-    def commit_to(self, index: Int64) -> None:
+    def commit_to(self, index: int) -> None:
         """Advance the commit index to this entry (5.3, 5.4.2)."""
         if index > self.commit_index:
             assert index <= self.log.last, (index, self.log.last)
             self.commit_index = index
 
-    def _on_synced(self, ticket: Int64) -> None:
+    def _on_synced(self, ticket: int) -> None:
         """Record that all groups of writes up to this ticket are synced."""
         if ticket > self.synced_ticket:
             self.synced_ticket = ticket
         unsynced = self._unsynced_writes
         while unsynced and unsynced[0][0] <= ticket:
-            last: Int64
+            last: int
             submitted_at: Nanos
             _, last, submitted_at = unsynced.popleft()
             if last > self.synced_index:
@@ -379,7 +376,7 @@ class Raft:
         """Return the link to another member; None if its address is unknown."""
         return self.membership.links.get(member)
 
-    def append_reply(self, request: AppendEntries, accepted: bool, match: Int64) -> AppendReply:
+    def append_reply(self, request: AppendEntries, accepted: bool, match: int) -> AppendReply:
         hint = hint_term = 0
         if not accepted:
             hint = self.log.find_conflict_by_term(request.previous, request.previous_term)
@@ -403,7 +400,7 @@ class Raft:
         self._jobs += (Job(self._job, work),)
         return self._job
 
-    def confirm_read(self, context: int, index: Int64) -> None:
+    def confirm_read(self, context: int, index: int) -> None:
         self._reads += (ReadState(context, index),)
 
     def add_result(self, answer: Appended) -> None:
@@ -434,7 +431,7 @@ class Raft:
         self._applies = self._reads = self._results = ()
         return ready
 
-    def _last_applicable(self) -> Int64:
+    def _last_applicable(self) -> int:
         """Return the last index that may be applied: the commit index."""
         return self.commit_index
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from engine.sansio import Int64, Nanos
+from engine.sansio import Nanos
 
 PROBE, STREAM, SNAPSHOT = "probe", "stream", "snapshot"
 CHUNK_BACKOFF_MAX = 4
@@ -26,17 +26,17 @@ class Progress:
 
     def __init__(self, last: int, now: Nanos) -> None:
         self.state = PROBE
-        self.match: Int64 = 0
+        self.match: int = 0
         """Last index up to which the follower has the leader's log on its disk."""
-        self.next: Int64 = last + 1
+        self.next: int = last + 1
         """Index of the next entry to send."""
-        self.commit_sent: Int64 = 0
+        self.commit_sent: int = 0
         """Last commit index sent to the follower."""
-        self.read_round_acked: Int64 = 0
+        self.read_round_acked: int = 0
         """Last round of reads that the follower has acknowledged."""
-        self.read_round_sent: Int64 = 0
+        self.read_round_sent: int = 0
         """Last round of reads sent to the follower."""
-        self.read_round_due: Int64 = 0
+        self.read_round_due: int = 0
         """Round of reads to send to the follower at once; heartbeats repeat it later."""
         self.last_response_at = now
         """Time of the last response from the follower."""
@@ -64,7 +64,7 @@ class Progress:
         self.disk_full = False
         """True if the follower's disk is full; it is probed from time to time."""
 
-    def advance_match(self, index: Int64, now: Nanos) -> None:
+    def advance_match(self, index: int, now: Nanos) -> None:
         """Record that the follower has all entries up to this index."""
         while self.in_flight and self.in_flight[0][0] <= index:
             sent: Nanos
@@ -83,7 +83,7 @@ class Progress:
         """Return whether the follower was sent entries beyond the commit index that it knows."""
         return self.commit_sent < self.next - 1 and self.state == STREAM
 
-    def probe(self, first: Int64) -> None:
+    def probe(self, first: int) -> None:
         """Return to probing: whether entries from `first` on match is unknown."""
         self.state = PROBE
         self.next = max(self.match + 1, first)

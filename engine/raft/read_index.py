@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from engine.sansio import NEVER, Int64, Nanos
+from engine.sansio import NEVER, Nanos
 
 if TYPE_CHECKING:
     from engine.raft.leader import Leader
@@ -26,7 +26,7 @@ class ReadIndexQueue:
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
-        self.round: Int64 = 0
+        self.round: int = 0
         self.has_pending = False
         """True if any reads are waiting for confirmation."""
         self.ask_all_at: Nanos = NEVER

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 
 from engine.raft.leader import Leader
 from engine.raft.progress import STREAM
-from engine.sansio import SECOND, Int64, Nanos
+from engine.sansio import SECOND, Nanos
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
@@ -42,15 +42,15 @@ class AdaptiveBatching:
     """Tracks how many requests are expected, and until when to wait for them."""
 
     def __init__(self) -> None:
-        self._expected: Int64 = 0
+        self._expected: int = 0
         self._last_sent_at: Nanos = 0
         """Time when the last entry was sent."""
         self.deadline: Nanos = 0
         """Time at which to stop waiting."""
-        self._pause: Int64 = 1
+        self._pause: int = 1
         self._skip = 0
 
-    def on_replies_sent(self, answers: Int64, waiting: Int64, now: Nanos) -> None:
+    def on_replies_sent(self, answers: int, waiting: int, now: Nanos) -> None:
         """Expect requests from the clients that were just answered, besides those already
         waiting."""
         if self._skip:
@@ -60,7 +60,7 @@ class AdaptiveBatching:
             patience = min(max(now - self._last_sent_at, WAIT_MIN), WAIT_MAX)
             self._expected, self.deadline = answers + waiting, now + patience
 
-    def should_send(self, present: Int64, now: Nanos) -> bool:
+    def should_send(self, present: int, now: Nanos) -> bool:
         """Return whether to send the next entry with the requests present now."""
         if self._expected and present < self._expected:
             if now < self.deadline:

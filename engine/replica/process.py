@@ -48,16 +48,12 @@ BUSY_POLL_US = 400
 about as long as writing an entry to disk."""
 
 
-class _TracedRaft(ValidatingRaft):
-    """Node whose methods a trace can replace, unlike those of a compiled class."""
-
-
 def _node_class(config: ReplicaConfig) -> type[ValidatingRaft]:
     if config.timeouts == FIXED_TIMEOUTS:
         from engine.replica.fixed_leader import FixedLeaderRaft
 
         return FixedLeaderRaft
-    return _TracedRaft if config.trace else ValidatingRaft
+    return ValidatingRaft
 
 
 def serve(

@@ -26,7 +26,7 @@ from engine.runtime.health import Health
 from engine.runtime.histogram import FSYNC_DURATION
 from engine.runtime.process_activity import own_usage
 from engine.runtime.stderr_log import log_info
-from engine.sansio import NEVER, SECOND, Int64, Link, Nanos, Ready, earliest
+from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
 from engine.storage.files import is_disk_full
 from engine.storage.member_dir import MemberDirectory
 from engine.storage.snapshots import SnapshotStore
@@ -72,7 +72,7 @@ class ReplicaProcess(ReplicaServer):
         self.started_at: Nanos = monotonic_ns()
         self.clients = ""
         self.gateway: Gateway | None = None
-        self.iterations: Int64 = 0
+        self.iterations: int = 0
         self.slow_iterations = self.elections_won = 0
         self._check_at: Nanos = 0
         self._error_check_at: Nanos = 0

@@ -27,7 +27,6 @@ from engine.sansio import (
     SECOND,
     Environment,
     Event,
-    Int64,
     Link,
     Nanos,
     Ready,
@@ -68,7 +67,7 @@ class ReplicaServer(RaftServer):
         self.request_handler = request_handler
         request_handler.replica = self
         self.probes = ReadProbes(raft)
-        self.short_iterations: Int64 = 0
+        self.short_iterations: int = 0
         self.reserved_level = 1
         """Format level that the data directory demands of a release: see `reserve_level`."""
         self._idle_until: Nanos = 0

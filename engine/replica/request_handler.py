@@ -33,7 +33,6 @@ from engine.replica.client_messages import (
 )
 from engine.sansio import (
     NEVER,
-    Int64,
     Link,
     LinkChanged,
     Nanos,
@@ -110,9 +109,9 @@ class RequestHandler:
         self.malformed = 0
         self.outcomes = {"submitted": 0, "rejected": 0, "unknown": 0}
         self.batching = AdaptiveBatching()
-        self.last_write_batch: Int64 = 0
+        self.last_write_batch: int = 0
         """Number of requests in the last entry."""
-        self.last_batch: Int64 = 0
+        self.last_batch: int = 0
         """Number of requests in the last entry or round of reads."""
         self._sends: list[Send] = []
         self._context = 0

@@ -34,7 +34,7 @@ _first = itemgetter(0)
 
 
 def _has_input(sources: tuple[FrameSocket | int, ...], ready: list[FrameSocket | int]) -> bool:
-    for source in ready:  # noqa: SIM110  # a generator would not be compiled
+    for source in ready:  # noqa: SIM110  # a generator is slower
         if source in sources:
             return True
     return False

@@ -22,7 +22,6 @@ from collections.abc import Callable, Sequence
 from typing import Any, Self
 
 from engine.kernels.wal_records import RecordBatch, record_size
-from engine.sansio import Int64
 from engine.storage.entries import (
     COMMAND,
     Append,
@@ -85,16 +84,16 @@ class WriteAheadLog:
         self._segments = {segment.number: segment for segment in recovery.segments}
         self._pool = SegmentPool(directory, settings)
         end, self._chain = recovery.durable_end()
-        self._end: Int64 = end
-        self._durable: Int64 = end
-        self._written_watermark: Int64 = 0
+        self._end: int = end
+        self._durable: int = end
+        self._written_watermark: int = 0
         """Watermark of the last record."""
         self._last_groups: tuple[int, ...] = ()
         """Groups that the last batch wrote to."""
         self._state_groups: tuple[int, ...] = ()
         """Groups of the last batch and of the one before; it ends with their hard states."""
-        self._reserve: Int64 = min(RESERVE_MAX, settings.segment_bytes // 4)
-        self._reserved_bytes: Int64 = 0
+        self._reserve: int = min(RESERVE_MAX, settings.segment_bytes // 4)
+        self._reserved_bytes: int = 0
         """Size that the last call of `reserve` granted; the next append uses it."""
         self._cache = EntryCache(settings.cache_bytes)
         self._lock = threading.Lock()
@@ -192,7 +191,7 @@ class WriteAheadLog:
             return False
         append: Append = write
         number, first, entries = append.group, append.first, append.entries
-        size: Int64 = record_size(entries)
+        size: int = record_size(entries)
         fits = self._end + size + STATE_BYTES + self._reserve <= self._active.limit
         if not (fits and self._last_groups == self._state_groups == (number,)):
             return False
@@ -312,10 +311,10 @@ class WriteAheadLog:
         active = self._active
         return RecordBatch(size, active.seed, self._end, self._chain, self._durable)
 
-    def reserve(self, size: Int64) -> bool:
+    def reserve(self, size: int) -> bool:
         """Return whether there is space for `size` bytes in the next append, and keep it until
         then; a spare segment is created if necessary. Raises OSError."""
-        rest: Int64 = self._active.limit - self._end - size
+        rest: int = self._active.limit - self._end - size
         with self._lock:
             self._reserved_bytes = 0
             try:
@@ -390,7 +389,7 @@ class WriteAheadLog:
             self._failed = error
             raise
 
-    def mark_synced(self, mark: Int64, write_watermark: bool = True) -> None:
+    def mark_synced(self, mark: int, write_watermark: bool = True) -> None:
         """Record that everything up to `mark` is durable, after a finished sync. Raises OSError.
 
         If the caller is about to append, that batch can have the new watermark instead:
@@ -415,8 +414,8 @@ class WriteAheadLog:
         with self._lock:
             if self._deferred_write is not None:
                 self.flush()
-            size: Int64 = STATE_BYTES * len(self._state_groups)
-            rest: Int64 = self._active.limit - self._end - size
+            size: int = STATE_BYTES * len(self._state_groups)
+            rest: int = self._active.limit - self._end - size
             reserve = self._reserve
             if rest < reserve and (rest < 0 or self._free_with_reserve() - size < reserve):
                 return
@@ -428,7 +427,7 @@ class WriteAheadLog:
 
     # --- reading ---------------------------------------------------------------------------------
 
-    def entries(self, group: int, first: Int64, last: Int64, limit: Int64) -> tuple[Entry, ...]:
+    def entries(self, group: int, first: int, last: int, limit: int) -> tuple[Entry, ...]:
         """Return entries from `first` on: at least one, then while they fit `limit` bytes of
         bodies.
 
@@ -438,7 +437,7 @@ class WriteAheadLog:
         if first > last:
             return ()
         index = self._groups[group]
-        known_after: Int64 = index.known_after.last
+        known_after: int = index.known_after.last
         start, stop = first - known_after - 1, last - known_after
         if start < 0 or stop > len(index.terms):
             known = f"a log from {index.first} to {index.last}"

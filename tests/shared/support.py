@@ -26,7 +26,6 @@ T = TypeVar("T")
 WATCHDOG = float(os.environ.get("ENGINE_WATCHDOG", "300"))
 """Seconds after which a wait counts as a hang: the only deadline of the tests. No test passes
 because of it. `conftest.py` ends a test that takes three times as long as a whole."""
-TIME_FACTOR = 1.0
 SOAK_FACTOR = float(os.environ.get("ENGINE_SOAK_FACTOR", "3"))
 REPORT_LINES = pytest.StashKey[list[str]]()
 """Lines for the end of the test report, in the stash of pytest's configuration: figures that are
@@ -52,11 +51,6 @@ def first_seed() -> int:
     """Return the first of a test's seeds: a fixed one, or `ENGINE_FIRST_SEED`, which the soak
     draws anew for each run and prints."""
     return int(os.environ.get("ENGINE_FIRST_SEED", "1000"))
-
-
-def scaled_timeout(seconds: float) -> float:
-    """Return the timeout for something that takes a fraction of `seconds` on an idle computer."""
-    return seconds
 
 
 def eventually(condition: Callable[[], T], description: str = "") -> T:

@@ -425,8 +425,12 @@ def test_link_survives_reconnect(serve: Serve) -> None:
         assert exchange(dialer, 1) == Stop("1")
         wire.cut()
         # It sends no messages, and is still reachable: it resumed its link by itself.
-        assert dialer.receive(0.3) is None
-        eventually(lambda: service.nodes()[-1] == (4, True) and service.listener.links == [link])
+
+        def has_resumed() -> bool:
+            assert dialer.receive(0.3) is None
+            return service.nodes()[-1] == (4, True) and service.listener.links == [link]
+
+        eventually(has_resumed)
         service.listener.send(link, Stop("found"))
         assert dialer.receive() == Stop("found")
         assert exchange(dialer, 2) == Stop("2")

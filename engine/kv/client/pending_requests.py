@@ -9,7 +9,7 @@ from engine.kv import commands
 from engine.kv.commands import Answer, Command
 from engine.kv.format_level import FIRST_LEVEL
 from engine.kv.messages import WRITE
-from engine.sansio import NEVER, SECOND, Int64, Nanos
+from engine.sansio import NEVER, SECOND, Nanos
 
 OWN_FRAME_OPS = {commands.RANGE, commands.LEASES, commands.TXN}
 OWN_FRAME_OPS |= {row.code for row in commands.OPERATIONS.values() if row.level > FIRST_LEVEL}
@@ -49,9 +49,9 @@ class PendingRequest:
         self.deadline: Nanos = NEVER if timeout is None else now + timeout
         self.session_key: list[Any] | None = [b"", 0] if deduplicate else None
         """[session, sequence] of a write that the store carries out only once."""
-        self.send_count: Int64 = 0
+        self.send_count: int = 0
         """Number of times that it was sent, without the rejected attempts."""
-        self.timeouts: Int64 = 0
+        self.timeouts: int = 0
         """Number of times that a server did not respond in time."""
         self.rejection = ""
         """Reason of the most recent rejection."""
@@ -92,8 +92,7 @@ def error_of_all(requests: list[PendingRequest], error: EngineError) -> EngineEr
 
 
 def all_done(requests: list[PendingRequest]) -> bool:
-    request: PendingRequest
-    for request in requests:  # noqa: SIM110  # a generator would not be compiled
+    for request in requests:  # noqa: SIM110  # a generator is slower
         if not request.done:
             return False
     return True

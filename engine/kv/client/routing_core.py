@@ -58,7 +58,6 @@ from engine.replica.client_messages import Rejected
 from engine.sansio import (
     SECOND,
     Event,
-    Int64,
     Link,
     LinkChanged,
     Nanos,
@@ -143,7 +142,7 @@ class Wave:
     """Requests that were sent together, and the shards that have not answered them yet."""
 
     def __init__(self) -> None:
-        self.submitted: Int64 = 0
+        self.submitted: int = 0
         """Number of requests for the next wave."""
         self.held: set[int] = set()
         """Shards whose requests wait for this one."""

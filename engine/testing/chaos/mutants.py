@@ -4,8 +4,7 @@
 
 Checks that have never seen a broken store may be blind. Each mutant breaks one guarantee, and one
 fault makes that visible; then the chaos run must fail. Mutants are patches that are applied here:
-no server has a flag for them. They leave compiled classes alone, so these run as in production.
-Without `--i-am-testing` nothing is started.
+no server has a flag for them. Without `--i-am-testing` nothing is started.
 """
 
 from __future__ import annotations

@@ -4,7 +4,3 @@
 `node_state` turns a core into a value and back, `symmetry` merges states that differ only in node
 names, `search` walks breadth first and checks the invariants, and `__main__` has the bounds.
 """
-
-from engine.interpreted import use_source
-
-use_source()  # mutants patch classes

@@ -30,7 +30,6 @@ pytestmark = [
 
 LOG = """
 import os, random, sys, threading
-os.environ["ENGINE_INTERPRETED"] = str(int(sys.argv[3] == "no sync of names"))
 from engine.kernels.checksum import crc32c
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.entries import COMMAND, Append, Entry, SnapshotMarker
