@@ -47,6 +47,9 @@ def ci_or_full(ci: T, full: T) -> T:
     return full
 
 
+in_soak = pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+
+
 def first_seed() -> int:
     """Return the first of a test's seeds: a fixed one, or `ENGINE_FIRST_SEED`, which the soak
     draws anew for each run and prints."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import ci_or_full, run
+from support import ci_or_full, in_soak, run
 
 from engine.raft.candidate import Candidate
 from engine.raft.leader import Leader
@@ -123,6 +123,7 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize(("bounds", "mutant", "problem"), MUTANTS)
+@in_soak
 def test_mutant_is_found(bounds: str, mutant: str, problem: str) -> None:
     result = check_bounds(bounds, mutant, 250_000)
     assert problem in result.problem, result

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import REPORT_LINES, SOAK_FACTOR, WATCHDOG, ci_or_full, eventually
+from support import REPORT_LINES, SOAK_FACTOR, WATCHDOG, ci_or_full, eventually, in_soak
 
 from engine.errors import EngineError
 from engine.testing.chaos import runner, workload
@@ -181,6 +181,7 @@ def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
 
 
 @pytest.mark.parametrize("target", ["all", "one"])
+@in_soak
 def test_store_without_identities_fails_with_swapped_folders(target: str, tmp_path: Path) -> None:
     """The old owner of a shard serves it again, beside the new one."""
     faults = [(f"swapped-groups:{target}", 1.0)] * FAULTS_MAX
@@ -193,6 +194,7 @@ def test_store_without_identities_fails_with_swapped_folders(target: str, tmp_pa
 
 @pytest.mark.parametrize("seed", range(ci_or_full(1, 5)))
 @pytest.mark.parametrize("switch", UNSAFE)
+@in_soak
 def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
     """Each mutant is detected."""
     fault, expected = UNSAFE[switch]

@@ -25,7 +25,7 @@ from labs.kv.kv_lab import Clerk
 from labs.shards.shard_simulated_lab import check_bug_is_caught
 from labs.shards.shardkv_clients import Appenders, Records
 from labs.shards.shardkv_lab import CONTROLLER, SEGMENT_BYTES, ShardLab
-from support import ci_or_full
+from support import ci_or_full, in_soak
 
 from engine.sansio import SECOND
 from engine.shards.group.follower import ControllerFollower
@@ -429,5 +429,6 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize(("bug", "test", "message"), MUTANTS, ids=[one[0] for one in MUTANTS])
+@in_soak
 def test_planted_bug_is_caught(bug: str, test: Any, message: str) -> None:
     check_bug_is_caught(test, message, BUGS[bug])

@@ -26,7 +26,7 @@ import pytest
 from mapreduce import input_jobs
 from mapreduce.input_jobs import collected
 from s3_server import s3_server
-from support import ci_or_full, engine, eventually, import_or_skip, run
+from support import ci_or_full, engine, eventually, import_or_skip, in_soak, run
 
 from engine.errors import UsageError
 from engine.mapreduce.inputs.input_files import public_name
@@ -402,7 +402,7 @@ def test_objects_folders_patterns_and_outputs_are_read_from_s3(put_object):
     )
 
 
-@pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+@in_soak
 def test_large_and_many_files_are_read_from_s3(put_object):
     for name, data in corpus().items():
         put_object(f"corpus/{name}", data)

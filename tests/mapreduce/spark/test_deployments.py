@@ -18,7 +18,7 @@ from documented_examples import blocks_of
 from mapreduce.orders import JOBS, files_of, write_orders
 from mapreduce.spark.spark_cluster import SparkCluster
 from s3_server import s3_server
-from support import ci_or_full, engine, engine_command, eventually, run
+from support import ci_or_full, engine, engine_command, eventually, in_soak, run
 
 from engine.mapreduce import run as run_job
 
@@ -199,7 +199,7 @@ class TestClassic:
         state = cluster.state()
         assert "own" in [app["name"] for app in state["activeapps"] + state["completedapps"]]
 
-    @pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+    @in_soak
     def test_command_starts_a_session(self, cluster, bucket):
         flags = [f"--conf={name}={value}" for name, value in cluster.settings().items()]
         words = (f"{JOBS}:Report", "orders.csv", "cities.csv", "--out", "out", "--reducers", 2)

@@ -25,7 +25,7 @@ from code_rules import ROOT
 from documented_examples import blocks_of, run_page
 from mapreduce.orders import JOBS, files_of, write_orders
 from mapreduce.spark.spark_cluster import PACKAGES, SparkCluster, make_python
-from support import ci_or_full, engine, eventually, import_or_skip, is_running, run
+from support import ci_or_full, engine, eventually, import_or_skip, in_soak, is_running, run
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import client
@@ -35,7 +35,6 @@ from engine.mapreduce.spark import cluster_job
 from engine.mapreduce.spark.session import close_idle_session, shared_session
 
 pytestmark = pytest.mark.processes
-in_soak = pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
 
 RESULT_BYTES_MAX = 128 << 10
 """Spark fails any job of these tests whose tasks send more than this to the driver."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from unittest.mock import patch
 
-from support import ci_or_full, first_seed, run
+from support import first_seed, run
 
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
@@ -64,22 +64,13 @@ def check_no_spinning(
             assert count <= limit, f"seed {seed}: {name} runs {count} times at {10 * period} ms"
 
 
-def check_mutant_is_found(
-    simulation: SimulationRunner,
-    mutant: str,
-    known_seeds: Mapping[str, int],
-    limit: int,
-) -> None:
-    """Check that the known seed finds a mutant, or else a search of `limit` seeds. A soak
-    uses no known seeds."""
-    seed = ci_or_full(ci=known_seeds, full={}).get(mutant)
-    if seed is not None and (problem := simulation.run_seed(seed, mutant).problem):
-        is_broken = problem.startswith(("TypeError", "AttributeError", "NameError"))
-        assert not is_broken, f"the mutant no longer fits the code that it patches: {problem}"
-        return
-    start = ci_or_full(ci=0, full=first_seed())
-    length = simulation.seeds_until_found(mutant, range(start, start + limit))
-    assert length is not None, f"{mutant} is not found in {limit} seeds from {start}"
+def check_mutant_is_found(simulation: SimulationRunner, mutant: str, limit: int) -> None:
+    """Check that one of `limit` seeds finds a mutant."""
+    seeds = range(first_seed(), first_seed() + limit)
+    problem = next(filter(None, (simulation.run_seed(seed, mutant).problem for seed in seeds)), "")
+    assert problem, f"{mutant} is not found in {limit} seeds from {seeds[0]}"
+    is_broken = problem.startswith(("TypeError", "AttributeError", "NameError"))
+    assert not is_broken, f"the mutant no longer fits the code that it patches: {problem}"
 
 
 def check_median_search(simulation: SimulationRunner, limit: int) -> None:

@@ -6,8 +6,7 @@ The soak uses fresh seeds. Replay a failed one with `engine sim kv --seed N`.
 from __future__ import annotations
 
 import pytest
-from support import ci_or_full, first_seed
-from testing.simulations.known_seeds import KV
+from support import ci_or_full, first_seed, in_soak
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
@@ -86,11 +85,12 @@ def test_idle_processes_do_not_spin() -> None:
 
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
+@in_soak
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, KV, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, CAUGHT_WITHIN)
 
 
-@pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+@in_soak
 def test_mutants_are_found_within_few_seeds() -> None:
     assert len(SIMULATION.mutants) == 36
     check_median_search(SIMULATION, MEDIAN_MAX)

@@ -6,8 +6,7 @@ Replay a failed seed with `engine sim mapreduce --seed N`.
 from __future__ import annotations
 
 import pytest
-from support import ci_or_full, first_seed
-from testing.simulations.known_seeds import MAPREDUCE
+from support import ci_or_full, first_seed, in_soak
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
@@ -56,8 +55,9 @@ def test_seeds_violate_no_invariant() -> None:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
+@in_soak
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, MAPREDUCE, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, CAUGHT_WITHIN)
 
 
 def test_mutants_are_removed_after_a_run() -> None:

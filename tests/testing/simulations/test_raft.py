@@ -8,8 +8,7 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
-from support import ci_or_full, first_seed
-from testing.simulations.known_seeds import RAFT
+from support import ci_or_full, first_seed, in_soak
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
@@ -111,11 +110,12 @@ def test_idle_nodes_do_not_spin(kind: str, request: pytest.FixtureRequest) -> No
 
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
+@in_soak
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, RAFT, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, CAUGHT_WITHIN)
 
 
-@pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
+@in_soak
 def test_mutants_are_found_within_few_seeds() -> None:
     assert len(SIMULATION.mutants) == 32
     check_median_search(SIMULATION, MEDIAN_MAX)

@@ -10,8 +10,7 @@ from functools import cache
 from typing import NamedTuple
 
 import pytest
-from support import ci_or_full, engine, first_seed
-from testing.simulations.known_seeds import SERVICES
+from support import ci_or_full, engine, first_seed, in_soak
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
@@ -120,9 +119,10 @@ def test_idle_processes_do_not_spin(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "mutant"), MUTANTS, ids=[f"{name}-{mutant}" for name, mutant in MUTANTS]
 )
+@in_soak
 def test_mutant_is_found(name: str, mutant: str) -> None:
     simulation = SERVICE_RUNS[name].simulation
-    check_mutant_is_found(simulation, mutant, SERVICES, CAUGHT_WITHIN)
+    check_mutant_is_found(simulation, mutant, CAUGHT_WITHIN)
 
 
 @cache

@@ -6,8 +6,7 @@ The soak uses fresh seeds. Replay a failed one with `engine sim shards --seed N`
 from __future__ import annotations
 
 import pytest
-from support import ci_or_full, first_seed
-from testing.simulations.known_seeds import SHARDS
+from support import ci_or_full, first_seed, in_soak
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
@@ -49,13 +48,13 @@ def test_fixed_seeds_reach_all_events() -> None:
 
 
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
+@in_soak
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, SHARDS, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, CAUGHT_WITHIN)
 
 
 def test_enough_mutants_are_planted() -> None:
-    assert SHARDS.keys() <= set(SIMULATION.mutants)
-    assert len(SHARDS) >= 20
+    assert len(SIMULATION.mutants) >= 20
 
 
 def test_equal_seeds_give_equal_traces() -> None:
