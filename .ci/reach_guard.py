@@ -8,6 +8,9 @@ line. It imports nothing new, since tests check what a command imports.
 import os
 import sys
 
+COPIERS = ("shutil", "engine.mapreduce.spark.archive")
+"""Modules that copy the whole package. A copied module counts when it is imported."""
+
 
 def watch(listing: str) -> None:
     with open(listing, encoding="utf-8") as file:
@@ -30,8 +33,10 @@ def watch(listing: str) -> None:
         elif event == "open" and isinstance(arguments[0], str | os.PathLike):
             path = str(arguments[0])
             if path.startswith(root) and (path := os.path.normpath(path)[len(root) :]) in watched:
-                is_copy = sys._getframe(1).f_globals.get("__name__") == "shutil"
-                if not (is_copy and path.endswith(".py")):
+                frame = sys._getframe()
+                while frame and frame.f_globals.get("__name__") not in COPIERS:
+                    frame = frame.f_back
+                if not (frame and path.startswith(("engine/", "cmd/"))):
                     report(path)
 
     sys.addaudithook(hook)

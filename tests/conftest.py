@@ -85,11 +85,13 @@ def pytest_testnodedown(node: Any) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out the files of other suites than that of `--suite`."""
-    suite = config.getoption("--suite")
-    if suite is None or not collection_path.match("test_*.py"):
+    """Leave out the files of other suites than that of `--suite`, and folders that have no others,
+    whose `conftest.py` would import their subject."""
+    suite, tests = config.getoption("--suite"), Path(__file__).parent
+    if suite is None or not (collection_path.is_dir() or collection_path.match("test_*.py")):
         return None
-    return suite_of(collection_path.relative_to(Path(__file__).parent).as_posix()) != suite or None
+    files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]
+    return all(suite_of(file.relative_to(tests).as_posix()) != suite for file in files) or None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -11,8 +11,8 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
+from documented_examples import code_blocks
 from kv.running_cluster import cluster
-from project.test_documentation import code_blocks
 from shards.running_store import sharded_store
 from support import WATCHDOG, CommandResult, eventually
 

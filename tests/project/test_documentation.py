@@ -9,7 +9,7 @@ from runpy import run_path
 
 import pytest
 from code_rules import ROOT, python_files, sources
-from documented_examples import matches, run_page
+from documented_examples import code_blocks, matches, run_page
 from harness import programs
 from support import engine, eventually, run
 
@@ -40,14 +40,6 @@ def test_simulations_print_the_documented_output(command: str, shown: str) -> No
 
 
 # --- the store -----------------------------------------------------------------------------------
-
-
-def code_blocks(page: str, heading: str) -> list[str]:
-    """Return the code blocks of a section."""
-    text = (ROOT / page).read_text()
-    section = text[text.index(f"## {heading}") :]
-    section = section[: section.index("\n## ", 1)]
-    return re.findall(r"^```\w*\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
 
 
 def test_store_examples_in_python_work(tmp_path: Path) -> None:

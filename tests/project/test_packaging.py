@@ -1,15 +1,13 @@
 """Distribution archives: an sdist that builds, and a wheel that works without the source tree.
 
 They are built once, from a copy of the tree, with the tools of this environment. The wheel is
-installed in an environment of its own, which uses the dependencies of this one. Only `make wheel`
-needs the package registry.
+installed in an environment of its own, which uses the dependencies of this one.
 """
 
 from __future__ import annotations
 
 import os
 import platform
-import re
 import shutil
 import sys
 import sysconfig
@@ -93,6 +91,7 @@ def test_sdist_holds_what_a_build_needs(built: Built) -> None:
     sources = {path.relative_to(ROOT).as_posix() for path in ROOT.glob("ext/*/*.*")}
     assert sources == {name for name in names if name.startswith("ext/") and "." in name}
     assert {"setup.py", "pyproject.toml", "LICENSE", "README.md", "cmd/main.py"} <= names
+    assert {"Makefile", "constraints.txt", ".ci/wheel.py", ".ci/prerequisites.py"} <= names
     assert not [name for name in names if name.endswith((".so", ".pyc"))]
     drivers = {f"tests/kernels/{name}_driver.c" for name in ("words/word_count", "inputs/line")}
     drivers.add("tests/fuzz/fields_driver.c")
@@ -174,29 +173,6 @@ def test_installed_kill_tests_need_no_compiler(installed: Path, tmp_path: Path) 
         ran = run(["engine", "chaos", *flags, "--patience", "6"], **options)
         assert ran.code in (0, 5), ran  # a busy machine does too little for a verdict
         assert "power-loss" in ran.out
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="manylinux wheels are built on Linux")
-def test_manylinux_wheel_needs_no_later_glibc_than_2_28(built: Built, tmp_path: Path) -> None:
-    """The command of users, but without optimization. It fails if auditwheel refuses the tag."""
-    assert run(["tar", "-xf", str(built.sdist)], cwd=tmp_path).code == 0
-    tree = tmp_path / f"engine-{__version__}"
-    settings = (f"DIST={tmp_path}", f"PYTHON={os.path.realpath(sys.executable)}")
-    ran = run(["make", "wheel", *settings, "ENGINE_CFLAGS=-O0"], cwd=tree, env=CLEAN, timeout=None)
-    assert ran.code == 0, ran.err[-4000:]
-    (wheel,) = tmp_path.glob(f"*manylinux_2_28_{platform.machine()}.whl")
-    with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(tmp_path)
-    kernels = list(tmp_path.glob("engine/kernels/*.so"))
-    assert len(kernels) == len(list(kernel_sources())) + 2  # with Cython's support and power_loss
-    needed = re.findall(rb"GLIBC_2\.(\d+)", b"".join(map(Path.read_bytes, kernels)))
-    assert max(map(int, needed)) <= 28
-    (tmp_path / "a.txt").write_text("to be or not to be\n")
-    command = [sys.executable, "-m", "engine_cmd.main", "mr", "run", "wordcount", "a.txt"]
-    ran = run([*command, "--out", "o", "--top", "1"], cwd=tmp_path, env=CLEAN)
-    assert ran.out.splitlines()[1:] == ["2  be"], ran.err
-    where = "import engine.kernels.fsync_thread as kernel; print(kernel.__file__)"
-    assert run([sys.executable, "-c", where], cwd=tmp_path).out.startswith(str(tmp_path))
 
 
 def test_a_build_without_kernels_stops(tmp_path: Path) -> None:

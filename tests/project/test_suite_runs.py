@@ -12,7 +12,7 @@ from runpy import run_path
 
 import pytest
 from code_rules import ROOT, parsed_sources
-from suites import PREFIXES, SUBJECTS, SUITES, suite_of
+from suites import PREFIXES, SHARED, SUBJECTS, SUITES, suite_of
 from support import run
 
 key_of = run_path(str(ROOT / ".ci/suite_runs.py"))["key_of"]
@@ -67,7 +67,11 @@ def test_bug_in_each_package_runs_the_suites_that_import_it():
     [
         ("engine/redis/gateway.py", "redis releases simulations", "spark extras jobs shards"),
         ("engine/mapreduce/spark/cluster_job.py", "spark packaging", "jobs extras redis store"),
-        ("engine/mapreduce/inputs/splits.py", "jobs extras spark", "store shards redis clients"),
+        (
+            "engine/mapreduce/inputs/splits.py",
+            "jobs extras spark",
+            "store shards redis simulations",
+        ),
         ("docs/jobs/csv.md", "extras packaging", "spark store redis simulations"),
         ("tests/kv/client_suite/test_keys.py", "clients", "store shards"),
         *((path, " ".join(SUITES), "") for path in ("engine/raft/node.py", "ext/io/accept.pyx")),
@@ -82,6 +86,7 @@ def test_change_runs_the_suites_of_its_subject(path, running, skipped):
 
 def test_tables_name_only_what_exists():
     paths = [f"tests/{prefix}" for prefix in PREFIXES] + " ".join(SUBJECTS.values()).split()
+    paths += SHARED
     paths = [path for path in paths if not path.startswith(("benchmarks/", "mkdocs"))]  # no sdist's
     assert not [path for path in paths if not any(ROOT.glob(f"{path}*"))]
     assert {name for suite in SUITES.values() for name in suite.subjects.split()} == set(SUBJECTS)

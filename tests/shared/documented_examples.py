@@ -14,6 +14,7 @@ from collections.abc import Container
 from pathlib import Path
 
 import pytest
+from code_rules import ROOT
 from support import run
 
 from engine_cmd import main as program
@@ -32,6 +33,14 @@ def all_match(lines: list[str], shown: list[str]) -> bool:
     if shown[0] == "…":
         return any(all_match(lines[skip + 1 :], shown[1:]) for skip in range(len(lines)))
     return matches(lines[0], shown[0]) and all_match(lines[1:], shown[1:])
+
+
+def code_blocks(page: str, heading: str) -> list[str]:
+    """Return the code blocks of a section."""
+    text = (ROOT / page).read_text()
+    section = text[text.index(f"## {heading}") :]
+    section = section[: section.index("\n## ", 1)]
+    return re.findall(r"^```\w*\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
 
 
 def blocks_of(page: Path) -> list[tuple[str, str]]:

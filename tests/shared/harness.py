@@ -23,8 +23,6 @@ import pytest
 from support import WATCHDOG, engine_command, is_running
 from support import eventually as until
 
-from engine.mapreduce.environments import forked_environment
-from engine.mapreduce.scheduling.failure_tracker import is_crash
 from engine.runtime.workers import supervisor
 from engine.sansio import ProcessExited
 
@@ -149,6 +147,9 @@ def programs(folder: Path) -> Iterator[Callable[..., Program]]:
 @contextmanager
 def checked_workers() -> Iterator[list[ProcessExited]]:
     """Fail the block if a worker of a job that this process coordinates dies of a fatal signal."""
+    from engine.mapreduce.environments import forked_environment  # only for suites of jobs
+    from engine.mapreduce.scheduling.failure_tracker import is_crash
+
     crashes: list[ProcessExited] = []
 
     def note(node: int, code: int) -> ProcessExited:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 SUBJECTS = {
     "jobs": """
         engine/mapreduce/ engine/corpora/ cmd/mr/ cmd/data.py datasets/ tests/mapreduce/
-        tests/corpora/
+        tests/corpora/ tests/mapreduce/spark/spark_cluster.py
     """,
     "spark": "engine/mapreduce/spark/ tests/mapreduce/spark/ docs/jobs/spark.md",
     "redis": "engine/redis/ tests/redis/ docs/store/redis.md docs/store/queues.md",
@@ -31,6 +31,14 @@ SUBJECTS = {
 """Beginnings of paths; the longest one that fits a file counts. Every suite reaches the files that
 no subject has: the store, the lower layers, the kernels, the build and the pinned versions."""
 ALL = " ".join(SUBJECTS)
+SHARED = (
+    *(f"engine/mapreduce/{name}.py" for name in ("__init__", "job", "messages")),
+    "tests/fuzz/test_decoders.py",
+    "tests/kv/client_suite/test_forks.py",
+    "tests/kv/processes/test_cluster_file_replicas.py",
+    "tests/redis/raw_redis_client.py",
+)
+"""Files of one suite or subject from which many suites import."""
 
 
 class Suite(NamedTuple):
@@ -62,38 +70,52 @@ SUITES = {
     ),
     # The longest come first, so that no core waits for the end of one.
     "store": Suite(
-        "replicas, stores and their commands on real processes, under faults",
+        "replicas and stores on real processes, under faults",
         """
-        cli/test_kv cli/test_raft kv/locks/test_locked_command kv/processes/ replica/processes/
-        replicated/test_chaos replicated/test_service web/processes/ runtime/test_shared_clients
-        test_kv_stored_formats
+        kv/locks/test_locked_command kv/processes/ replica/processes/ replicated/test_chaos
+        runtime/test_shared_clients test_kv_stored_formats
         """,
         "labs store-pages",
         soak_slices=2,
     ),
     "redis": Suite(
         "Redis clients and libraries, beside a real Redis; needs Node.js",
-        "redis/processes/ cli/test_keys_user kv/processes/test_readers",
+        """
+        redis/processes/ kv/processes/test_readers shards/deployments/test_hosts
+        shards/deployments/test_wrong_parts shards/group/test_target_down
+        """,
         "redis",
+        soak_slices=3,
+    ),
+    "commands": Suite(
+        "the commands of the store, and stores together with jobs or a Redis port",
+        """
+        cli/test_kv cli/test_raft cli/test_keys_user kv/processes/test_cluster_file_replicas
+        kv/processes/test_encrypted_hosts kv/processes/test_memory kv/processes/test_quarantine
+        kv/processes/test_store_checks kv/processes/test_upgrade redis/processes/test_export
+        replicated/test_service web/processes/ mapreduce/outputs/test_store_sink
+        """,
+        "bench jobs labs redis store-pages",
         soak_slices=2,
     ),
+    "wheel": Suite("the manylinux wheel", "project/test_manylinux", "jobs", has_processes=False),
     "spark": Suite(
         "jobs on a Spark cluster; needs Java", "mapreduce/spark/", "jobs spark", soak_slices=2
     ),
     "packaging": Suite(
-        "the sdist and the wheel, and the commands of the README and of the manual",
+        "the sdist and its wheel, and the commands of the README and of the manual",
         """
         project/test_documentation project/test_manual project/test_optional_library
         project/test_packaging project/test_readme project/test_suite_runs
+        kv/processes/test_deployment_examples cli/test_installation
         """,
         ALL,
     ),
     "shards": Suite(
         "sharded stores on real processes",
         """
-        shards/admin/ shards/deployments/ shards/group/test_copies shards/group/test_lease_time
-        shards/group/test_old_locks shards/group/test_target_down shards/test_maintenance_of_clients
-        shards/test_quota shards/test_store_in_use
+        shards/admin/ shards/deployments/ shards/group/test_copies
+        shards/test_maintenance_of_clients shards/test_store_in_use
         """,
         "store-pages",
         soak_slices=2,
@@ -116,30 +138,34 @@ SUITES = {
         soak_slices=2,
     ),
     "simulations": Suite(
-        "the simulations with their planted bugs, and the model checker",
-        "testing/simulations/ testing/test_model_checker",
-        "simulations jobs redis labs",
-        soak_slices=4,
+        "the simulations of Raft and the store, and the model checker",
+        """
+        testing/simulations/ testing/test_model_checker shards/group/test_lease_time
+        shards/group/test_old_locks shards/test_quota
+        """,
+        "simulations redis labs",
+        soak_slices=6,
         has_processes=False,
     ),
     "faults": Suite(
         "power loss, failpoints, and the kill test of the store",
-        "testing/ cli/test_chaos_cli",
+        "testing/",
         "labs",
-        soak_slices=2,
+        soak_slices=4,
     ),
     "labs": Suite(
         "the teaching services, and the labs' tests in the simulator",
         "labs/",
-        "labs simulations",
-        soak_slices=6,
+        "labs redis simulations",
+        soak_slices=8,
     ),
     "instruments": Suite(
         "benchmarks, kill tests of users' programs, pages in a browser, the command line",
         """
         bench/ benchmarks/ cli/ project/test_compiled_modules project/test_minimal_python
         project/test_process_leaks testing/test_pytest_plugin testing/test_temporary_store
-        cli/test_kv_containers testing/chaos/test_proxy web/browser/
+        testing/chaos/test_proxy testing/simulations/test_services labs/test_services_cli
+        web/browser/
         """,
         "bench jobs redis labs simulations tool-pages",
         soak_slices=2,
@@ -148,11 +174,13 @@ SUITES = {
         "jobs on real processes, under faults",
         """
         labs/test_mr mapreduce/loading/test_programs mapreduce/monitoring/test_w
-        mapreduce/outputs/test_store_sink mapreduce/processes/ runtime/test_supervisor
+        mapreduce/processes/ runtime/test_supervisor
         testing/test_job_chaos mapreduce/apps/test_count_options mapreduce/apps/test_grep_filter
-        mapreduce/inputs/test_archives mapreduce/test_job_model
+        mapreduce/inputs/test_archives mapreduce/test_job_model testing/simulations/test_mapreduce
+        testing/chaos/test_instrumented_process testing/chaos/test_power_loss_engine
+        testing/simulations/test_cluster testing/simulations/test_runner
         """,
-        "jobs job-pages",
+        "jobs job-pages labs simulations",
         soak_slices=2,
     ),
     "releases": Suite(
@@ -165,13 +193,13 @@ SUITES = {
         """
         fuzz/test_hostile kernels/shuffle/test_count_merge kernels/store/test_key_table
         kernels/words/test_words kv/server/test_quiet_watches replica/test_deferrable_acks
-        replica/test_event_trace storage/test_log_corruption wire/test_codec
+        replica/test_event_trace storage/test_log_corruption
         """,
-        "jobs simulations",
+        "jobs labs simulations",
         has_processes=False,
     ),
     "clients": Suite(
-        "the clients of the store, on plain and sharded stores", "kv/client_suite/", ""
+        "the clients of the store, on plain and sharded stores", "kv/client_suite/", "jobs redis"
     ),
 }
 
@@ -191,8 +219,8 @@ def suite_of(path: str) -> str:
 def can_reach(name: str, path: str) -> bool:
     """Return whether a suite depends on a file of the repository."""
     subjects = SUITES[name].subjects
-    if subjects == ALL or (path.startswith("tests/") and path.endswith("/conftest.py")):
-        return True  # pytest imports all of these
+    if subjects == ALL or path in SHARED:
+        return True
     if path.startswith("tests/") and path.rpartition("/")[2].startswith("test_"):
         return suite_of(path.removeprefix("tests/")) == name
     return _longest_match(path, _SUBJECT_PREFIXES) in (None, *subjects.split())

@@ -38,8 +38,8 @@ from engine.testing.kill_tests.new_store import SHARDS
 
 pytestmark = pytest.mark.processes
 
-JOBS = 1000
-JOBS_BETWEEN_FAULTS = 120
+JOBS = ci_or_full(400, 1000)
+JOBS_BETWEEN_FAULTS = ci_or_full(60, 120)
 BACKLOG = 30
 """Jobs that the producer is ahead of the workers."""
 WORKERS = {"queue_celery.py": 3, "queue_rq.py": 12, "queue_bullmq.js": 3}
