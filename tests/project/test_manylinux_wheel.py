@@ -12,6 +12,7 @@ import pytest
 from code_rules import ROOT, kernel_sources
 from support import run
 
+BUILD_FILES = "setup.py pyproject.toml MANIFEST.in Makefile constraints.txt LICENSE"
 CLEAN = {name: os.environ[name] for name in os.environ if not name.startswith("PYTHON")}
 
 
@@ -21,7 +22,7 @@ def test_manylinux_wheel_needs_no_later_glibc_than_2_28(tmp_path: Path) -> None:
     tree, ignored = tmp_path / "tree", shutil.ignore_patterns("*.so", "__pycache__", "types")
     for folder in ("engine", "ext", "cmd", "datasets", ".ci"):
         shutil.copytree(ROOT / folder, tree / folder, ignore=ignored)
-    for name in ("setup.py", "pyproject.toml", "Makefile", "constraints.txt", "LICENSE"):
+    for name in BUILD_FILES.split():
         shutil.copy(ROOT / name, tree)
     (tree / "README.md").touch()
     settings = (f"DIST={tmp_path}", f"PYTHON={os.path.realpath(sys.executable)}")
