@@ -7,6 +7,7 @@ import itertools
 import random
 
 import pytest
+from kv.machine_requests import apply
 
 from engine.kv import commands, containers
 from engine.kv.format_level import EFFECTS_LEVEL
@@ -58,9 +59,7 @@ class Store:
         self.next_id, self.writes = space.next_id, space.writes()
         guards = (tuple(space.guards), tuple(space.guards.values()))
         effects = (commands.EFFECTS, guards, (), self.writes, (), (), 0)
-        frame = commands.pack_frame(1, commands.request(b"", 1, effects))
-        (answers,) = self.machine.apply(commands.pack_entry(1, self.machine.time, [(0, frame)]))
-        assert commands.unpack_answers(answers)[1][0][0] == commands.OK
+        assert apply(self.machine, effects, time=self.machine.time)[0][0] == commands.OK
         return replies
 
     def rows_changed(self):

@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import pytest
+from kv.machine_requests import apply
 from redis_scripts import INCREMENT
 from simulated_store import TICK, Request, SimulatedClient, SimulatedStore
 from support import ci_or_full, import_or_skip
 
-from engine.kv.commands import TXN_OPS_MAX, pack_entry, pack_frame, put, request
+from engine.kv.commands import TXN_OPS_MAX, put
 from engine.kv.format_level import FIRST_LEVEL
 from engine.redis.replies import CLUSTER_DOWN, NEEDS_UPGRADE, PARTLY_WRITTEN, encode_error
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
@@ -52,7 +53,7 @@ def run_contested(store: SimulatedStore, *lines: str) -> list[bytes]:
     (machine,) = store.machines
 
     def write_and_check() -> bool:
-        machine.apply(pack_entry(1, 0, [(0, pack_frame(1, request(b"", 1, put(b"k", b"1"))))]))
+        apply(machine, put(b"k", b"1"))
         return all(client.is_done for client in clients)
 
     store.run_until(write_and_check)

@@ -19,11 +19,12 @@ from in_process_gateway import (
     TlsRedisClient,
     UserFile,
 )
+from kv.machine_requests import apply
 from raw_redis_client import RawRedisClient, encode_command
 from support import WATCHDOG, ci_or_full, eventually
 
 from engine.errors import NotFoundError, RefusedError
-from engine.kv.commands import configure, pack_entry, pack_frame, request
+from engine.kv.commands import configure
 from engine.kv.state.limits import Limits
 from engine.redis.net import tls
 from engine.redis.net.tls import RECORD_BYTES_MAX, Certificate, TlsRespListener
@@ -108,9 +109,7 @@ def test_pipelines_and_long_values(
     server: InProcessGateway, authority: CertificateAuthority, change: Any
 ) -> None:
     longer = Limits(value_bytes=6 << 20, request_bytes=8 << 20)
-    (response,) = server.machine.apply(
-        pack_entry(1, 0, [(0, pack_frame(1, request(b"", 1, configure(longer))))])
-    )
+    (response,) = apply(server.machine, configure(longer))
     assert server.machine.limits == longer, response
     value = random.Random(1).randbytes(5 << 20)
     with TlsRedisClient(server.address, authority.context(change)) as connection:

@@ -4,6 +4,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from kv.machine_requests import apply, read
 
 from engine.errors import RefusedError
 from engine.kv import commands
@@ -45,8 +46,7 @@ class Replica:
         if self.definition.methods[method] == COMMAND:
             (answer,) = self.write((session, 1, *request.command))
         else:
-            frame = self.machine.read(commands.pack_frame(1, request.command))
-            (answer,) = commands.unpack_answers(frame)[1]
+            (answer,) = read(self.machine, request.command)
         return result_of(self.definition, method, request.decode(answer, 1)[1][0])
 
     def restart(self):
@@ -207,15 +207,12 @@ def test_invalid_call_is_an_outcome(name, data):
 
 def test_store_and_class_refuse_each_others_log_and_snapshot():
     replica, store = Replica("Counter"), KvStateMachine()
-    put = commands.pack_entry(
-        1, 0, [(0, commands.pack_frame(1, (b"", 1, *commands.put(b"k", b""))))]
-    )
     with pytest.raises(RefusedError, match="holds a replicated class"):
         store.apply(replica.binding)
     with pytest.raises(RefusedError, match="holds a replicated class"):
         read_snapshot(1, replica.machine.snapshot_chunks())
     with pytest.raises(RefusedError, match="holds a key/value store"):
-        replica.new_machine().apply(put)
+        apply(replica.new_machine(), commands.put(b"k", b""))
     with pytest.raises(RefusedError, match="holds a key/value store"):
         replica.new_machine().restore(store.snapshot_chunks())
 

@@ -6,6 +6,7 @@ import os
 from typing import Any
 
 import pytest
+from kv.machine_requests import apply
 from shards.memory_groups import (
     RAFT_GROUP,
     adopt,
@@ -15,7 +16,6 @@ from shards.memory_groups import (
     read_values,
 )
 
-from engine.kv import commands as c
 from engine.kv.format_level import CURRENT_LEVEL, encode_level
 from engine.kv.sharding import ShardConfiguration, initial_sharding
 from engine.kv.state.state_machine import KvStateMachine
@@ -51,11 +51,7 @@ class Controller:
         self.machine = KvStateMachine(RAFT_GROUP)
         self.store = ControllerStore(self.machine, os.urandom)
         for configuration in configurations:
-            self.apply(*configuration_writes(configuration))
-
-    def apply(self, *writes: c.Command) -> None:
-        frame = c.pack_frame(0, *[c.request(b"", 1, write) for write in writes])
-        self.machine.apply(c.pack_entry(RAFT_GROUP, 0, [(0, frame)]))
+            apply(self.machine, *configuration_writes(configuration))
 
     def upgrade(self) -> Controller:
         self.machine.apply(encode_level(CURRENT_LEVEL))
@@ -65,7 +61,7 @@ class Controller:
     def ask(self, request: GetAdmission, *, leads: bool = True) -> Any:
         """Repeat a request until it needs no more changes, and return the answer."""
         while type(answer := self.store.admit(request, leads=leads)) is tuple:
-            self.apply(answer)
+            apply(self.machine, answer)
         return answer
 
 
@@ -101,14 +97,14 @@ def test_groups_may_join_before_they_start_in_a_store_that_an_old_client_creates
     controller = Controller([]).upgrade()
     assert controller.ask(newcomer(1)) is None
     for configuration in HISTORY:
-        controller.apply(*configuration_writes(configuration))
+        apply(controller.machine, *configuration_writes(configuration))
     assert controller.ask(newcomer(1)).configuration == HISTORY[0]
 
 
 def test_shards_of_configuration_0_are_kept_for_the_store_that_has_them() -> None:
     first = initial_sharding(SHARDS, (), {1: endpoints(1)})
     controller = Controller([]).upgrade()
-    controller.apply(*configuration_writes(first))
+    apply(controller.machine, *configuration_writes(first))
     assert TAKEN in controller.ask(newcomer(1)).refusal
     assert TAKEN in controller.ask(newcomer(2, CONVERTING)).refusal
     assert controller.ask(newcomer(1, CONVERTING)) == Admission("")
@@ -130,7 +126,7 @@ def test_lagging_replica_concludes_nothing() -> None:
     for request in (ahead, newcomer(1), newcomer(3)):
         assert controller.ask(request, leads=False) is None
     verdict = controller.store.admit(ahead, leads=True)  # of a leader that was deposed
-    controller.apply(*configuration_writes(following), verdict)
+    apply(controller.machine, *configuration_writes(following), verdict)
     assert controller.ask(ahead).refusal == ""
 
 
@@ -154,7 +150,7 @@ def test_replaced_group_stops_for_good() -> None:
     state = admitted_group(Registry("s", {1: "lost", 2: "b"}))
     (shard,) = state.serving
     controller = Controller().upgrade()
-    controller.apply(registry_write(Registry("s", {1: "restored"}, "", ("lost",))))
+    apply(controller.machine, registry_write(Registry("s", {1: "restored"}, "", ("lost",))))
     admission = controller.ask(member(1, "lost")._replace(store="s"))
     apply_command(state, RecordIdentities(0, "lost", admission.registry))
     state = read_snapshot(RAFT_GROUP, filter(None, encode_group(state)))

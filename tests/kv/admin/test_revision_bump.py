@@ -3,12 +3,10 @@ restore."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from itertools import pairwise
-from typing import Any
 
-import msgpack
 import pytest
+from kv.machine_requests import apply
 
 from engine.errors import RefusedError
 from engine.kv import commands as c
@@ -24,17 +22,10 @@ SESSION = new_session(5, bytes(8))
 TTL = 60_000
 
 
-def apply(machine: KvStateMachine, *requests: Sequence[Any], time: Nanos = 10) -> list[Any]:
-    """Carry out requests, each (session, sequence, command), and return their answers."""
-    frame = c.pack_frame(1, *[c.request(*one) for one in requests])
-    (answer,) = machine.apply(c.pack_entry(1, time, [(1, frame)]))
-    return list(msgpack.unpackb(answer, use_list=False))[1:]
-
-
 def make_backup() -> tuple[KvStateMachine, list[bytes]]:
     machine = KvStateMachine()
-    apply(machine, (b"", 1, c.lease_grant(TTL)), (b"", 1, c.put(b"leased", b"v", 1)))
-    apply(machine, (SESSION, 1, c.append(b"text", b"once")), time=SECOND)
+    apply(machine, c.lease_grant(TTL), c.put(b"leased", b"v", 1), time=10)
+    apply(machine, c.append(b"text", b"once"), time=SECOND, session=SESSION)
     return machine, [chunk for chunk in machine.snapshot_chunks() if chunk]
 
 
@@ -47,8 +38,8 @@ def restore(pieces: list[bytes], clock: Nanos) -> KvStateMachine:
 def allocate(machine: KvStateMachine) -> tuple[int, int]:
     """Make a change and grant a lease; return the revision and the lease id."""
     at = machine.time + SECOND
-    (put,) = apply(machine, (b"", 1, c.put(b"k", b"v")), time=at)
-    (lease,) = apply(machine, (b"", 1, c.lease_grant(TTL)), time=at)
+    (put,) = apply(machine, c.put(b"k", b"v"), time=at)
+    (lease,) = apply(machine, c.lease_grant(TTL), time=at)
     return put[1], lease[2]
 
 
@@ -67,7 +58,7 @@ def test_restored_cluster_repeats_no_revision_or_lease() -> None:
 
 def test_a_lease_number_that_a_client_chose_is_not_repeated() -> None:
     old = KvStateMachine()
-    apply(old, (b"", 1, c.lease_grant(TTL, CLIENT_LEASE_ID_MAX)))
+    apply(old, c.lease_grant(TTL, CLIENT_LEASE_ID_MAX), time=10)
     chunks = [chunk for chunk in old.snapshot_chunks() if chunk]
     leases = [allocate(state_machine)[1] for state_machine in (old, restore(chunks, CLOCK))]
     assert leases[0] == CLIENT_LEASE_ID_MAX + 1 < leases[1]
@@ -79,12 +70,13 @@ def test_request_of_old_cluster_is_rejected_after_restore() -> None:
     new = restore(chunks, CLOCK)
     later = new_session(old.time + SECOND, bytes(8))
     for session, sequence in ((SESSION, 1), (SESSION, 2), (later, 1)):
-        (answer,) = apply(new, (session, sequence, c.append(b"text", b"again")), time=new.time)
+        (answer,) = apply(
+            new, c.append(b"text", b"again"), time=new.time, session=session, sequence=sequence
+        )
         assert answer == (c.SESSION_EXPIRED,)
     assert new.key_table.value(b"text") == b"once"
-    (answer,) = apply(
-        new, (new_session(new.time, bytes(8)), 1, c.append(b"text", b"+")), time=new.time
-    )
+    fresh = new_session(new.time, bytes(8))
+    (answer,) = apply(new, c.append(b"text", b"+"), time=new.time, session=fresh)
     assert answer[0] == c.OK
 
 
@@ -104,7 +96,7 @@ def test_leases_keep_the_time_that_is_left() -> None:
     new = restore(chunks, CLOCK)
     left = [machine.leases.by_id[1].remaining(machine.time) for machine in (old, new)]
     assert left[0] == left[1] == TTL - 999
-    apply(new, (b"", 1, c.delete(b"none")), time=new.time + TTL * 1_000_000)
+    apply(new, c.delete(b"none"), time=new.time + TTL * 1_000_000)
     assert new.key_table.value(b"leased") is None
     assert new.key_table.value(b"text") == b"once"
 

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
+from kv.machine_requests import run_request
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.kv import commands
 from engine.kv.client.deletes import RangeDeletion
-from engine.kv.client.operations import PreparedRequest
-from engine.kv.messages import WRITE
 from engine.kv.state.state_machine import KvStateMachine
 
 
@@ -23,22 +20,13 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> KvStateMachine:
     return machine
 
 
-def run(machine: KvStateMachine, request: PreparedRequest) -> Any:
-    if request.mode == WRITE:
-        frame = commands.pack_frame(1, commands.request(b"", 1, request.command))
-        (answers,) = machine.apply(commands.pack_entry(1, 0, [(0, frame)]))
-    else:
-        answers = machine.read(commands.pack_frame(1, request.command))
-    return request.decode(commands.unpack_answers(answers)[1][0], 1)
-
-
 def test_part_that_has_grown_is_divided(machine: KvStateMachine) -> None:
     deletion = RangeDeletion("b", "z")
     for position, request in enumerate(deletion.requests()):
         if position == 2:  # after the first page was read
             for n in range(9):
                 machine.put(2, b"b%d" % n, b"", 0)
-        run(machine, request)
+        run_request(machine, request)
     assert (deletion.deleted, list(machine.key_table.records)) == (22, [b"a", b"z"])
 
 
@@ -50,7 +38,7 @@ def test_failure_after_a_part_is_not_reported_as_nothing_done(machine: KvStateMa
             for request in deletion.requests():
                 if deletion.parts == parts:
                     raise ConnectionFailed("No leader.")
-                run(machine, request)
+                run_request(machine, request)
 
     with pytest.raises(ConnectionFailed):
         fail_after(0)

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 from kv.effects import SAMPLES, effects, numbered_rows, sample, write_rows
-from kv.state.test_effects import apply, machine, read  # noqa: F401
+from kv.machine_requests import read, run_request
+from kv.state.test_effects import apply, machine  # noqa: F401
 
 from engine.errors import RefusedError, UsageError
 from engine.kv import commands as c
@@ -37,7 +38,7 @@ def run(state: KvStateMachine, between: Callable[[int], Any], *, consistent: boo
             (request,) = steps.send(results)
         except StopIteration as stop:
             return stop.value
-        results = [request.decode(read(state, request.command)[0], 1)]
+        results = [run_request(state, request)]
         if command := between(number):
             apply(state, command)
     raise AssertionError

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from kv.machine_requests import read, run_request
 
 from engine.errors import RefusedError
 from engine.kv import commands as c
@@ -48,14 +49,12 @@ class OlderRelease(KvStateMachine):
 
 
 def run(request: PreparedRequest, *shards: KvStateMachine) -> Any:
-    def read(machine: KvStateMachine, command: c.Command) -> Any:
-        return c.unpack_answers(machine.read(c.pack_frame(1, command)))[1][0]
-
     shard = find_shard(request.command, len(shards))
     if shard is not None:
-        return request.decode(read(shards[shard], request.command), 1)
+        return run_request(shards[shard], request)
     parts = divide(request.command, len(shards), random.Random(1))
-    return request.decode(merge(request.command, list(map(read, shards, parts))), 1)
+    answers = [read(*pair)[0] for pair in zip(shards, parts, strict=True)]
+    return request.decode(merge(request.command, answers), 1)
 
 
 def all_leases(*shards: KvStateMachine) -> list[Any]:

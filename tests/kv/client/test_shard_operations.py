@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from kv.machine_requests import apply, read
 from support import ci_or_full
 
 from engine.errors import OutcomeUnknown, UsageError
@@ -117,8 +118,7 @@ class DividedStore:
         self.single = KvStateMachine()
 
     def write(self, machine: KvStateMachine, command: c.Command) -> Any:
-        frame = c.pack_frame(1, c.request(b"", 1, command))
-        return c.unpack_answers(machine.apply(c.pack_entry(1, 5, [(0, frame)]))[0])[1][0]
+        return apply(machine, command, time=5)[0]
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
         shard = shard_of(key, len(self.shards))
@@ -133,13 +133,9 @@ class DividedStore:
 
     def read_all(self, command: c.Command) -> tuple[Any, Any]:
         """Return the merged answer of the shards, and that of the single store."""
-
-        def read(machine: KvStateMachine, part: c.Command) -> Any:
-            return c.unpack_answers(machine.read(c.pack_frame(1, part)))[1][0]
-
         parts = divide(command, len(self.shards), self.rng)
-        answers = [read(*pair) for pair in zip(self.shards, parts, strict=True)]
-        return merge(command, answers), read(self.single, command)
+        answers = [read(*pair)[0] for pair in zip(self.shards, parts, strict=True)]
+        return merge(command, answers), read(self.single, command)[0]
 
 
 @pytest.fixture

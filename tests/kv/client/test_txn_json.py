@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+from kv.machine_requests import apply
 
 from engine.errors import UsageError
 from engine.kv import commands as c
@@ -147,18 +148,14 @@ def test_answers() -> None:
 
 def execute(machine: KvStateMachine, rows: list[Any]) -> list[Any]:
     _, then, _ = parse_txn(json.dumps({"then": rows}))
-    frame = c.pack_frame(1, c.request(b"", 1, c.txn((), then)))
-    ((_, _, succeeded, answers),) = c.unpack_answers(
-        machine.apply(c.pack_entry(1, 0, [(1, frame)]))[0]
-    )[1]
+    ((_, _, succeeded, answers),) = apply(machine, c.txn((), then))
     assert succeeded
     return format_answers(then, answers)
 
 
 def test_values_that_are_no_text() -> None:
     machine = KvStateMachine()
-    frame = c.pack_frame(1, c.request(b"", 1, c.put(b"k", b"\xff")))
-    machine.apply(c.pack_entry(1, 0, [(1, frame)]))
+    apply(machine, c.put(b"k", b"\xff"))
     expected = {"value": "\\xff", "exact_value": {"base64": "/w=="}, "version": 1}
     assert execute(machine, [["get", "k"]]) == [expected]
 

@@ -7,13 +7,13 @@ from itertools import islice
 from types import SimpleNamespace
 
 import pytest
+from kv.machine_requests import run_request
 
 from engine.errors import ConnectionFailed, NotFoundError, RefusedError
 from engine.kv import commands as c
 from engine.kv.client import operations
 from engine.kv.locks import fenced_protocol, lease_renewal
 from engine.kv.locks.fenced import FencedLock, LockLost, NotAcquired
-from engine.kv.messages import WRITE
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import to_nanos
 
@@ -36,12 +36,7 @@ class VirtualStore:
         if self.is_down:
             raise ConnectionFailed("No leader.")
         self.machine.apply(c.pack_entry(1, to_nanos(self.now), []))  # leases expire
-        if request.mode == WRITE:
-            frames = [(0, c.pack_frame(1, c.request(b"", 1, request.command)))]
-            (frame,) = self.machine.apply(c.pack_entry(1, to_nanos(self.now), frames))
-        else:
-            frame = self.machine.read(c.pack_frame(1, request.command))
-        return request.decode(c.unpack_answers(frame)[1][0], 1)
+        return run_request(self.machine, request, to_nanos(self.now))
 
     def watch(self, key, after):
         def wait(seconds):

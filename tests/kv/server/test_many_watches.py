@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from kv.machine_requests import apply
 
 from engine.kv import commands as c
 from engine.kv.messages import Watch, WatchEvents, watch_checksum
@@ -247,9 +248,8 @@ class RandomWatches:
         assert self.watchers.watch_count == len(self.watches)
 
     def _apply(self, *requests: c.Command) -> None:
-        frame = c.pack_frame(1, *[c.request(b"", 1, watch) for watch in requests])
         before = self.machine.revision
-        self.machine.apply(c.pack_entry(1, 1, [(1, frame)]))
+        apply(self.machine, *requests, time=1)
         events = self.machine.history.events
         self.history += [event for event in events if event[0] > before]
 
@@ -433,10 +433,9 @@ def test_lease_holds_one_or_several_keys() -> None:
         leases.detach(1, b"b")
 
 
-def test_lease_expiry_per_entry_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_expiry_per_entry_is_bounded() -> None:
     machine = KvStateMachine()
-    grants = [c.request(b"", 1, c.lease_grant(1000)) for _ in range(1000)]
-    machine.apply(c.pack_entry(1, 0, [(1, c.pack_frame(1, *grants))]))
+    apply(machine, *[c.lease_grant(1000)] * 1000)
     left = []
     while machine.leases.by_id:
         machine.apply(c.pack_entry(1, 1000 * MILLISECOND, []))

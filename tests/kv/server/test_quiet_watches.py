@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from kv.machine_requests import apply
 from support import ci_or_full
 
 from engine.kv import commands as c
@@ -51,8 +52,8 @@ class Pair:
     def apply(self, *commands: c.Command) -> None:
         """Apply writes between two iterations of the watchers."""
         for command in commands:
-            before, frame = self.machine.revision, c.pack_frame(1, c.request(b"", 1, command))
-            self.machine.apply(c.pack_entry(1, 1, [(1, frame)]))
+            before = self.machine.revision
+            apply(self.machine, command, time=1)
             history = self.machine.history
             self.events += history.events[history.position_after(before) :]
 

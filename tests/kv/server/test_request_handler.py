@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import msgpack
+from kv.machine_requests import apply
 
 from engine.kv import commands
 from engine.kv.messages import CLIENT_RESPONSE, Watch
@@ -93,9 +94,8 @@ def test_large_reads_are_answered_over_several_iterations() -> None:
     handler, replica = _make_handler()
     store = handler.state_machine
     keys = [b"%d" % n for n in range(5)]
-    puts = [(b"", 1, *commands.put(key, bytes(1 << 20))) for key in keys]
-    for put in puts:
-        store.apply(commands.pack_entry(1, 0, [(0, commands.pack_frame(1, put))]))
+    for key in keys:
+        apply(store, commands.put(key, bytes(1 << 20)))
     reads = [(ONE, commands.pack_frame(n, commands.get(key))) for n, key in enumerate(keys)]
     handler._pending_reads = reads
     (round_of_reads,) = handler.periodic_events(0)

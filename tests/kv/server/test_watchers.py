@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from kv.machine_requests import apply
 
 from engine.kv import commands as c
 from engine.kv.messages import Watch, WatchEvents
@@ -27,8 +28,7 @@ class Replica:
     def apply(self, *requests: c.Command) -> None:
         """Apply requests in one entry; each gets its own revision."""
         self.time += 1
-        frame = c.pack_frame(1, *[c.request(b"", 1, message) for message in requests])
-        self.machine.apply(c.pack_entry(1, self.time, [(1, frame)]))
+        apply(self.machine, *requests, time=self.time)
 
     def watch(
         self, start: bytes, end: bytes | None = None, *, link: Link = ME, number: int = 1,

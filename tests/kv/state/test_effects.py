@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from kv.effects import container_id, effects, numbered_rows, write_rows, write_string
+from kv.machine_requests import read
 
 from engine.errors import DamagedData
 from engine.kv import commands as c
@@ -45,10 +46,6 @@ def apply(machine: KvStateMachine, command: Any, *header: Any, **named: Any) -> 
     (frame,) = machine.apply(entry_of(command, *header, **named))
     machine.check()
     return c.unpack_answers(frame)[1][0] if frame else None
-
-
-def read(machine: KvStateMachine, *queries: Any) -> list[Any]:
-    return c.unpack_answers(machine.read(c.pack_frame(1, *queries)))[1]
 
 
 def rows_of(machine: KvStateMachine, key: bytes) -> dict[bytes, bytes]:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from kv.machine_requests import apply
 from kv.random_requests import (
     RequestGenerator,
     apply_to_both,
@@ -168,8 +169,7 @@ def test_leases_of_all_shards_do_not_use_up_the_ids_of_one() -> None:
 def test_lease_ids_continue_after_a_snapshot() -> None:
     machine = KvStateMachine()
     machine.leases.id_step, machine.leases.id_residue = 5, 2
-    frame = c.pack_frame(1, *[c.request(b"", 1, c.lease_grant(5))] * 3)
-    machine.apply(c.pack_entry(1, 0, [(0, frame)]))
+    apply(machine, *[c.lease_grant(5)] * 3)
     copy = KvStateMachine()
     copy.leases.id_step, copy.leases.id_residue = 5, 2
     copy.restore(filter(None, machine.export_chunks()))

@@ -13,6 +13,7 @@ import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from kv.machine_requests import apply, read
 from kv.random_requests import MS, RequestGenerator, configure, restored, state_of, unpacked
 from kv.reference_store import ReferenceStore
 from support import ci_or_full
@@ -30,16 +31,6 @@ from engine.kv.state.writes import TXN_WRITE_HANDLERS, WRITE_HANDLERS
 from engine.kv.validation import READS, TXN_OPERATIONS, WRITES, well_formed_write
 
 SESSION = c.new_session(0, b"a client")
-
-
-def read(machine: KvStateMachine, *queries: Any) -> list[Any]:
-    return c.unpack_answers(machine.read(c.pack_frame(1, *queries)))[1]
-
-
-def apply(machine: KvStateMachine, *commands: Any, time: int = 0) -> list[Any]:
-    """Apply commands as one entry with one frame and return their answers."""
-    frame = c.pack_frame(1, *[c.request(b"", 1, command) for command in commands])
-    return c.unpack_answers(machine.apply(c.pack_entry(1, time, [(1, frame)]))[0])[1]
 
 
 # --- formats --------------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ from collections import deque
 
 import pytest
 from kv.effects import effects, numbered_rows, write_rows
+from kv.machine_requests import apply
 from shards.memory_groups import RAFT_GROUP, MemoryNetwork, keys_of, run_reads, run_writes
 
 from engine.errors import DamagedData
@@ -40,8 +41,7 @@ def test_split_gives_rows_and_leases_to_the_shard_of_their_key() -> None:
         write_rows(KEYS[1][0], 2, ROWS),
         write_rows(KEYS[1][1], 4, ROWS),
     ]
-    requests = [c.request(b"", 1, one) for one in (effects(*writes), c.delete(KEYS[1][1]))]
-    store.apply(c.pack_entry(RAFT_GROUP, 0, [(0, c.pack_frame(1, *requests))]))
+    apply(store, effects(*writes), c.delete(KEYS[1][1]))
     assert store.row_table.has_garbage
     split = split_store(store, EnableSharding(0, 1, 2, (), True))
     for state in split, read_snapshot(RAFT_GROUP, filter(None, encode_group(split))):

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from kv.client.test_routing_core import RoutingHarness
+from kv.machine_requests import apply
 from shards.group.test_group_state import Move
 from shards.group.test_mover import receiving_mover
 from shards.memory_groups import (
@@ -112,8 +113,7 @@ def test_lease_answers_with_a_failed_shard_are_merged(command: Any, answer: Any)
 def test_lease_ids_stay_unique_after_large_ids_of_clients() -> None:
     """Before the store was sharded, a client chose an id from `ALL_SHARDS_LEASE` on."""
     store = KvStateMachine(RAFT_GROUP)
-    grant = c.pack_frame(1, c.request(b"", 1, c.lease_grant(9000, ALL_SHARDS_LEASE + 5)))
-    store.apply(c.pack_entry(RAFT_GROUP, 0, [(0, grant)]))
+    apply(store, c.lease_grant(9000, ALL_SHARDS_LEASE + 5))
     state = split_store(store, EnableSharding(0, 1, 4, (), True))
     assert state is not None
     ids = [run_writes(state, 2, c.lease_grant(9000))[0][2] for _ in range(3)]
@@ -165,8 +165,7 @@ def test_oversized_request_to_all_shards_ends(monkeypatch: pytest.MonkeyPatch) -
 
 def test_leases_of_a_store_without_keys_are_kept() -> None:
     store = KvStateMachine(RAFT_GROUP)
-    grant = c.pack_frame(1, c.request(b"", 1, c.lease_grant(9000, 5)))
-    store.apply(c.pack_entry(RAFT_GROUP, 0, [(0, grant)]))
+    apply(store, c.lease_grant(9000, 5))
     assert split_store(store, EnableSharding(0, 2, 4, (), False)) is None
 
 

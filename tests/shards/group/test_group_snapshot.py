@@ -7,6 +7,7 @@ import random
 from collections.abc import Iterable
 
 import pytest
+from kv.machine_requests import apply
 from shards.memory_groups import RAFT_GROUP, MemoryNetwork, read_values, run_writes
 from support import ci_or_full
 
@@ -155,8 +156,7 @@ def test_abandoned_snapshot_preserves_nothing() -> None:
 
 def test_snapshot_of_a_whole_store_is_read() -> None:
     store = KvStateMachine(RAFT_GROUP)
-    frame = c.pack_frame(1, c.request(b"", 1, c.put(b"k", b"v")))
-    store.apply(c.pack_entry(RAFT_GROUP, 5, [(0, frame)]))
+    apply(store, c.put(b"k", b"v"), time=5)
     found = read_snapshot(RAFT_GROUP, filter(None, store.snapshot_chunks()))
     assert isinstance(found, KvStateMachine)
     assert (found.revision, found.digest) == (1, store.digest)

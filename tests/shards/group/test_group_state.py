@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
+from kv.machine_requests import apply, read
 from shards.memory_groups import (
     RAFT_GROUP,
     MemoryNetwork,
@@ -25,7 +26,6 @@ from support import ci_or_full
 from engine.kv import commands as c
 from engine.kv.sharding import (
     NO_GROUP,
-    ShardConfiguration,
     initial_sharding,
     number_for,
     shard_of,
@@ -512,8 +512,7 @@ def store_with_data() -> KvStateMachine:
         requests.append(c.request(SESSION, number + 1, put))
     frame = c.pack_frame(1, *requests)
     store.apply(c.pack_entry(RAFT_GROUP, 3 * SECOND, [(0, frame)]))
-    frame = c.pack_frame(2, c.request(b"", 1, c.compact(20)), c.request(b"", 1, c.delete(b"key 5")))
-    store.apply(c.pack_entry(RAFT_GROUP, 4 * SECOND, [(0, frame)]))
+    apply(store, c.compact(20), c.delete(b"key 5"), time=4 * SECOND)
     return store
 
 
@@ -610,9 +609,8 @@ class Comparison:
         self.network.settle()
 
     def run_store(self, command: c.Command, session: bytes = b"", sequence: int = 1) -> Any:
-        frame = c.pack_frame(1, c.request(session, sequence, command))
-        entry = c.pack_entry(RAFT_GROUP, self.network.now, [(0, frame)])
-        return c.unpack_answers(self.store.apply(entry)[0])[1][0]
+        time = self.network.now
+        return apply(self.store, command, time=time, session=session, sequence=sequence)[0]
 
     def run_shard(
         self, shard: int, command: c.Command, session: bytes = b"", sequence: int = 1
@@ -697,7 +695,9 @@ class Comparison:
             network.join(*network.groups)
         else:
             shard = rng.randrange(self.shard_count)
-            network.change(assign_shard, shard, rng.choice(sorted(newest(network).groups)))
+            network.change(
+                assign_shard, shard, rng.choice(sorted(network.configurations[-1].groups))
+            )
         for _ in range(rng.randrange(12)):
             network.step()
 
@@ -710,20 +710,15 @@ class Comparison:
             answers = run_reads(self.network.groups[group].state, shard, c.key_range(b"", b""))
             assert answers is not None
             found += answers[0][4]
-        frame = c.pack_frame(1, c.key_range(b"", b""))
-        expected = c.unpack_answers(self.store.read(frame))[1][0][4]
+        expected = read(self.store, c.key_range(b"", b""))[0][4]
         rows = [(row[0], row[1], *row[4:]) for row in sorted(found)]
         assert rows == [(row[0], row[1], *row[4:]) for row in expected]
         for lease in self.store.leases.rows:
-            expected_row = c.unpack_answers(self.store.read(c.pack_frame(1, c.lease_get(lease))))
+            (expected_row,) = read(self.store, c.lease_get(lease))
             for shard, group in self.network.holders().items():
                 row = run_reads(self.network.groups[group].state, shard, c.lease_get(lease))
                 assert row is not None
-                assert row[0][2:4] == expected_row[1][0][2:4]
-
-
-def newest(network: MemoryNetwork) -> ShardConfiguration:
-    return network.configurations[-1]
+                assert row[0][2:4] == expected_row[2:4]
 
 
 def without_revisions(command: c.Command, answer: Any) -> Any:
