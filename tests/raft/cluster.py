@@ -325,6 +325,10 @@ class Cluster:
         printed: list[str] = find_command(self, words[0])(*words[1:])
         return printed
 
+    def run_all(self, *lines: str) -> None:
+        for line in lines:
+            self.run(line)
+
     def do_set(self, *words: str) -> list[str]:
         self.settings |= {name: int(value) for name, value in (w.split("=") for w in words)}
         return []
@@ -688,3 +692,11 @@ class Cluster:
             return self.run(" ".join(words))
         finally:
             self.brief = False
+
+
+def settled_cluster(size: int, *settings: str) -> Cluster:
+    """Return a group in which member 1 leads and all logs are equal; a setting is `NAME=VALUE`."""
+    cluster = Cluster()
+    cluster.do_set(*settings)
+    cluster.run_all(f"cluster {size}", "elect 1", "settle")
+    return cluster

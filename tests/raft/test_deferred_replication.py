@@ -5,18 +5,14 @@ from __future__ import annotations
 import re
 
 import pytest
-from raft.cluster import Cluster
+from raft.cluster import Cluster, settled_cluster
 
 from engine.raft.deferred_replication import LARGE_BYTES
 
 
 @pytest.fixture
 def cluster() -> Cluster:
-    """Return a group of three in which member 1 leads and all logs are equal."""
-    made = Cluster()
-    for line in ("set replication_delay=3000000", "cluster 3", "elect 1", "settle"):
-        made.run(line)
-    return made
+    return settled_cluster(3, "replication_delay=3000000")
 
 
 def entry_receivers(lines: list[str]) -> list[int]:
@@ -42,19 +38,15 @@ def test_deferred_bytes_add_up(cluster: Cluster) -> None:
     """Deferred entries of one member add up until they are large."""
     for _ in range(3):
         assert entry_receivers(cluster.run("propose 1 " + "x" * (LARGE_BYTES // 4))) == [2]
-        for line in ("deliver 1>2", "deliver 2>1"):
-            cluster.run(line)
+        cluster.run_all("deliver 1>2", "deliver 2>1")
     assert entry_receivers(cluster.run("propose 1 " + "x" * (LARGE_BYTES // 4))) == [2, 3]
 
 
 def test_deferred_follower_gets_no_commit_notice() -> None:
     """A lone writer causes one message per delay, even if commit notices are due sooner."""
-    cluster = Cluster()
-    for line in ("set replication_delay=10000000", "cluster 3", "elect 1", "settle"):
-        cluster.run(line)
+    cluster = settled_cluster(3, "replication_delay=10000000")
     start = len(cluster.messages)
     for _ in range(35):
-        for line in ("propose 1 a", "flow", "tick 1 1", "flow"):
-            cluster.run(line)
+        cluster.run_all("propose 1 a", "flow", "tick 1 1", "flow")
     sent = [message for _, address, message in cluster.messages[start:] if address == "m3"]
     assert [len(message.entries) for message in sent] == [10, 10, 10]

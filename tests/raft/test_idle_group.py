@@ -1,4 +1,4 @@
-"""Idle groups: rare heartbeats, and a lost leader is replaced as soon as anybody needs it."""
+"""Idle groups: rare heartbeats, and a lost leader is replaced as soon as a request needs it."""
 
 import pytest
 from raft.cluster import Cluster
@@ -13,8 +13,7 @@ ELECTION = LAN_TIMEOUTS.election_max // MILLISECOND
 def idle_cluster(old_members=()):
     cluster = Cluster()
     cluster.settings["idle_heartbeat"] = PAUSE * MILLISECOND
-    for line in ("cluster 3", "elect 1", "agree 1 x"):
-        cluster.run(line)
+    cluster.run_all("cluster 3", "elect 1", "agree 1 x")
     for number in old_members:
         cluster.raft(number).config = cluster.raft(number).config._replace(idle_heartbeat=0)
     cluster.run("live 2000")
@@ -47,16 +46,14 @@ def test_member_of_an_earlier_release_gets_and_sends_all_heartbeats(old_members)
 
 def test_entry_ends_the_pause():
     cluster = idle_cluster()
-    for line in ("agree 1 y", "isolate 1", f"live {ELECTION + 50}"):
-        cluster.run(line)
+    cluster.run_all("agree 1 y", "isolate 1", f"live {ELECTION + 50}")
     assert has_other_leader(cluster)
 
 
 @pytest.mark.parametrize("phase", range(0, PAUSE, 100))
 def test_clients_of_the_followers_end_the_pause(phase):
     cluster = idle_cluster()
-    for line in (f"live {phase}", "isolate 1", "read 2 a", "propose 3 b", f"live {ELECTION}"):
-        cluster.run(line)
+    cluster.run_all(f"live {phase}", "isolate 1", "read 2 a", "propose 3 b", f"live {ELECTION}")
     assert has_other_leader(cluster)
 
 
@@ -75,22 +72,19 @@ def test_live_leader_stays_when_a_follower_misses_it(phase):
 
 def test_lost_leader_is_replaced_and_steps_down_without_clients():
     cluster = idle_cluster()
-    for line in ("isolate 1", f"live {PAUSE + ELECTION + 100}"):
-        cluster.run(line)
+    cluster.run_all("isolate 1", f"live {PAUSE + ELECTION + 100}")
     assert has_other_leader(cluster)
     assert not cluster.leads(1)
 
 
 def test_broken_connection_starts_an_election_at_once():
     cluster = idle_cluster()
-    for line in ("crash 1", "link 2 1 down", "link 3 1 down", "live 40"):
-        cluster.run(line)
+    cluster.run_all("crash 1", "link 2 1 down", "link 3 1 down", "live 40")
     assert has_other_leader(cluster)
 
 
 def test_member_that_returns_from_a_partition_does_not_depose_an_idle_leader():
     cluster = idle_cluster()
     term = cluster.raft(1).term
-    for line in ("cut 1 3", f"live {5 * PAUSE}", "heal", f"live {PAUSE}"):
-        cluster.run(line)
+    cluster.run_all("cut 1 3", f"live {5 * PAUSE}", "heal", f"live {PAUSE}")
     assert (cluster.leads(1), cluster.raft(1).term) == (True, term)

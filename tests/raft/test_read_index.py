@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
-from raft.cluster import Cluster
+from raft.cluster import Cluster, settled_cluster
 
 from engine.raft.messages import AppendReply
 from engine.sansio import Received, peer
@@ -14,12 +14,7 @@ DELAY_MS = 3
 
 
 def start(size: int, delay_ms: int = DELAY_MS) -> Cluster:
-    """Return a group in which member 1 leads and all logs are equal."""
-    cluster = Cluster()
-    for line in (f"set replication_delay={delay_ms * 10**6}", f"cluster {size}", "elect 1"):
-        cluster.run(line)
-    cluster.run("settle")
-    return cluster
+    return settled_cluster(size, f"replication_delay={delay_ms * 10**6}")
 
 
 def receivers(lines: list[str]) -> list[int]:
@@ -62,16 +57,14 @@ def test_silent_follower_delays_only_one_round() -> None:
 
 def test_learner_is_not_asked() -> None:
     cluster = start(4)
-    for line in ("change 1 1 2~ 3 4", "settle"):
-        cluster.run(line)
+    cluster.run_all("change 1 1 2~ 3 4", "settle")
     assert receivers(cluster.run("read 1 a")) == [3]
     assert confirmed(cluster.run("flow")) == ["a"]
 
 
 def test_joint_configuration_asks_a_quorum_of_each_half() -> None:
     cluster = start(5)
-    for line in ("change 1 1 4 5", "lose all"):
-        cluster.run(line)
+    cluster.run_all("change 1 1 4 5", "lose all")
     assert cluster.raft(1).membership.current.joint
     assert receivers(cluster.run("read 1 a")) == [2, 4]
     cluster.run("deliver 1>2")
@@ -87,11 +80,9 @@ def test_check_of_remaining_voters_asks_all() -> None:
 def lead_again_with_late_heartbeat(cluster: Cluster) -> AppendReply:
     """Let member 1 lead a later term. Return the reply of member 2 to a heartbeat with round 3 of
     the first term, which is still in the network."""
-    for line in ("read 1 a", "flow", "read 1 b", "flow", "read 1 c"):
-        cluster.run(line)
+    cluster.run_all("read 1 a", "flow", "read 1 b", "flow", "read 1 c")
     late = cluster.waiting[0]
-    for line in ("lose all", "transfer 1 2", "settle", "transfer 2 1", "settle"):
-        cluster.run(line)
+    cluster.run_all("lose all", "transfer 1 2", "settle", "transfer 2 1", "settle")
     assert cluster.leads(1)
     cluster.run(f"again {late}")
     reply = cluster.messages[-1][2]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from raft.cluster import Cluster
+from raft.cluster import Cluster, settled_cluster
 
 from engine.raft.messages import AppendReply, RequestReadIndex
 from engine.raft.read_probes import PROBE_PAUSE, PROBE_TIMEOUT, ReadProbes
@@ -12,9 +12,8 @@ from engine.sansio import Link, ReadState, Received
 
 def start(size: int, *lines: str) -> tuple[Cluster, ReadProbes]:
     """Return a group in which member 1 leads, and the probes of that member."""
-    cluster = Cluster()
-    for line in (f"cluster {size}", "elect 1", "settle", *lines):
-        cluster.run(line)
+    cluster = settled_cluster(size)
+    cluster.run_all(*lines)
     return cluster, ReadProbes(cluster.members[1].raft)
 
 

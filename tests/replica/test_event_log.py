@@ -12,15 +12,11 @@ from engine.sansio import SECOND
 from engine.storage.recovery import Finding
 
 
-def run(cluster: Cluster, script: str) -> Cluster:
-    for line in script.split(";"):
-        cluster.run(line)
-    return cluster
-
-
 @pytest.fixture
 def cluster() -> Cluster:
-    return run(Cluster(), "set entries_max=1; cluster 3; elect 1; agree 1 a")
+    made = Cluster()
+    made.run_all("set entries_max=1", "cluster 3", "elect 1", "agree 1 a")
+    return made
 
 
 def logged(capfd: pytest.CaptureFixture[str]) -> list[str]:
@@ -40,27 +36,27 @@ def readiness(cluster: Cluster, number: int) -> str:
 
 def test_only_the_majority_stays_ready_in_a_partition(cluster: Cluster) -> None:
     assert [readiness(cluster, n) for n in (1, 2)] == ["ready: leader", "ready: follower"]
-    run(cluster, "isolate 1; live 3000")
+    cluster.run_all("isolate 1", "live 3000")
     assert readiness(cluster, 1) == "no leader"
     assert {readiness(cluster, n) for n in (2, 3)} == {"ready: leader", "ready: follower"}
 
 
 def test_follower_that_lacks_committed_entries_is_not_ready(cluster: Cluster) -> None:
-    run(cluster, "space 3 no; agree 1 b c")
+    cluster.run_all("space 3 no", "agree 1 b c")
     follower = cluster.raft(3)
     assert follower.applied_index == follower.commit_index, "its own commit index hides the lag"
     assert readiness(cluster, 3) == "catching up"
-    run(cluster, "space 3 yes; settle; settle")
+    cluster.run_all("space 3 yes", "settle", "settle")
     assert readiness(cluster, 3) == "ready: follower"
 
 
 def test_leader_is_not_ready_before_it_has_committed_in_its_term(cluster: Cluster) -> None:
-    run(cluster, "crash 1; win 2")
+    cluster.run_all("crash 1", "win 2")
     assert readiness(cluster, 2) == "catching up"
 
 
 def test_new_and_damaged_members_are_not_ready(cluster: Cluster) -> None:
-    run(cluster, "join 4; crash 3; damage 3 2; restart 3")
+    cluster.run_all("join 4", "crash 3", "damage 3 2", "restart 3")
     assert [readiness(cluster, n) for n in (3, 4)] == ["log damaged", "not a member of a group"]
 
 
@@ -69,7 +65,7 @@ def test_short_lag_under_load_is_tolerated(cluster: Cluster) -> None:
     checker, results = Readiness(raft), []
     for step in range(1, 30):
         applied = raft.commit_index
-        run(cluster, f"agree 1 c{step}")
+        cluster.run(f"agree 1 c{step}")
         results.append(checker.check(applied, step * SECOND // 10)[0])
     assert results == [False, *[True] * 28]
     assert not checker.check(applied, 5 * SECOND)[0], "it has stopped applying"
@@ -83,9 +79,9 @@ def test_leader_changes_are_logged_once(
 ) -> None:
     log = EventLog(cluster.raft(2), lambda _: True)
     for script in ("settle", "settle", "link 2 1 down", "settle", "crash 1; elect 2", "isolate 2"):
-        run(cluster, script)
+        cluster.run_all(*script.split(";"))
         log.on_leader_change()
-    run(cluster, "live 2000")
+    cluster.run("live 2000")
     log.on_leader_change()
     assert logged(capfd) == [
         "INFO leader elected: member 1 is the leader in term 1",
@@ -103,10 +99,10 @@ def test_silent_peer_stays_unreachable_until_it_replies(
     raft = cluster.raft(1)
     log = EventLog(raft, lambda _: True)
     for script in ("isolate 3; live 1500", "live 1500", "isolate 2; live 1500"):
-        run(cluster, script)
+        cluster.run_all(*script.split(";"))
         log.check(raft.now)
     assert logged(capfd) == ["WARNING peer unreachable: member 3 at m3: no reply"]
-    run(cluster, "heal; elect 1; settle")
+    cluster.run_all("heal", "elect 1", "settle")
     log.check(raft.now)
     assert logged(capfd) == ["INFO peer reachable again: member 3 at m3"]
 
