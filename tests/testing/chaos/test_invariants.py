@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 
 import pytest
 
@@ -89,62 +88,33 @@ def test_complete_watch_passes(seed: int) -> None:
     play(EVENTS, ACKNOWLEDGED, seed, refused="<a.9>")
 
 
-def _skipped(events: list[Event]) -> list[Event]:
-    return events[:1] + events[2:]
-
-
-def _last_skipped(events: list[Event]) -> list[Event]:
-    return events[:-1]
-
-
-def _half_a_revision(events: list[Event]) -> list[Event]:
-    return events[:3] + events[4:]
-
-
-def _twice(events: list[Event]) -> list[Event]:
-    return events[:2] + events[1:]
-
-
-def _out_of_order(events: list[Event]) -> list[Event]:
-    return [events[1], events[0], *events[2:]]
-
-
-def _repeated_later(events: list[Event]) -> list[Event]:
-    return [*events, events[2]]
-
-
-def _done_again(events: list[Event]) -> list[Event]:
-    return [*events, (8, "k/a", "<a.1>")]
-
-
-def _another_value(events: list[Event]) -> list[Event]:
-    return [(1, "k/a", "<z.1>"), *events[1:]]
-
-
-def _not_deleted(events: list[Event]) -> list[Event]:
-    return [*events[:5], (6, "k/a", "<z.1>"), *events[6:]]
+BROKEN_WATCHES = {
+    "skipped": (EVENTS[:1] + EVENTS[2:], "missed the event of k/t at revision 2"),
+    "last skipped": (EVENTS[:-1], "missed the event of k/t at revision 7"),
+    "half a revision": (EVENTS[:3] + EVENTS[4:], "missed the event of k/b at revision 4"),
+    "twice": (EVENTS[:2] + EVENTS[1:], "duplicated, or out of order"),
+    "out of order": (
+        [EVENTS[1], EVENTS[0], *EVENTS[2:]],
+        "duplicated, or out of order|missed the event",
+    ),
+    "repeated later": ([*EVENTS, EVENTS[2]], "duplicated, or out of order"),
+    "done again": (
+        [*EVENTS, (8, "k/a", "<a.1>")],
+        "<a.1> was executed at revision 1, and again at 8",
+    ),
+    "another value": ([(1, "k/a", "<z.1>"), *EVENTS[1:]], "at which <a.1> was acknowledged"),
+    "not deleted": (
+        [*EVENTS[:5], (6, "k/a", "<z.1>"), *EVENTS[6:]],
+        "at which its deletion was acknowledged",
+    ),
+}
 
 
 @pytest.mark.parametrize("seed", range(20))
-@pytest.mark.parametrize(
-    ("change", "message"),
-    [
-        (_skipped, "missed the event of k/t at revision 2"),
-        (_last_skipped, "missed the event of k/t at revision 7"),
-        (_half_a_revision, "missed the event of k/b at revision 4"),
-        (_twice, "duplicated, or out of order"),
-        (_out_of_order, "duplicated, or out of order|missed the event"),
-        (_repeated_later, "duplicated, or out of order"),
-        (_done_again, "<a.1> was executed at revision 1, and again at 8"),
-        (_another_value, "at which <a.1> was acknowledged"),
-        (_not_deleted, "at which its deletion was acknowledged"),
-    ],
-)
-def test_broken_watch_is_detected(
-    change: Callable[[list[Event]], list[Event]], message: str, seed: int
-) -> None:
+@pytest.mark.parametrize(("events", "message"), BROKEN_WATCHES.values(), ids=list(BROKEN_WATCHES))
+def test_broken_watch_is_detected(events: list[Event], message: str, seed: int) -> None:
     with pytest.raises(WrongData, match=message):
-        play(change(EVENTS), ACKNOWLEDGED, seed)
+        play(events, ACKNOWLEDGED, seed)
 
 
 @pytest.mark.parametrize("seed", range(20))

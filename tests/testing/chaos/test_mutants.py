@@ -59,7 +59,7 @@ def segment(tmp_path: Path) -> bytes:
     return (tmp_path / segment_name(1)).read_bytes()
 
 
-def test_unchecked_scan_equals_scan_of_intact_data(
+def test_unchecked_scan_reads_intact_and_damaged_data_alike(
     segment: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     header = parse_header(segment, segment_name(1), 1)
@@ -67,22 +67,13 @@ def test_unchecked_scan_equals_scan_of_intact_data(
     right = scan(segment, HEADER_BYTES, header, header.chain)
     assert len(right.sizes) > len(BODIES)
     assert len(right.configs) > 3
-    monkeypatch.setattr(wal_records, "scan", scan_unchecked)
-    assert scan(segment, HEADER_BYTES, header, header.chain) == right
-
-
-def test_unchecked_scan_accepts_damaged_data(
-    segment: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    header = parse_header(segment, segment_name(1), 1)
-    assert header is not None
-    right = scan(segment, HEADER_BYTES, header, header.chain)
     at = segment.index(b"body 20")
     damaged = bytearray(segment)
     damaged[at] ^= 1
     bad = bytes(damaged)
     assert len(scan(bad, HEADER_BYTES, header, header.chain).sizes) < len(right.sizes)
     monkeypatch.setattr(wal_records, "scan", scan_unchecked)
+    assert scan(segment, HEADER_BYTES, header, header.chain) == right
     assert scan(bad, HEADER_BYTES, header, header.chain) == right
     number = max(n for n, offset in enumerate(right.offsets) if offset < at)
     offset, index = right.offsets[number], right.indexes[number]
