@@ -152,6 +152,9 @@ class SimulatedStore(ShardHost):
         owners = dict(enumerate(self.controller.known[-1].owners))
         self.wait_until(lambda: self.served_shards() == owners)
 
+    def idle(self, seconds: float = 1) -> None:
+        self.queue.run_until(self.queue.now + int(seconds * SECOND))
+
     def wait_until(self, condition: Callable[[], object]) -> None:
         """Run until a condition holds."""
         deadline = self.queue.now + WAIT_MAX

@@ -31,10 +31,6 @@ QUOTA = 50_000
 both_stores = pytest.mark.parametrize("sharded", [False, True])
 
 
-def idle(store: SimulatedStore, seconds: int = 1) -> None:
-    store.queue.run_until(store.queue.now + seconds * SECOND)
-
-
 def leader_of(store: SimulatedStore, group: int = 1) -> Any:
     return store.groups[group].shard_leader()
 
@@ -49,7 +45,7 @@ def limit_memory(store: SimulatedStore, node: Any, capacity: int, quota: int = 0
     spare = int(capacity / DATA_SHARE)
     memory = ProcessMemory(0, min(8 * spare, RESERVED_BYTES + spare))
     node.handler.admission.memory = MemoryWatch(lambda: memory, quota)
-    idle(store)
+    store.idle()
 
 
 def fill(client: StoreClient, count: int = 100, value: bytes = VALUE) -> int:
@@ -73,7 +69,7 @@ def test_full_replica_refuses_only_what_needs_space(sharded: bool, capfd: Any) -
     assert 35 < fill(client) < 50
     with pytest.raises(RefusedError, match="the store is full"):
         client.run(operations.put("more", VALUE * 6))
-    idle(store)
+    store.idle()
     assert figures(store).state == "full"
     assert "writes that need space are refused" in capfd.readouterr().err
     client.run(operations.put("leased", VALUE, lease))
@@ -93,7 +89,7 @@ def test_warning_comes_before_the_refusal(capfd: Any) -> None:
     client.run(operations.configure({"state_bytes": QUOTA}))
     for size, state in ((39_000, "ok"), (41_000, "warning"), (1000, "ok")):
         client.run(operations.put("k", bytes(size)))
-        idle(store)
+        store.idle()
         assert figures(store).state == state
     warning, relief = [line for line in capfd.readouterr().err.splitlines() if "quota:" in line]
     assert "WARNING quota: 40.1 KiB of 48.8 KiB (82 %, nearly full)" in warning
@@ -109,7 +105,7 @@ def test_smallest_member_limits_its_group_while_it_runs(sharded: bool) -> None:
     assert 50 < fill(client, 200) < 100
     assert figures(store).quota_by_memory
     group.stop_node(follower, power=False, downtime=10 * REPORT_LIFETIME)
-    idle(store, REPORT_LIFETIME // SECOND + 1)
+    store.idle(REPORT_LIFETIME // SECOND + 1)
     assert fill(client, 200) == 200
 
 
@@ -128,12 +124,12 @@ def test_change_of_limits_among_guarded_writes_is_kept() -> None:
     store = SimulatedStore(1, sharded=False)
     client, probe = StoreClient(store), Probe(store)
     client.run(operations.configure({"state_bytes": 500}))
-    idle(store)
+    store.idle()
     change = operations.configure({"state_bytes": QUOTA}).command
     writes = [commands.put(b"a", VALUE), change, commands.put(b"b", VALUE)]
     frames = [commands.pack_frame(1, commands.request(b"", 1, write)) for write in writes]
     probe.send(store.leader_address(1), ClientRequests(WRITE, tuple(frames)))
-    idle(store)
+    store.idle()
     responses = [one for one in probe.answers if type(one) is ClientResponse]
     codes = [commands.unpack_answers(frame)[1][0][0] for one in responses for frame in one.frames]
     assert codes == [commands.TOO_LARGE, commands.OK, commands.OK]
@@ -146,7 +142,7 @@ def test_retry_of_a_stored_write_is_not_refused() -> None:
     append = commands.request(commands.new_session(0, bytes(8)), 1, commands.append(b"k", VALUE))
     request = ClientRequest(WRITE, commands.pack_frame(1, append))
     probe.send(leader, request)
-    idle(store)
+    store.idle()
     first = probe.answers[-1]
     limit_memory(store, leader_of(store), 1)
     assert probe.ask(leader, request) == [first]
@@ -172,7 +168,7 @@ def test_shard_waits_until_its_new_group_has_room() -> None:
     fill(client, 200, VALUE * 3)
     limit_memory(store, leader_of(store, 2), 1 << 30, QUOTA)
     store.change(join_groups, {2: store.groups[2].endpoints})
-    idle(store, 3)
+    store.idle(3)
     assert set(store.served_shards().values()) == {1}
     assert figures(store, 2).quota_used_bytes < 200_000
     assert fill(client, 200, VALUE * 3) == 200

@@ -71,10 +71,10 @@ def segments_of(run: RunReader, partition: int) -> list[SegmentRange]:
     return [(run.fileno(), offset, length) for offset, length, records in found if records]
 
 
-def merged(run: RunReader, partition: int, path: Path) -> bytes:
+def text_of(segments: Sequence[SegmentRange], path: Path, partition: int = 0) -> bytes:
     with path.open("wb") as out:
         count_merge.merge_to_text(
-            segments_of(run, partition), out.fileno(), job=JOB, partition=partition, memory=1 << 20
+            segments, out.fileno(), job=JOB, partition=partition, memory=1 << 20
         )
     return path.read_bytes()
 
@@ -83,7 +83,7 @@ def read_all(info: RunInfo, out: Path, *, reported: bool = True) -> list[bytes]:
     """Return the text of every partition, with or without the reported size and digest."""
     size, digest = (info.size, info.digest) if reported else (None, None)
     with open_run(info.path, job=JOB, partitions=3, size=size, digest=digest) as run:
-        return [merged(run, partition, out) for partition in range(3)]
+        return [text_of(segments_of(run, partition), out, partition) for partition in range(3)]
 
 
 # --- round trips ----------------------------------------------------------------------------------
@@ -269,12 +269,6 @@ def bound(memory: int = 1 << 20) -> Callable[[Sequence[SegmentRange], int, int],
     return functools.partial(
         count_merge.merge_to_section, job=JOB, task=0, attempt=0, partition=0, memory=memory
     )
-
-
-def text_of(segments: Sequence[SegmentRange], path: Path) -> bytes:
-    with path.open("wb") as out:
-        count_merge.merge_to_text(segments, out.fileno(), job=JOB, partition=0, memory=1 << 20)
-    return path.read_bytes()
 
 
 @pytest.mark.parametrize("width", [2, 3, 5, 40])

@@ -60,6 +60,18 @@ def parse_reply(data: bytes) -> HttpReply:
     return HttpReply(int(line.split()[1]), headers, body)
 
 
+def serve(server: HttpServer) -> Iterator[HttpClient]:
+    """Run a server in a thread for a fixture, and yield its client."""
+    with server:
+        thread = Thread(target=server.serve_forever, args=(0.02,))
+        thread.start()
+        try:
+            yield HttpClient(server)
+        finally:
+            server.shutdown()
+            thread.join()
+
+
 def broken() -> Response:
     raise RuntimeError("a bug")
 
@@ -71,14 +83,7 @@ def client() -> Iterator[HttpClient]:
         "/status.json": lambda: Response("application/json", b"{}"),
         "/broken": broken,
     }
-    with HttpServer(0, paths) as server:
-        thread = Thread(target=server.serve_forever, args=(0.02,))
-        thread.start()
-        try:
-            yield HttpClient(server)
-        finally:
-            server.shutdown()
-            thread.join()
+    yield from serve(HttpServer(0, paths))
 
 
 def test_get(client: HttpClient) -> None:
@@ -264,14 +269,7 @@ def guarded(calls: list[str]) -> Iterator[HttpClient]:
         raise RefusedError("Not at the moment.")
 
     actions = {"/act": lambda: record("/act"), "/refuse": refuse}
-    with HttpServer(0, {"/": lambda: record("/")}, actions) as server:
-        thread = Thread(target=server.serve_forever, args=(0.02,))
-        thread.start()
-        try:
-            yield HttpClient(server)
-        finally:
-            server.shutdown()
-            thread.join()
+    yield from serve(HttpServer(0, {"/": lambda: record("/")}, actions))
 
 
 def test_actions_run_on_post_only(guarded: HttpClient, calls: list[str]) -> None:

@@ -102,6 +102,11 @@ class ClientHarness:
             self.receive(address, ClientResponse(member, ()))
 
 
+@pytest.fixture
+def client() -> ClientHarness:
+    return ClientHarness()
+
+
 def put(key: bytes = b"k") -> c.Command:
     return c.put(key, b"v")
 
@@ -115,8 +120,7 @@ def failure(request: PendingRequest, error: type[EngineError]) -> str:
 # --- frames ---------------------------------------------------------------------------------------
 
 
-def test_requests_of_one_iteration_share_a_frame() -> None:
-    client = ClientHarness()
+def test_requests_of_one_iteration_share_a_frame(client: ClientHarness) -> None:
     pending = client.submit(put(b"a"), put(b"b"))
     reads = client.submit(c.get(b"a"), c.get(b"b"), mode=READ)
     local = client.submit(c.get(b"c"), mode=LOCAL)
@@ -153,9 +157,8 @@ def test_frame_size_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [len(frame) - 1 for _, _, frame in client.frames()] == [1, 1, 1]
 
 
-def test_range_reads_get_their_own_frame() -> None:
+def test_range_reads_get_their_own_frame(client: ClientHarness) -> None:
     """Their large responses would use up the space of other reads."""
-    client = ClientHarness()
     client.submit(
         c.get(b"a"), c.key_range(b"a", b""), c.key_range(b"b", b""), c.get(b"b"), mode=READ
     )
@@ -163,9 +166,10 @@ def test_range_reads_get_their_own_frame() -> None:
     assert [len(frame) - 1 for _, _, frame in client.frames()] == [1, 1, 1, 1]
 
 
-def test_late_lack_of_response_space_does_not_fail_a_read_that_is_retried_alone() -> None:
+def test_late_lack_of_response_space_does_not_fail_a_read_that_is_retried_alone(
+    client: ClientHarness,
+) -> None:
     """A shared frame that timed out is answered twice."""
-    client = ClientHarness()
     _, second = client.submit(c.get(b"a"), c.get(b"b"), mode=READ)
     found, response_full = (c.OK, 1, b"v", 1, 1, 1, 0), (c.TOO_LARGE, "answer")
     client.step()
@@ -180,8 +184,7 @@ def test_late_lack_of_response_space_does_not_fail_a_read_that_is_retried_alone(
     assert second.answer == found
 
 
-def test_read_without_response_space_is_retried_alone() -> None:
-    client = ClientHarness()
+def test_read_without_response_space_is_retried_alone(client: ClientHarness) -> None:
     first, second, third = client.submit(c.get(b"a"), c.get(b"b"), c.get(b"c"), mode=READ)
     client.step()
     (frame,) = client.frames()
@@ -210,16 +213,14 @@ def test_oversized_request_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x01", b"\x90", msgpack.packb((None, OK))])
-def test_malformed_response_is_ignored(body: bytes) -> None:
-    client = ClientHarness()
+def test_malformed_response_is_ignored(client: ClientHarness, body: bytes) -> None:
     (request,) = client.submit(put())
     client.step()
     client.receive(SERVERS[0], ClientResponse(11, (body,)))
     assert not request.done
 
 
-def test_response_with_missing_answers_is_ignored() -> None:
-    client = ClientHarness()
+def test_response_with_missing_answers_is_ignored(client: ClientHarness) -> None:
     pending = client.submit(put(b"a"), put(b"b"))
     client.step()
     client.answer(SERVERS[0], client.frame()[2][0], OK)
@@ -257,8 +258,7 @@ def test_reads_need_no_session() -> None:
     assert client.frame()[2][1:] == (c.get(b"k"),)
 
 
-def test_sessions_are_reused_with_increasing_sequence() -> None:
-    client = ClientHarness()
+def test_sessions_are_reused_with_increasing_sequence(client: ClientHarness) -> None:
     sequences: dict[bytes, list[int]] = {}
     for count in (3, 1, 2, 3):
         pending = client.submit(*[put()] * count)
@@ -285,8 +285,7 @@ def test_write_without_deduplication_has_no_session() -> None:
 # --- retries --------------------------------------------------------------------------------------
 
 
-def test_timeout_retries_same_sequence_on_next_server() -> None:
-    client = ClientHarness()
+def test_timeout_retries_same_sequence_on_next_server(client: ClientHarness) -> None:
     (write,) = client.submit(put())
     client.step()
     address, _, (number, request) = client.frame()
@@ -327,9 +326,8 @@ def test_new_request_does_not_wait_as_long_as_a_slow_one() -> None:
     assert not slow.done
 
 
-def test_late_response_to_timed_out_frame_is_accepted() -> None:
+def test_late_response_to_timed_out_frame_is_accepted(client: ClientHarness) -> None:
     """Otherwise a server that always needs longer than the timeout could never answer."""
-    client = ClientHarness()
     (request,) = client.submit(put())
     client.step()
     first = client.frame()[2][0]
@@ -345,9 +343,8 @@ def test_late_response_to_timed_out_frame_is_accepted() -> None:
     assert (request.answer, after.done) == (OK, False)
 
 
-def test_late_rejection_of_timed_out_frame_keeps_server() -> None:
+def test_late_rejection_of_timed_out_frame_keeps_server(client: ClientHarness) -> None:
     """The rejection only means that this attempt was not carried out."""
-    client = ClientHarness()
     (request,) = client.submit(put())
     client.step()
     first = client.frame()[2][0]
@@ -360,16 +357,14 @@ def test_late_rejection_of_timed_out_frame_keeps_server() -> None:
     assert client.frame()[0] == asked_server
 
 
-def test_old_frames_are_forgotten() -> None:
-    client = ClientHarness()
+def test_old_frames_are_forgotten(client: ClientHarness) -> None:
     client.submit(put(), timeout=4 * FORGET_RESPONSE_AFTER)
     for _ in range(3000):
         client.step(later=RETRY_AFTER)
     assert len(client.core._in_flight) <= FORGET_RESPONSE_AFTER // RETRY_AFTER + 2
 
 
-def test_a_redirect_is_followed_at_once() -> None:
-    client = ClientHarness()
+def test_a_redirect_is_followed_at_once(client: ClientHarness) -> None:
     client.learn_members()
     (write,) = client.submit(put())
     client.step()
@@ -386,8 +381,7 @@ def test_a_redirect_is_followed_at_once() -> None:
 
 
 @pytest.mark.parametrize("leader", [0, 99])
-def test_unknown_leader_tries_next_server_after_backoff(leader: int) -> None:
-    client = ClientHarness()
+def test_unknown_leader_tries_next_server_after_backoff(client: ClientHarness, leader: int) -> None:
     client.submit(put())
     client.step()
     client.reject(SERVERS[0], client.frame()[2][0], leader)
@@ -397,9 +391,8 @@ def test_unknown_leader_tries_next_server_after_backoff(leader: int) -> None:
     assert client.frame()[0] == SERVERS[1]
 
 
-def test_two_rejections_advance_one_server() -> None:
+def test_two_rejections_advance_one_server(client: ClientHarness) -> None:
     """Writes and reads are two frames; advancing twice would skip every other server."""
-    client = ClientHarness()
     client.submit(put())
     client.submit(c.get(b"a"), mode=READ)
     client.step()
@@ -409,9 +402,8 @@ def test_two_rejections_advance_one_server() -> None:
     assert [address for address, _, _ in client.frames()] == [SERVERS[1]] * 2
 
 
-def test_timed_out_server_is_avoided_for_a_while() -> None:
+def test_timed_out_server_is_avoided_for_a_while(client: ClientHarness) -> None:
     """Other replicas may still name it as leader."""
-    client = ClientHarness()
     client.learn_members()
     client.submit(put(), timeout=10 * SECOND)
     client.step()
@@ -427,8 +419,7 @@ def test_timed_out_server_is_avoided_for_a_while() -> None:
     assert client.frame()[0] == SERVERS[0]
 
 
-def test_lost_connection_retries_on_another_server() -> None:
-    client = ClientHarness()
+def test_lost_connection_retries_on_another_server(client: ClientHarness) -> None:
     client.submit(put())
     client.step()
     request = client.frame()[2][1]
@@ -459,8 +450,7 @@ def test_unsent_write_fails_as_not_done() -> None:
     assert error_text == "0 of 3 replicas reachable: nothing was done."
 
 
-def test_sent_write_without_response_has_unknown_outcome() -> None:
-    client = ClientHarness()
+def test_sent_write_without_response_has_unknown_outcome(client: ClientHarness) -> None:
     (request,) = client.submit(put())
     client.step()
     client.step(
@@ -473,8 +463,7 @@ def test_sent_write_without_response_has_unknown_outcome() -> None:
     )
 
 
-def test_write_rejected_by_all_servers_fails_as_not_done() -> None:
-    client = ClientHarness()
+def test_write_rejected_by_all_servers_fails_as_not_done(client: ClientHarness) -> None:
     (request,) = client.submit(put())
     client.step()
     client.reject(SERVERS[0], client.frame()[2][0])
@@ -489,8 +478,7 @@ def test_write_rejected_by_all_servers_fails_as_not_done() -> None:
     )
 
 
-def test_rejection_with_unknown_outcome_stays_unknown() -> None:
-    client = ClientHarness()
+def test_rejection_with_unknown_outcome_stays_unknown(client: ClientHarness) -> None:
     (request,) = client.submit(put())
     client.step()
     client.reject(SERVERS[0], client.frame()[2][0], unknown=True)
@@ -500,8 +488,7 @@ def test_rejection_with_unknown_outcome_stays_unknown() -> None:
     failure(request, OutcomeUnknown)
 
 
-def test_unanswered_read_fails_with_its_waiting_time() -> None:
-    client = ClientHarness()
+def test_unanswered_read_fails_with_its_waiting_time(client: ClientHarness) -> None:
     (request,) = client.submit(c.get(b"k"), mode=READ)
     client.step()
     client.step(later=SECOND)
@@ -509,8 +496,7 @@ def test_unanswered_read_fails_with_its_waiting_time() -> None:
     assert error_text == "The read was not answered within 1 s: 3 of 3 replicas reachable."
 
 
-def test_error_gives_the_rejection_of_this_request_only() -> None:
-    client = ClientHarness()
+def test_error_gives_the_rejection_of_this_request_only(client: ClientHarness) -> None:
     (rejected,) = client.submit(c.get(b"a"), mode=READ)
     client.step()
     client.reject(SERVERS[0], client.frame()[2][0])
@@ -524,9 +510,8 @@ def test_error_gives_the_rejection_of_this_request_only() -> None:
     assert failure(silent, ConnectionFailed).endswith(": 3 of 3 replicas reachable.")
 
 
-def test_session_continues_after_unknown_outcome() -> None:
+def test_session_continues_after_unknown_outcome(client: ClientHarness) -> None:
     """The next sequence number makes a delayed retry of the old request stale."""
-    client = ClientHarness()
     (request,) = client.submit(put(), timeout=RETRY_AFTER)
     client.step()
     session, sequence, *_ = client.frame()[2][1]
@@ -566,10 +551,9 @@ def test_watch_without_connection_does_not_busy_loop() -> None:
 # --- expired sessions -----------------------------------------------------------------------------
 
 
-def test_an_expired_session_is_replaced_by_a_new_one() -> None:
+def test_an_expired_session_is_replaced_by_a_new_one(client: ClientHarness) -> None:
     """Sessions expire after an hour of silence, or when a backup is restored at the same
     addresses."""
-    client = ClientHarness()
     first, second = client.submit(put(b"a"), put(b"b"))
     client.step()
     _, _, (number, old, other) = client.frame()
@@ -585,9 +569,10 @@ def test_an_expired_session_is_replaced_by_a_new_one() -> None:
     assert (first.answer, second.answer) == (OK, OK)
 
 
-def test_a_request_that_was_sent_twice_in_an_expired_session_is_not_sent_again() -> None:
+def test_a_request_that_was_sent_twice_in_an_expired_session_is_not_sent_again(
+    client: ClientHarness,
+) -> None:
     """The write may have been carried out before the session expired."""
-    client = ClientHarness()
     (request,) = client.submit(put(), timeout=10 * SECOND)
     client.step()
     client.step(later=RETRY_AFTER)

@@ -145,6 +145,14 @@ class RoutingHarness:
         self.sent = sent
 
 
+@pytest.fixture
+def client() -> RoutingHarness:
+    """Return a client that knows the configuration of `two_groups`."""
+    made = RoutingHarness()
+    made.learn()
+    return made
+
+
 def frames_in(message: Any) -> tuple[bytes, ...]:
     """Return the request frames of any message."""
     if isinstance(message, ClientRequests):
@@ -226,9 +234,7 @@ def test_late_response_from_before_the_change_is_ignored() -> None:
     assert request.answer == OK
 
 
-def test_older_configuration_is_ignored() -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_older_configuration_is_ignored(client: RoutingHarness) -> None:
     assert client.core.configuration is not None
     client.receive("a", Configuration(1, 0, initial_sharding(SHARDS)))
     assert client.core.configuration == two_groups()
@@ -327,9 +333,7 @@ def test_write_to_all_shards_is_not_repeated_if_the_store_was_sharded_meanwhile(
 # --- refusals -------------------------------------------------------------------------------------
 
 
-def test_refused_request_is_sent_to_the_holder_at_once() -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_refused_request_is_sent_to_the_holder_at_once(client: RoutingHarness) -> None:
     request = client.submit(put(0))
     client.step()
     ((address, number, sent),) = client.frames()
@@ -345,9 +349,9 @@ def test_refused_request_is_sent_to_the_holder_at_once() -> None:
 
 
 @pytest.mark.parametrize("holder", [1, NO_GROUP])
-def test_replica_with_a_foreign_or_empty_folder_does_not_block_its_group(holder: int) -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_replica_with_a_foreign_or_empty_folder_does_not_block_its_group(
+    client: RoutingHarness, holder: int
+) -> None:
     request = client.submit(put(0))
     client.step()
     ((misplaced, _, _),) = client.frames()
@@ -358,10 +362,8 @@ def test_replica_with_a_foreign_or_empty_folder_does_not_block_its_group(holder:
     assert request.answer == OK
 
 
-def test_burst_of_refusals_counts_once() -> None:
+def test_burst_of_refusals_counts_once(client: RoutingHarness) -> None:
     """Many frames are refused one after the other; none of them delays the others."""
-    client = RoutingHarness()
-    client.learn()
     pending = [client.submit(put(0)), client.submit(c.get(key_in(0)), READ)]
     pending += [client.submit(c.txn([], [c.get(key_in(0))])) for _ in range(20)]
     client.step()
@@ -373,10 +375,8 @@ def test_burst_of_refusals_counts_once() -> None:
     assert all(request.done and request.send_count == 1 for request in pending)
 
 
-def test_request_waits_longer_while_its_shard_moves() -> None:
+def test_request_waits_longer_while_its_shard_moves(client: RoutingHarness) -> None:
     """The old group names the new one, which has not taken the shard over yet."""
-    client = RoutingHarness()
-    client.learn()
     request = client.submit(put(0))
     client.step()
     delays, refused_at = [], client.now
@@ -398,9 +398,7 @@ def test_request_waits_longer_while_its_shard_moves() -> None:
     assert client.frames(), "a response ends the delays"
 
 
-def test_unknown_holder_is_found_in_the_next_configuration() -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_unknown_holder_is_found_in_the_next_configuration(client: RoutingHarness) -> None:
     client.now += CONFIGURATION_INTERVAL
     request = client.submit(put(0))
     client.step()
@@ -421,9 +419,7 @@ def test_unknown_holder_is_found_in_the_next_configuration() -> None:
     assert request.done
 
 
-def test_refusal_of_an_earlier_group_does_not_lead_back() -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_refusal_of_an_earlier_group_does_not_lead_back(client: RoutingHarness) -> None:
     client.submit(put(0))
     client.submit(c.get(key_in(0)), READ)
     client.step()
@@ -444,9 +440,7 @@ def ended(client: RoutingHarness, request: PendingRequest) -> EngineError:
     return request.error
 
 
-def test_requests_without_responses_time_out() -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_requests_without_responses_time_out(client: RoutingHarness) -> None:
     read = client.submit(c.get(key_in(0)), READ, SECOND)
     write = client.submit(put(1), WRITE, SECOND)
     client.step()
@@ -462,9 +456,7 @@ def test_requests_without_responses_time_out() -> None:
     )
 
 
-def test_request_to_all_shards_fails_if_one_does_not_answer() -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_request_to_all_shards_fails_if_one_does_not_answer(client: RoutingHarness) -> None:
     read = client.submit(c.key_range(b"", b""), READ, SECOND)
     write = client.submit(c.lease_grant(1000), WRITE, SECOND)
     client.step()
@@ -481,9 +473,9 @@ def test_request_to_all_shards_fails_if_one_does_not_answer() -> None:
     assert str(error).endswith("It was applied in 1 of 2 shards: repeat it when all answer.")
 
 
-def test_write_to_all_shards_is_applied_in_part_while_a_group_is_down() -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_write_to_all_shards_is_applied_in_part_while_a_group_is_down(
+    client: RoutingHarness,
+) -> None:
     client.step(LinkChanged(peer("c"), False))
     write = client.submit(c.lease_grant(1000), WRITE, SECOND)
     client.step()
@@ -496,9 +488,7 @@ def test_write_to_all_shards_is_applied_in_part_while_a_group_is_down() -> None:
     )
 
 
-def test_abandoned_request_is_not_sent_again() -> None:
-    client = RoutingHarness()
-    client.learn()
+def test_abandoned_request_is_not_sent_again(client: RoutingHarness) -> None:
     request = client.submit(c.key_range(b"", b""), READ)
     client.step()
     assert len(client.frames()) == SHARDS
@@ -509,10 +499,8 @@ def test_abandoned_request_is_not_sent_again() -> None:
         assert not client.frames()
 
 
-def test_configuration_is_read_again_without_responses() -> None:
+def test_configuration_is_read_again_without_responses(client: RoutingHarness) -> None:
     """The group may have lost the shard, and may not be up any more."""
-    client = RoutingHarness()
-    client.learn()
     request = client.submit(put(1), timeout=60 * SECOND)
     client.step()
     started = client.now
@@ -638,10 +626,8 @@ def test_leases_of_one_and_of_all_shards() -> None:
     assert client.run(operations.get(keys[2])) is None
 
 
-def test_requests_name_their_shard() -> None:
+def test_requests_name_their_shard(client: RoutingHarness) -> None:
     """Replicas find the shard in the number of a frame, without decoding the requests."""
-    client = RoutingHarness()
-    client.learn()
     for shard in range(SHARDS):
         client.submit(put(shard))
         client.submit(c.get(key_in(shard)), READ)

@@ -22,15 +22,11 @@ from engine.shards.group.log_commands import EnableSharding
 both_stores = pytest.mark.parametrize("sharded", [False, True])
 
 
-def idle(store: SimulatedStore, seconds: float) -> None:
-    store.queue.run_until(store.queue.now + int(seconds * SECOND))
-
-
 def transfer_leadership(store: SimulatedStore) -> None:
     group, old = store.groups[1], store.groups[1].shard_leader()
     while group.shard_leader() in (old, None):
         group.transfer_leadership()
-        idle(store, 0.02)
+        store.idle(0.02)
 
 
 def restart_all(store: SimulatedStore) -> None:
@@ -65,9 +61,9 @@ def test_change_gives_a_lease_at_most_a_second(
     lease, _ = client.run(operations.lease_grant(100))
     granted_at = store.queue.now
     for changes in range(1, 4):
-        idle(store, 3)
+        store.idle(3)
         change(store)
-        idle(store, 2)
+        store.idle(2)
         _, remaining, _ = client.run(operations.lease_time_to_live(lease))
         passed = (store.queue.now - granted_at) / SECOND
         assert 100 - passed - 0.01 <= remaining <= 100 - passed + changes
@@ -78,11 +74,11 @@ def test_idle_store_without_leases_writes_nothing(sharded: bool) -> None:
     store = SimulatedStore(2, sharded=sharded)
     client = StoreClient(store)
     client.run(operations.lease_grant(1))
-    idle(store, 3)
+    store.idle(3)
     leader = store.groups[1].shard_leader()
     assert leader is not None
     last = leader.raft.log.last
-    idle(store, 5)
+    store.idle(5)
     assert leader.raft.log.last == last
 
 

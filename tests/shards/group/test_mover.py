@@ -61,6 +61,14 @@ def store_of_one_group(shard_count: int, group_count: int, key_count: int = 20) 
     return network
 
 
+def store_before_move() -> MemoryNetwork:
+    """Return a store whose only shard is about to move from group 1 to group 2."""
+    network = store_of_one_group(1, 2)
+    network.join(2)
+    network.change(assign_shard, 0, 2)
+    return network
+
+
 def contents(network: MemoryNetwork, kind: type) -> list[Any]:
     """Return the delivered messages of a class."""
     return [message.content for _, message in network.delivered if type(message.content) is kind]
@@ -97,9 +105,7 @@ def test_shard_moves_with_the_writes_that_follow_its_snapshot() -> None:
 
 
 def test_next_parts_are_fetched_while_earlier_ones_are_not_applied() -> None:
-    network = store_of_one_group(1, 2)
-    network.join(2)
-    network.change(assign_shard, 0, 2)
+    network = store_before_move()
     network.run_until(lambda: 0 in network.groups[2].state.arriving)
     holder, owner = [network.groups[number].state for number in (1, 2)]
     sent: list[Any] = []
@@ -261,9 +267,7 @@ def test_random_changes_lose_nothing(seed: int) -> None:
 
 def test_frozen_shard_is_copied_in_parts() -> None:
     """The last part is lost, and the next leader of the holder has to begin again."""
-    network = store_of_one_group(1, 2)
-    network.join(2)
-    network.change(assign_shard, 0, 2)
+    network = store_before_move()
     network.is_lost = is_last_part
     network.run_until(lambda: 0 in network.groups[1].state.frozen)
     network.groups[1].elect(1)
@@ -318,9 +322,7 @@ def lose_requests(network: MemoryNetwork) -> list[tuple[Nanos, Message]]:
 
 def test_unresponsive_group_is_asked_less_often() -> None:
     """Each replica is asked in turn, after a timeout that doubles a few times."""
-    network = store_of_one_group(1, 2)
-    network.join(2)
-    network.change(assign_shard, 0, 2)
+    network = store_before_move()
     requests = lose_requests(network)
     network.run_until(lambda: len(requests) == DOUBLINGS_MAX + 4)
     times = [time for time, _ in requests]
@@ -350,9 +352,7 @@ def test_shards_of_an_unresponsive_group_do_not_delay_others() -> None:
 
 def test_copy_without_receiver_is_dropped() -> None:
     """Otherwise the entries for it would fill the memory of the holder."""
-    network = store_of_one_group(1, 2)
-    network.join(2)
-    network.change(assign_shard, 0, 2)
+    network = store_before_move()
     served = network.groups[1].state.serving[0]
     network.run_until(lambda: served.tap is not None)
     network.groups[2].is_down = True
@@ -364,9 +364,7 @@ def test_copy_without_receiver_is_dropped() -> None:
 
 
 def test_former_leader_collects_no_entries() -> None:
-    network = store_of_one_group(1, 2)
-    network.join(2)
-    network.change(assign_shard, 0, 2)
+    network = store_before_move()
     served = network.groups[1].state.serving[0]
     network.run_until(lambda: served.tap is not None)
     network.groups[1].elect(1)
@@ -390,9 +388,7 @@ def test_groups_follow_configurations_without_controllers_for_a_while() -> None:
 def receiving_mover() -> tuple[MemoryNetwork, ShardMover, FetchShard]:
     """Return a network in which group 2 has asked for a part of a shard, the mover of that group,
     and the request, which was lost."""
-    network = store_of_one_group(1, 2)
-    network.join(2)
-    network.change(assign_shard, 0, 2)
+    network = store_before_move()
     requests = lose_requests(network)
     network.run_until(lambda: bool(requests))
     mover = network.groups[2].mover
@@ -449,9 +445,7 @@ def test_only_the_next_configuration_is_adopted() -> None:
 
 
 def test_takeover_of_another_move_is_ignored() -> None:
-    network = store_of_one_group(1, 2)
-    network.join(2)
-    network.change(assign_shard, 0, 2)
+    network = store_before_move()
     network.is_lost = lambda message: (
         is_last_part(message) or isinstance(message.content, GetTakeovers)
     )
